@@ -9,7 +9,7 @@ import pytest
 from lab import Lab
 from lab.engines import Engine, engines
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
-from tulle.runtimes.docker.events_and_restarts import Watch
+from tulle.runtimes.docker.events_and_restarts import EngineWatcher
 
 Found = TypeVar("Found")
 
@@ -94,7 +94,7 @@ async def test_what_happens_is_heard_through_the_death_of_the_engine() -> None:
     with Lab() as lab:
         engine = engines(lab, 1)[0]
         client, heard = DockerClient(str(engine.socket)), Heard()
-        watch = Watch(client)
+        watch = EngineWatcher(client)
         watch.add(heard)
         try:
             await watch.start()

@@ -39,13 +39,13 @@ class Line:
 
     def say(self, payload: bytes) -> None:
         """Until one datagram with this has come from the near container to the far one."""
-        with self.near.socket() as mouth, self.far.socket() as ear:
-            ear.bind(("", PORT))
-            ear.settimeout(0.5)
+        with self.near.socket() as sender, self.far.socket() as receiver:
+            receiver.bind(("", PORT))
+            receiver.settimeout(0.5)
 
             def heard() -> bool:
-                mouth.sendto(payload, (self.address["far"], PORT))
-                return ear.recv(65536) == payload
+                sender.sendto(payload, (self.address["far"], PORT))
+                return receiver.recv(65536) == payload
 
             wait_until(heard, what="a datagram over the relays")
 
@@ -170,10 +170,10 @@ def test_everything_passes_as_without(line: Line) -> None:
 def test_forged_ones_are_dropped(line: Line) -> None:
     """A container can make frames that look sealed; they are nobody's."""
     forged = b"\x02tulle" + b"\x02tullf" + b"\x08\x00" + b"\x45" + bytes(80)
-    with line.near.socket(socket.AF_PACKET, socket.SOCK_RAW) as mouth:
-        mouth.bind(("tulle0", 0))
+    with line.near.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
+        sender.bind(("tulle0", 0))
         for cut in range(40):
-            mouth.send(forged[: len(forged) - cut])
+            sender.send(forged[: len(forged) - cut])
     line.say(b"after the forgeries")
 
 

@@ -28,12 +28,12 @@ def star() -> Shape:
 
 def random_graph(seed: int) -> Shape:
     """A tree, two links more, and two that carry packets one way only."""
-    chance = random.Random(seed)
-    order = chance.sample(HOSTS, len(HOSTS))
-    tree = [(chance.choice(order[:at]), order[at]) for at in range(1, len(order))]
+    rng = random.Random(seed)
+    order = rng.sample(HOSTS, len(HOSTS))
+    tree = [(rng.choice(order[:at]), order[at]) for at in range(1, len(order))]
     others = [pair for pair in itertools.combinations(HOSTS, 2) if not {pair, pair[::-1]} & set(tree)]
-    more = chance.sample(others, 4)
-    return [*tree, *more], [link[:: chance.choice((1, -1))] for link in more[2:]]
+    more = rng.sample(others, 4)
+    return [*tree, *more], [link[:: rng.choice((1, -1))] for link in more[2:]]
 
 
 SHAPES = {"line": line(), "star": star()} | {f"random {seed}": random_graph(seed) for seed in range(2)}

@@ -120,15 +120,15 @@ def arrived(sender: Member, target: Member, frames: Mapping[str, bytes], allowed
     """Those of the frames that reach the target. Each follows an allowed one: known flows go faster."""
     with (
         sender.box.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw,
-        target.box.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as ear,
+        target.box.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as receiver,
     ):
         raw.bind((INTERFACE, 0))
         heard: list[bytes] = []
         for name, frame in [*frames.items()] * 2:
             raw.send(allowed)
             raw.send(frame + MARK + name.encode())
-            heard += receive_all([ear], 0.001)[0]
-        heard += receive_all([ear])[0]
+            heard += receive_all([receiver], 0.001)[0]
+        heard += receive_all([receiver])[0]
     own = target.mac
     ours = [one for one in heard if one[6:12] != own and (MARK in one or _hops(one) in (HOPS, HOPS - 1))]
     return {ALLOWED if one == allowed else one.partition(MARK)[2].decode() or one.hex() for one in ours}

@@ -71,33 +71,33 @@ class Checker:
             for one, other in itertools.permutations(self._cluster.boxes, 2)
             if one.network == other.network and one.host in side and other.host in side
         }
-        with contextlib.ExitStack() as open_ears:  # an open socket would keep a container from ending
-            ears = {box.name: open_ears.enter_context(_ear(box)) for box in self._cluster.boxes}
-            missing = self._unheard(ears, pairs, began + under_load(limit))
+        with contextlib.ExitStack() as sockets:  # an open socket would keep a container from ending
+            receivers = {box.name: sockets.enter_context(_receiver(box)) for box in self._cluster.boxes}
+            missing = self._unheard(receivers, pairs, began + under_load(limit))
         self.slowest = max(self.slowest, time.monotonic() - began)
         assert not missing, (
             f"{len(missing)} pairs do not reach each other in time: {self._described(missing)}"
         )
 
     def _unheard(
-        self, ears: dict[str, socket.socket], missing: set[tuple[str, str]], deadline: float
+        self, receivers: dict[str, socket.socket], missing: set[tuple[str, str]], deadline: float
     ) -> set[tuple[str, str]]:
         """The pairs that have not reached each other when the time is over."""
-        by_descriptor = {ear.fileno(): name for name, ear in ears.items()}
+        by_descriptor = {receiver.fileno(): name for name, receiver in receivers.items()}
         network = {box.name: box.network for box in self._cluster.boxes}
         address = {box.name: str(box.address) for box in self._cluster.boxes}
         while missing:
-            for here in ears:
-                ears[here].sendto(f"{here} all".encode(), ("255.255.255.255", DATAGRAMS))
+            for here in receivers:
+                receivers[here].sendto(f"{here} all".encode(), ("255.255.255.255", DATAGRAMS))
             for here, there in missing:
                 with contextlib.suppress(OSError):
-                    ears[here].sendto(f"{here} {there}".encode(), (address[there], DATAGRAMS))
+                    receivers[here].sendto(f"{here} {there}".encode(), (address[there], DATAGRAMS))
             pause = time.monotonic() + _EVERY
             while missing and (left := pause - time.monotonic()) > 0:
-                for ear in select.select(list(ears.values()), [], [], left)[0]:
+                for receiver in select.select(list(receivers.values()), [], [], left)[0]:
                     with contextlib.suppress(OSError):
-                        here, _, there = ear.recv(100).decode().partition(" ")
-                        listener = by_descriptor[ear.fileno()]
+                        here, _, there = receiver.recv(100).decode().partition(" ")
+                        listener = by_descriptor[receiver.fileno()]
                         assert network[here] == network[listener], (
                             f"{listener} hears {here} of another network"
                         )
@@ -143,11 +143,11 @@ class Checker:
             assert at < 0, f"{host.short} logged:\n{text[max(0, at - 500) : at + 3000]}"
 
 
-def _ear(box: Box) -> socket.socket:
-    ear = box.container.socket()
-    ear.setblocking(False)
-    ear.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+def _receiver(box: Box) -> socket.socket:
+    receiver = box.container.socket()
+    receiver.setblocking(False)
+    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
     (interface,) = {name for _, name in box.container.inside(socket.if_nameindex)} - {"lo"}
-    ear.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
-    ear.bind(("", DATAGRAMS))
-    return ear
+    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+    receiver.bind(("", DATAGRAMS))
+    return receiver

@@ -75,14 +75,14 @@ class _World:
     def obey(self) -> None:
         said = self.message_stream.collect()
         assert len(said) <= MAX_AT_ONCE
-        for utterance in said:
-            if isinstance(utterance, SendMessage):
-                assert utterance.size <= MAX_SIZE
-                self.note(utterance)
-            elif isinstance(utterance, UsePath):
-                assert SAFE <= utterance.size <= MAX_SIZE
-                assert utterance.group in (0, 4, 8, 16)
-                assert utterance.endpoint in self.answered_at, "frames go where nobody has answered"
+        for event in said:
+            if isinstance(event, SendMessage):
+                assert event.size <= MAX_SIZE
+                self.note(event)
+            elif isinstance(event, UsePath):
+                assert SAFE <= event.size <= MAX_SIZE
+                assert event.group in (0, 4, 8, 16)
+                assert event.endpoint in self.answered_at, "frames go where nobody has answered"
         self.message_stream.status()
 
     def note(self, order: SendMessage) -> None:

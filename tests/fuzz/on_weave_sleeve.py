@@ -100,11 +100,11 @@ class _World:
 
     def obey(self) -> None:
         while said := self.message_stream.collect():
-            for utterance in said:
-                if isinstance(utterance, SendMessage):
-                    self.path.message(utterance)
-                elif isinstance(utterance, UsePath):
-                    self.path.set_target(utterance)
+            for event in said:
+                if isinstance(event, SendMessage):
+                    self.path.message(event)
+                elif isinstance(event, UsePath):
+                    self.path.set_target(event)
 
 
 def fuzz_weave_sleeve(data: bytes) -> None:

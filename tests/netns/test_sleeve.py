@@ -41,12 +41,12 @@ def test_datagrams_that_a_container_sends_by_the_dozen(lab: Lab, group: int) -> 
         one, two = (node.container() for node in sleeves.nodes)
         assert one.pings("10.1.0.2")
         before = sleeves.count(1, 2).sent
-        with two.socket() as ear, one.socket() as mouth:
-            ear.bind(("", 5000))
-            mouth.setsockopt(socket.IPPROTO_UDP, UDP_SEGMENT, 1000)
+        with two.socket() as receiver, one.socket() as sender:
+            receiver.bind(("", 5000))
+            sender.setsockopt(socket.IPPROTO_UDP, UDP_SEGMENT, 1000)
             sent = [bytes([number]) * 1000 for number in range(40)] + [b"last"]
-            mouth.sendto(b"".join(sent), ("10.1.0.2", 5000))
-            assert [ear.recv(2000) for _ in sent] == sent
+            sender.sendto(b"".join(sent), ("10.1.0.2", 5000))
+            assert [receiver.recv(2000) for _ in sent] == sent
         assert sleeves.count(1, 2).sent - before < 40
 
 
@@ -55,11 +55,11 @@ def test_forged_replayed_changed_and_cross_path_datagrams_are_dropped_and_counte
         one, two, three = (node.container() for node in sleeves.nodes)
         assert one.pings("10.1.0.2")
         assert three.pings("10.1.0.2")
-        with Eavesdropper(sleeves.nodes[1]) as wire, two.socket() as ear:
-            ear.bind(("", 5000))
-            with one.socket() as mouth:
-                mouth.sendto(b"once", ("10.1.0.2", 5000))
-            assert ear.recv(100) == b"once"
+        with Eavesdropper(sleeves.nodes[1]) as wire, two.socket() as receiver:
+            receiver.bind(("", 5000))
+            with one.socket() as sender:
+                sender.sendto(b"once", ("10.1.0.2", 5000))
+            assert receiver.recv(100) == b"once"
             heard = wire.hear_from(1)
             assert b"once" not in heard
             sent = sleeves.count(1, 2).sent  # first, so that it covers all that is received from now on
@@ -80,9 +80,9 @@ def test_forged_replayed_changed_and_cross_path_datagrams_are_dropped_and_counte
             assert 0 <= incomplete <= 20, "a changed header may announce a unit of which nothing more comes"
             assert after.received - before.received <= honest, "the kernel may have asked who has an address"
             assert after.expected - before.expected <= honest
-            ear.setblocking(False)
+            receiver.setblocking(False)
             with pytest.raises(BlockingIOError):
-                ear.recv(100)
+                receiver.recv(100)
         assert one.pings("10.1.0.2")
 
 

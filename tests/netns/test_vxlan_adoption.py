@@ -22,7 +22,7 @@ from tulle.errors import UserError
 from tulle.host.bpf import layout
 from tulle.host.bpf.filters import Direction, attach, attached
 from tulle.host.bpf.layout import Config, Counter
-from tulle.host.vxlan.device import Names, remove_device
+from tulle.host.vxlan.device import DeviceNames, remove_device
 from tulle.host.vxlan.programs import BpfObject
 
 pytestmark = pytest.mark.slow
@@ -179,7 +179,7 @@ def _put_older_programs(device: str, tables: Tables) -> None:
 def test_a_device_that_is_not_ours_is_replaced(lab: Lab) -> None:
     host = lab.host()
     open_path(host).close()
-    names = Names.of(BRIDGE)
+    names = DeviceNames.of(BRIDGE)
     host.ip(f"link del {names.vxlan}", f"link add {names.vxlan} type vxlan id 7 dstport 4789")
     path = open_path(host)
     assert "external" in host.run("ip", "-d", "link", "show", names.vxlan).stdout
@@ -206,8 +206,8 @@ def test_removing_leaves_nothing(lab: Lab) -> None:
 
 def test_a_bridge_name_must_leave_room() -> None:
     with pytest.raises(UserError, match="at most 11"):
-        Names.of("twelve-chars")
-    assert Names.of("eleven-char").tap == "eleven-char-tap"
+        DeviceNames.of("twelve-chars")
+    assert DeviceNames.of("eleven-char").tap == "eleven-char-tap"
 
 
 def test_an_unknown_own_id_is_left_alone(lab: Lab) -> None:

@@ -61,7 +61,7 @@ class Kind(ABC):
         """Somebody who says nothing of its own."""
 
     @abstractmethod
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
         """Something new of one author."""
 
     @abstractmethod
@@ -102,10 +102,8 @@ class Groups(OfChannel):
         made.known_peers(frozenset(ALL))
         return made
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
-        wanted = {
-            group_of(IPv4Address("239.1.1.0") + chance.randrange(4)) for _ in range(chance.randrange(3))
-        }
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        wanted = {group_of(IPv4Address("239.1.1.0") + rng.randrange(4)) for _ in range(rng.randrange(3))}
         self.authors[author].want(wanted, "", NOW)
         self.authors[author].tick(Instant(NOW.mono + 10, NOW.wall))
         return self.everything(self.authors[author])
@@ -119,9 +117,9 @@ class Keys(OfChannel):
         made.known_peers({one: PeerSummary(one, "", 7, 1, None, ()) for one in ALL})
         return made
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
         before = self.everything(self.authors[author])
-        self.authors[author] = self.make(author, chance.getrandbits(32))
+        self.authors[author] = self.make(author, rng.getrandbits(32))
         for payload in before:
             self.hear(self.authors[author], payload)
         return self.everything(self.authors[author])
@@ -135,14 +133,14 @@ class Networks(OfChannel):
         made.hosts.known_peers(frozenset(ALL))
         return made
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
-        channel, name = self.authors[author], chance.choice(("shop", "blog"))
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        channel, name = self.authors[author], rng.choice(("shop", "blog"))
         there = channel.find(name)
         if there is None:
             channel.create(Network(name=name, subnet=""), NOW)
-        elif chance.random() < 0.5:
-            addresses = {there.id: [there.range[chance.randrange(9)]]} if chance.random() < 0.5 else {}
-            describe(channel, [there] if chance.random() < 0.5 else [], [], addresses)
+        elif rng.random() < 0.5:
+            addresses = {there.id: [there.range[rng.randrange(9)]]} if rng.random() < 0.5 else {}
+            describe(channel, [there] if rng.random() < 0.5 else [], [], addresses)
         elif not channel.hosts.users(there):
             channel.remove(there, NOW)
         return self.everything(channel)
@@ -156,10 +154,10 @@ class Notes(OfChannel):
         made.known_peers(frozenset(ALL))
         return made
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
         notes = self.authors[author]
-        given = [IPv4Interface((chance.randrange(1 << 24, 1 << 32), chance.randrange(8, 25)))]
-        used = [Network(name=f"n{chance.randrange(9)}", subnet="10.1.0.0/24")]
+        given = [IPv4Interface((rng.randrange(1 << 24, 1 << 32), rng.randrange(8, 25)))]
+        used = [Network(name=f"n{rng.randrange(9)}", subnet="10.1.0.0/24")]
         facts = [has_isolated_address(used[0].id, one.ip) for one in given]
         notes.tell("", [uses_network(used[0]), *facts, *map(has_shared_address, given)])
         return self.everything(notes)
@@ -173,9 +171,9 @@ class Versions(OfChannel):
         made.known_peers({one: PeerSummary(one, "", 7, 1, None, ()) for one in ALL})
         return made
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
         before = self.everything(self.authors[author])
-        self.authors[author] = self.make(author, f"{chance.randrange(9)}")
+        self.authors[author] = self.make(author, f"{rng.randrange(9)}")
         for payload in before:
             self.hear(self.authors[author], payload)
         return self.everything(self.authors[author])
@@ -189,13 +187,13 @@ class Settings(OfChannel):
     def make(self, name: PeerName) -> SettingsChannel:
         return SettingsChannel()
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
-        channel, setting = self.authors[author], PublishedPort("tcp", 443, chance.choice(("web", "api")), 80)
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        channel, setting = self.authors[author], PublishedPort("tcp", 443, rng.choice(("web", "api")), 80)
         if setting in channel.all():
             channel.remove(setting)
         else:
             self.added += 1  # ids are never used twice, but Hypothesis repeats random bytes
-            channel.add(chance.randbytes(1) + self.added.to_bytes(ID_SIZE - 1), setting)
+            channel.add(rng.randbytes(1) + self.added.to_bytes(ID_SIZE - 1), setting)
         return self.everything(channel)
 
 
@@ -207,12 +205,12 @@ class Names(OfChannel):
         made.known_peers(frozenset(ALL))
         return made
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
-        server, container = self.authors[author], f"c{chance.randrange(3)}"
-        if chance.random() < 0.4:
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        server, container = self.authors[author], f"c{rng.randrange(3)}"
+        if rng.random() < 0.4:
             server.container_gone(container, NOW)
         else:
-            server.add(container, chance.choice(("web", "db")), RANGE[1 + chance.randrange(3)], NOW)
+            server.add(container, rng.choice(("web", "db")), RANGE[1 + rng.randrange(3)], NOW)
         server.collect()
         server.written()
         return self.everything(server)
@@ -227,12 +225,12 @@ class Rings(OfChannel):
             allocator.merge("weave", _written(Ring(*BOUNDS).divide(AUTHORS)), READER, False, NOW)
         return allocator
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
-        allocator, heir = self.authors[author], chance.choice(AUTHORS)
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        allocator, heir = self.authors[author], rng.choice(AUTHORS)
         ring, owned = allocator.ring, allocator.ring.owned_ranges(author)
         if owned and heir != author:
-            ring = ring.grant(chance.choice(owned), heir)
-        ring = ring.report_free(author, lambda piece: chance.randrange(piece.size + 1))
+            ring = ring.grant(rng.choice(owned), heir)
+        ring = ring.report_free(author, lambda piece: rng.randrange(piece.size + 1))
         self.hear(allocator, _written(ring))
         return [_written(ring)]
 
@@ -249,10 +247,10 @@ class Peers(Kind):
     def reader(self) -> Topology:
         return Topology(PeerSummary(READER, "reader", 7, 1, 9, ()))
 
-    def say(self, author: PeerName, chance: Random) -> list[bytes]:
-        self.versions[author] += chance.randrange(1, 3)
-        others = chance.sample([one for one in ALL if one != author], chance.randrange(3))
-        links = tuple(ConnectionSummary(one, "192.0.2.1:6783", True, chance.random() < 0.5) for one in others)
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        self.versions[author] += rng.randrange(1, 3)
+        others = rng.sample([one for one in ALL if one != author], rng.randrange(3))
+        links = tuple(ConnectionSummary(one, "192.0.2.1:6783", True, rng.random() < 0.5) for one in others)
         peer = PeerSummary(author, "", 7, self.versions[author], author, links)
         return [Descriptions({}).encode([peer])]
 
@@ -280,9 +278,9 @@ class Laws(RuleBasedStateMachine):
         self.readers = [self.kind.reader() for _ in READERS]
         self.said: list[bytes] = []
 
-    @rule(author=st.sampled_from(AUTHORS), chance=st.randoms(use_true_random=False))
-    def says(self, author: PeerName, chance: Random) -> None:
-        self.said += self.kind.say(author, chance)
+    @rule(author=st.sampled_from(AUTHORS), rng=st.randoms(use_true_random=False))
+    def says(self, author: PeerName, rng: Random) -> None:
+        self.said += self.kind.say(author, rng)
 
     @precondition(lambda self: self.said)
     @rule(reader=st.sampled_from(READERS), which=st.integers(0, 1000))

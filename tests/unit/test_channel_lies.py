@@ -26,36 +26,36 @@ EXTREMES = [
 ROUNDS = 40
 
 
-def wrong(payload: bytes, chance: Random) -> bytes:
+def wrong(payload: bytes, rng: Random) -> bytes:
     """The same message with one wrong number."""
     with suppress(BadMessage):
-        return _wrong_name(payload, chance)
+        return _wrong_name(payload, rng)
     with suppress(msgspec.MsgspecError):
         content = msgspec.msgpack.decode(payload[1:])
         if isinstance(content, list) and content:
-            _change_one(content, chance)
+            _change_one(content, rng)
             return payload[:1] + msgspec.msgpack.encode(content)
-    size, at = chance.choice((1, 2, 4, 8)), chance.randrange(1, len(payload))
-    window = chance.choice((b"\0", b"\x7f", b"\xff")) * size
+    size, at = rng.choice((1, 2, 4, 8)), rng.randrange(1, len(payload))
+    window = rng.choice((b"\0", b"\x7f", b"\xff")) * size
     return payload[:at] + window[: len(payload) - at] + payload[at + size :]
 
 
-def _wrong_name(payload: bytes, chance: Random) -> bytes:
+def _wrong_name(payload: bytes, rng: Random) -> bytes:
     entries = weave.decode(payload).entries
-    entry = chance.choice(entries)
+    entry = rng.choice(entries)
     fields = [entry.key.origin, entry.key.address, entry.version, entry.tombstone]
-    fields[chance.randrange(4)] = chance.choice(EXTREMES)
+    fields[rng.randrange(4)] = rng.choice(EXTREMES)
     origin, address, version, tombstone = fields
     key = Key(entry.key.hostname, PeerName(origin % (1 << 64)), entry.key.container, address % (1 << 64))
     return weave.encode(1, {key: Entry(key, max(version, -(1 << 63)) % (1 << 63), tombstone % (1 << 63))})
 
 
-def _change_one(content: list[Any], chance: Random) -> None:
+def _change_one(content: list[Any], rng: Random) -> None:
     """Change a number anywhere in nested lists."""
     places = list(_numbers(content))
     if places:
-        where, at = chance.choice(places)
-        where[at] = chance.choice(EXTREMES)
+        where, at = rng.choice(places)
+        where[at] = rng.choice(EXTREMES)
 
 
 def _numbers(content: list[Any]) -> Any:
@@ -95,18 +95,18 @@ def _hear(other: Any, payload: bytes, author: Any, name: PeerName) -> None:
 @pytest.mark.parametrize("kind_of_state", [Groups, Keys, Names, Networks, Notes, Versions])
 @pytest.mark.parametrize("seed", range(3))
 def test_wrong_numbers_of_a_member_do_not_last(kind_of_state: type[OfChannel], seed: int) -> None:
-    chance = Random(f"{kind_of_state.__name__}/{seed}")
+    rng = Random(f"{kind_of_state.__name__}/{seed}")
     for _ in range(ROUNDS):
         kind = kind_of_state()
-        said = [payload for _ in range(4) for payload in kind.say(chance.choice(AUTHORS), chance)]
-        for payload in chance.choices(said, k=6) if said else ():
-            lie = wrong(payload, chance)
-            for author in chance.sample(AUTHORS, 2):
+        said = [payload for _ in range(4) for payload in kind.say(rng.choice(AUTHORS), rng)]
+        for payload in rng.choices(said, k=6) if said else ():
+            lie = wrong(payload, rng)
+            for author in rng.sample(AUTHORS, 2):
                 with suppress(BadMessage):
                     kind.authors[author].merge("weave", lie, AUTHORS[0], False, NOW)
         exchange(kind)
         for author in AUTHORS:
-            kind.say(author, chance)
+            kind.say(author, rng)
             expected = valid(kind.authors[author])
             exchange(kind)
             known = {valid(one) for one in kind.authors.values()}

@@ -41,7 +41,7 @@ from tulle.datapath.transport import (
     TransportState,
     TransportStatus,
 )
-from tulle.datapath.watch import Watch
+from tulle.datapath.watch import FailureDetector
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
@@ -119,7 +119,7 @@ class VxlanTransport:
         self._paths: dict[LinkId, _Path] = {}
         self._due_times = DueTimes[LinkId]()
         self._by_id: dict[ShortId, LinkId] = {}
-        self._watch = Watch()
+        self._watch = FailureDetector()
         self._watch_uid = watch_uid
         self._events: list[TransportEvent] = []
 
@@ -175,7 +175,7 @@ class VxlanTransport:
         suspects: Set[ShortId] = frozenset(),
         has_routes: bool = True,
     ) -> None:
-        """Send echoes to these peers without a route from now on: see ``Watch.set_targets``."""
+        """Send echoes to these peers without a route from now on: see ``FailureDetector.set_targets``."""
         self._watch.set_targets(targets, suspects, now.mono)
         self._watch.has_routes = has_routes
 

@@ -48,7 +48,7 @@ class _Target(msgspec.Struct):
         return not self.over_relays and not self.failed and self.reported_at > -math.inf
 
 
-class Watch:
+class FailureDetector:
     """Decides when each host gets an echo, and what its replies mean. Times are monotonic seconds."""
 
     def __init__(self) -> None:

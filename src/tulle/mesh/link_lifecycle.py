@@ -233,7 +233,7 @@ class LinkLifecycle:
 
     def probe(self, link: Link, now: Instant) -> None:
         """Ask whether the peer is still there. Only tulle peers reply."""
-        if link.hello is not None and link.hello.forwards_topology:
+        if link.hello is not None and link.hello.is_tulle:
             assert link.peer is not None
             extra = self._load.extra_exchange_timeout
             link.probe(now, self._peer_timeouts.seconds(link.peer) + extra, extra if link.may_hang else 0.0)
@@ -246,7 +246,7 @@ class LinkLifecycle:
 
         Returns whether this starts a check.
         """
-        is_native = link.hello is not None and link.hello.forwards_topology
+        is_native = link.hello is not None and link.hello.is_tulle
         if link.may_be_dropped or link.state is not LinkState.ESTABLISHED or not is_native:
             return False
         link.may_be_dropped = True
@@ -329,7 +329,7 @@ class LinkLifecycle:
             self.close(old, DUPLICATE, now)
             self.close(link, DUPLICATE, now)
         elif survivor is Survivor.UNDECIDED:
-            native = old.hello is not None and old.hello.forwards_topology
+            native = old.hello is not None and old.hello.is_tulle
             link.wait_for_name_check(now, NAME_CHECK_SECONDS if native else WEAVE_NAME_CHECK_SECONDS)
             self._probe_old_link(link, old, HeartbeatRequest() if native else Heartbeat())
         elif link.outbound:
@@ -392,7 +392,7 @@ class LinkLifecycle:
                 transports=link.transports,
                 session_key=link.session.session_key,
                 both_trusted=link.both_trusted,
-                native=link.hello.forwards_topology,
+                native=link.hello.is_tulle,
                 remote_port=link.remote[1],
                 translated=link.is_translated,
                 mesh_port=link.hello.port,
@@ -470,7 +470,7 @@ class LinkLifecycle:
 
     def _last_words(self, link: Link, reason: str) -> bytes | None:
         hello = link.hello
-        if hello is None or not hello.forwards_topology or reason == DUPLICATE:
+        if hello is None or not hello.is_tulle or reason == DUPLICATE:
             return None
         return link.queue.take_raw() + link.session.encode(CloseReason(reason))
 

@@ -89,7 +89,7 @@ class TopologyUpdates:
             self._send_initial_state(now)
         else:
             self._gossip.neighbour_up(link, now)
-        if met and not hello.forwards_topology:
+        if met and not hello.is_tulle:
             self._topology_gossip.changed((name,), now)
         self._self_changed(now)
 
@@ -134,7 +134,7 @@ class TopologyUpdates:
     def receive_digest(self, link: Link, theirs: bytes, now: Instant) -> None:
         """Process a digest from a neighbour. Only tulle peers send them."""
         peer = link.peer
-        if peer is None or link.hello is None or not link.hello.forwards_topology:
+        if peer is None or link.hello is None or not link.hello.is_tulle:
             return
         if theirs == self._digest():
             self._digest_replies.matches(peer)

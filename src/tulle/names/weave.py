@@ -36,7 +36,7 @@ MAX_CHARACTERS = 2_400_000
 _OTHER_FIELDS = 50
 
 
-class Names(NamedTuple):
+class NamesMessage(NamedTuple):
     """A message: its Unix time by the sender's clock, and entries."""
 
     timestamp: int
@@ -63,14 +63,14 @@ def encode_parts(timestamp: int, entries: Iterable[Entry]) -> list[bytes]:
     return [encode(timestamp, part) for part in parts]
 
 
-def decode(payload: bytes) -> Names:
+def decode(payload: bytes) -> NamesMessage:
     """Parse a message. Raises BadMessage.
 
     Invalid entries are left out, for example with names that are too long. A key may occur several times.
     """
     (message,) = gob.decode(payload, _MESSAGE)
     entries = [_entry(row) for row in message["Entries"]]
-    return Names(message["Timestamp"], [entry for entry in entries if _is_possible(entry)])
+    return NamesMessage(message["Timestamp"], [entry for entry in entries if _is_possible(entry)])
 
 
 def _is_possible(entry: Entry) -> bool:

@@ -35,9 +35,9 @@ def isolated_mac(network: NetworkNumber, address: IPv4Address) -> str:
     return (PREFIX + network.to_bytes(2, "big") + address.packed[2:]).hex(":")
 
 
-def shared_mac(chance: bytes) -> str:
+def shared_mac(random_bytes: bytes) -> str:
     """A MAC address on the shared network, from four random bytes."""
-    return (SHARED_PREFIX + chance[:4]).hex(":")
+    return (SHARED_PREFIX + random_bytes[:4]).hex(":")
 
 
 def network_of(mac: str) -> NetworkNumber:

@@ -43,11 +43,11 @@ def check_apart(subnet: IPv4Network, networks: Iterable[Network]) -> None:
 
 def _candidates(body: bytes) -> Iterator[IPv4Network]:
     """All subnets, in an order that depends on the properties of the network."""
-    chance = int.from_bytes(blake2b(body, digest_size=8).digest())
+    digest = int.from_bytes(blake2b(body, digest_size=8).digest())
     for private in PRIVATE:
         many = 1 << PREFIX - private.prefixlen
         for step in range(many):
-            at = (chance + step) % many
+            at = (digest + step) % many
             yield IPv4Network((int(private.network_address) + (at << 32 - PREFIX), PREFIX))
 
 

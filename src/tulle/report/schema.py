@@ -1,7 +1,7 @@
 """The structure of the report.
 
-It has the keys of Weave Net's report, so that existing tools work. Keys and classes marked "new" are only in
-tulle. The status tables, the metrics and templates read only the report, so it has everything that they show.
+It has the keys of Weave Net's report, so that existing tools work. tulle adds keys of its own.
+The status tables, the metrics and templates read only the report, so it has everything that they show.
 """
 
 from itertools import takewhile
@@ -34,7 +34,7 @@ class PeerConnection(_Shape, frozen=True, kw_only=True):
 class PeerReport(_Shape, frozen=True, kw_only=True):
     """A peer. ``short_id`` None: it has none yet, or is an old version of Weave Net.
 
-    ``version`` counts its changes. ``tulle_version`` (new) is the version of its daemon, "" if unknown.
+    ``version`` counts its changes. ``tulle_version`` is the version of its daemon, "" if unknown.
     """
 
     name: str
@@ -61,7 +61,7 @@ class BroadcastRoute(_Shape, frozen=True, kw_only=True):
 
 
 class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
-    """New: a transport of a connection, in order of preference.
+    """A transport of a connection, in order of preference.
 
     ``state`` is "in use", "standby", "probing", "failed", or "unusable" if this connection can never use it.
     ``reason``: why it is not in use.
@@ -75,7 +75,7 @@ class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
 class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Details of an established connection. ``name`` is the transport in use, ``mtu`` the containers' MTU.
 
-    New: ``path_mtu`` (of the underlay, if known), ``rtt`` in milliseconds, ``loss`` (share of lost
+    Also ``path_mtu`` (of the underlay, if known), ``rtt`` in milliseconds, ``loss`` (share of lost
     packets, 0 to 1), ``reason`` (why no better transport is in use) and ``transports``.
     """
 
@@ -105,7 +105,7 @@ class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 class Traffic(_Shape, frozen=True, kw_only=True):
-    """New: container traffic, as counted by the data path."""
+    """Container traffic, as counted by the data path."""
 
     sent_packets: int = 0
     sent_bytes: int = 0
@@ -117,10 +117,10 @@ class ConnectionReport(_Shape, frozen=True, kw_only=True):
     """A connection of this host, or a target without one.
 
     ``state`` is one of CONNECTION_STATES. ``info`` is text: for a connection the transport and the peer (see
-    ``established_info``), for a target the reason and the time of the next attempt. ``peer`` (new) is the
+    ``established_info``), for a target the reason and the time of the next attempt. ``peer`` is the
     other peer's ID, for a target the last peer that responded there; "" if unknown.
 
-    New, for a target: ``reason`` is that part of ``info``, ``failure`` its kind (see DialFailure), or "" if
+    For a target: ``reason`` is that part of ``info``, ``failure`` its kind (see DialFailure), or "" if
     none is known. ``retry_in``: seconds to the next attempt. ``final``: there is no further attempt.
     """
 
@@ -141,7 +141,7 @@ CONNECTION_STATES = ("established", "pending", "retrying", "failed", "connecting
 
 
 class DirectPathReport(_Shape, frozen=True, kw_only=True):
-    """New: the path to a peer without a connection.
+    """The path to a peer without a connection.
 
     ``state`` is one of DIRECT_PATH_STATES. If it is "direct", the sleeve sends frames to ``address`` (UDP),
     and ``attrs`` and ``traffic`` are as for a connection. Otherwise the neighbour ``via`` forwards them,
@@ -175,7 +175,7 @@ class MacReport(_Shape, frozen=True, kw_only=True):
 
 
 class MulticastInterest(_Shape, frozen=True, kw_only=True):
-    """New: the multicast groups with members at a peer. With ``everything``, it receives all groups.
+    """The multicast groups with members at a peer. With ``everything``, it receives all groups.
 
     Peers without an entry receive all groups too. Link-local groups are not listed; every peer receives them.
     """
@@ -186,7 +186,7 @@ class MulticastInterest(_Shape, frozen=True, kw_only=True):
 
 
 class UnreachableReport(_Shape, frozen=True, kw_only=True):
-    """New: a peer whose daemon or kernel was reached since this daemon started, and is not connected now.
+    """A peer whose daemon or kernel was reached since this daemon started, and is not connected now.
 
     ``last_reached`` is RFC 3339: the start of this daemon, if only the kernel was reached. ``forwarding``:
     its kernel still transports the frames of its containers, so only its daemon is not running.
@@ -198,15 +198,15 @@ class UnreachableReport(_Shape, frozen=True, kw_only=True):
 
 
 class RouterReport(_Shape, frozen=True, kw_only=True):
-    """The mesh and the data path. ``counters`` (new) become metrics ``tulle_<key>_total``.
+    """The mesh and the data path. ``counters`` become metrics ``tulle_<key>_total``.
 
-    ``transport_changes`` (new): how often a connection changed to each transport. ``data_path`` (new):
-    "kernel" or "user space". ``data_path_reason`` (new): the missing kernel features. ``host_key`` (new): the
-    fingerprint of this host's key. ``unreachable`` (new): known peers that cannot be reached now. ``awaited``
-    (new): the IDs of the unreachable peers that may only be restarting. ``refused`` (new): machines that
-    tried to connect recently and cannot join: address and reason. ``open_at`` (new): a public address of this
-    host, if the cluster is unauthenticated. ``idle_peers`` (new): the IDs of the reachable peers that get a
-    connection when there is traffic. ``overload_delay`` (new): the seconds by which a lack of CPU time delays
+    ``transport_changes``: how often a connection changed to each transport. ``data_path``:
+    "kernel" or "user space". ``data_path_reason``: the missing kernel features. ``host_key``: the
+    fingerprint of this host's key. ``unreachable``: known peers that cannot be reached now. ``awaited``:
+    the IDs of the unreachable peers that may only be restarting. ``refused``: machines that
+    tried to connect recently and cannot join: address and reason. ``open_at``: a public address of this
+    host, if the cluster is unauthenticated. ``idle_peers``: the IDs of the reachable peers that get a
+    connection when there is traffic. ``overload_delay``: the seconds by which a lack of CPU time delays
     gossip.
     """
 
@@ -252,7 +252,7 @@ class PaxosReport(_Shape, frozen=True, kw_only=True):
 
 
 class IpamEntry(_Shape, frozen=True, kw_only=True):
-    """A range of one peer: ``size`` addresses from ``token``. ``free`` (new): as last reported by the
+    """A range of one peer: ``size`` addresses from ``token``. ``free``: as last reported by the
     peer."""
 
     token: str
@@ -272,7 +272,7 @@ class PendingClaim(_Shape, frozen=True, kw_only=True):
 
 
 class AddressConflict(_Shape, frozen=True, kw_only=True):
-    """New: an address in use here whose range now belongs to another peer."""
+    """An address in use here whose range now belongs to another peer."""
 
     address: str
     container: str
@@ -283,8 +283,8 @@ class AddressConflict(_Shape, frozen=True, kw_only=True):
 class IpamReport(_Shape, frozen=True, kw_only=True):
     """Addresses. ``active_ips`` counts the addresses in use on this host.
 
-    ``incompatible`` (new): for each host that was rejected recently because of its address range, a line that
-    says what to do. ``leaving`` (new): this host is leaving the cluster and allocates no addresses.
+    ``incompatible``: for each host that was rejected recently because of its address range, a line that
+    says what to do. ``leaving``: this host is leaving the cluster and allocates no addresses.
     """
 
     paxos: PaxosReport | None = None
@@ -314,9 +314,9 @@ class DnsEntry(_Shape, frozen=True, kw_only=True):
 class DnsReport(_Shape, frozen=True, kw_only=True):
     """DNS. ``domain`` ends with a dot, ``address`` is ``ip:port``, ``ttl`` is in seconds.
 
-    ``upstream_reason`` (new): why the DNS servers do not come from ``--resolv-conf``. ``on_this_host`` (new):
+    ``upstream_reason``: why the DNS servers do not come from ``--resolv-conf``. ``on_this_host``:
     how processes on the host resolve container names, or how to enable that. ``failed_hosts`` and
-    ``drained_hosts`` (new): the peer IDs whose entries are avoided.
+    ``drained_hosts``: the peer IDs whose entries are avoided.
     """
 
     domain: str
@@ -331,7 +331,7 @@ class DnsReport(_Shape, frozen=True, kw_only=True):
 
 
 class ContainerReport(_Shape, frozen=True, kw_only=True):
-    """New: a container that is attached here. The host itself is the container ``weave:expose``.
+    """A container that is attached here. The host itself is the container ``weave:expose``.
 
     ``name`` and ``image`` come from its engine, and are "" without an engine; CNI and Podman do not report
     the image. ``container`` is the id in Docker. For other engines it identifies the network namespace, and
@@ -356,7 +356,7 @@ class ContainerReport(_Shape, frozen=True, kw_only=True):
 
 
 class NetworkTotals(Traffic, frozen=True, kw_only=True):
-    """New: what this host's containers on a network have exchanged since the daemon started."""
+    """What this host's containers on a network have exchanged since the daemon started."""
 
     network: str
 
@@ -370,14 +370,14 @@ class DeniedPackets(_Shape, frozen=True, kw_only=True):
 
 
 class ContainerTotals(NetworkTotals, frozen=True, kw_only=True):
-    """New: what one container has exchanged since the daemon started. ``name`` is never empty."""
+    """What one container has exchanged since the daemon started. ``name`` is never empty."""
 
     container: str
     name: str
 
 
 class DockerReport(_Shape, frozen=True, kw_only=True):
-    """New: the Docker engine, and the network driver and API proxy of this daemon for it.
+    """The Docker engine, and the network driver and API proxy of this daemon for it.
 
     ``engine`` is "connected" or the reason why not; the others are "running", "turned off" or the reason.
     """
@@ -388,7 +388,7 @@ class DockerReport(_Shape, frozen=True, kw_only=True):
 
 
 class MemberReport(_Shape, frozen=True, kw_only=True):
-    """New: a host with a key. ``key`` is its fingerprint, ``state`` is "member", "revoked" or one of these:
+    """A host with a key. ``key`` is its fingerprint, ``state`` is "member", "revoked" or one of these:
 
     "outdated": it has not received the latest password or revocation. "excluded": it was admitted elsewhere
     while a host was revoked, and has to be admitted again. "ephemeral": it has a lease. "removing": an
@@ -408,7 +408,7 @@ class MemberReport(_Shape, frozen=True, kw_only=True):
 
 
 class HostReport(_Shape, frozen=True, kw_only=True):
-    """New: a row of the table of hosts. ``name`` is the peer ID, and ``key`` the fingerprint.
+    """A row of the table of hosts. ``name`` is the peer ID, and ``key`` the fingerprint.
 
     ``role`` is "permanent", "ephemeral", "keyless" or "expelled". ``state`` says whether frames reach the
     host: "connecting", "up", "suspect", "no daemon", "hung", "failed" or "left". ``connected``: gossip
@@ -439,7 +439,7 @@ class UnappliedReport(_Shape, frozen=True, kw_only=True):
 
 
 class ProblemReport(_Shape, frozen=True, kw_only=True):
-    """New: a ``Problem``. ``text``: its line in ``status``. ``cause``: the index of the problem from which it
+    """A ``Problem``. ``text``: its line in ``status``. ``cause``: the index of the problem from which it
     follows. ``code`` and ``severity`` are strings, because a newer daemon may have more of them.
     """
 
@@ -455,7 +455,7 @@ class ProblemReport(_Shape, frozen=True, kw_only=True):
 class Report(_Shape, frozen=True, kw_only=True):
     """The complete report. ``ipam``, ``dns`` and ``docker`` are None if turned off.
 
-    New keys:
+    Keys that Weave Net lacks:
 
     - ``containers``, ``docker``, ``pid``, ``network_traffic``, and ``started`` (RFC 3339).
     - ``mtu``: the containers' MTU.

@@ -50,11 +50,11 @@ class World:
                 self.routers[number] = Nat(site.kind, outside_of(number), site.lifetime, site.hairpin)
                 for ip in self._inside(number):
                     self.network.internet.put_behind(ip, self.routers[number])
-        chance = Random(f"{seed}/hosts")
+        hosts_rng = Random(f"{seed}/hosts")
         for number in range(1, settings.hosts + 1):
-            rng = Random(chance.getrandbits(64))
+            rng = Random(hosts_rng.getrandbits(64))
             machine = Machine(number, settings, self.network, rng, self.invariants)
-            machine.targets = self._first_targets[number] = self._choose_targets(number, chance)
+            machine.targets = self._first_targets[number] = self._choose_targets(number, hosts_rng)
             self.machines[number] = machine
         self._by_ip = {ip: machine for machine in self.machines.values() for ip in machine.addresses}
 
@@ -62,11 +62,11 @@ class World:
         """The hosts to which this host connected at its first launch."""
         return self._first_targets[number]
 
-    def _choose_targets(self, number: int, chance: Random) -> list[str]:
+    def _choose_targets(self, number: int, hosts_rng: Random) -> list[str]:
         settings = self.settings
         if settings.links:
             earlier = range(1, number)
-            chosen = {number - 1, *chance.sample(earlier, min(len(earlier), settings.links - 1))}
+            chosen = {number - 1, *hosts_rng.sample(earlier, min(len(earlier), settings.links - 1))}
             return [settings.target(other) for other in sorted(chosen - {0})]
         known = settings.hosts if settings.targets is None else settings.targets
         return [settings.target(other) for other in range(1, known + 1) if other != number]

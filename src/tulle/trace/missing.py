@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from tulle.mesh.peer_addresses import parse_ip_address
-from tulle.trace.facts import Found, Hop, Location, Names, Status, Step, Trace
+from tulle.trace.facts import DnsAnswer, Found, Hop, Location, Status, Step, Trace
 from tulle.trace.path import End
 
 
@@ -34,7 +34,7 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     return Trace(reached=False, steps=steps)
 
 
-def outside(start: Location, name: str, found: Names, path: Sequence[Step] = ()) -> Trace:
+def outside(start: Location, name: str, found: DnsAnswer, path: Sequence[Step] = ()) -> Trace:
     """The destination is an external DNS name, so only DNS is tested. ``path``: through a gateway."""
     here = End(start)
     if found.addresses:
@@ -50,7 +50,7 @@ def outside(start: Location, name: str, found: Names, path: Sequence[Step] = ())
     return Trace(reached=False, steps=steps, start=start)
 
 
-def silent(found: Names) -> str:
+def silent(found: DnsAnswer) -> str:
     """The failure of a host's DNS servers."""
     return f"the DNS server {', '.join(found.silent)} does not answer"
 

@@ -6,7 +6,17 @@ from dataclasses import dataclass, field
 from tulle.names.readiness import Readiness
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.policy import LABEL, NOBODY
-from tulle.trace.facts import Hop, Interface, Location, Names, PolicyVerdict, Replies, Sightings, Status, Step
+from tulle.trace.facts import (
+    DnsAnswer,
+    Hop,
+    Interface,
+    Location,
+    PolicyVerdict,
+    Replies,
+    Sightings,
+    Status,
+    Step,
+)
 
 
 @dataclass(frozen=True)
@@ -87,7 +97,7 @@ class TracedPath:
     wanted_name: str = ""
     replies: Replies | None = None
     returned: bool = False
-    names: Names | None = None
+    names: DnsAnswer | None = None
     namesakes: Mapping[str, Replies] = field(default_factory=dict)
     hops: Sequence[Hop] = ()
     drops: Mapping[str, Sequence[str]] = field(default_factory=dict)

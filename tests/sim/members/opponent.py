@@ -58,7 +58,7 @@ class Thief(MembersChannel):
     """Talks to everybody, and tries all passwords that it has heard of."""
 
     known_passwords: list[bytes]
-    chance: Random
+    rng: Random
 
     def refuses(self, name: PeerName, key: bytes) -> str:
         return ""
@@ -67,10 +67,10 @@ class Thief(MembersChannel):
         return False
 
     def is_member(self, name: PeerName, key: bytes) -> bool:
-        return self.chance.random() < 0.7
+        return self.rng.random() < 0.7
 
     def password_for(self, name: PeerName, key: bytes) -> bytes:
-        return self.chance.choice(self.known_passwords)
+        return self.rng.choice(self.known_passwords)
 
 
 @dataclass
@@ -91,12 +91,12 @@ class Duel:
     """One run. ``with_owner_key``: the first host is stolen, and the administrator uses the owner key."""
 
     def __init__(self, seed: int, with_owner_key: bool = False, hosts: int = 5) -> None:
-        self.chance = Random(f"opponent/{seed}/{with_owner_key}")
+        self.rng = Random(f"opponent/{seed}/{with_owner_key}")
         self.now = Instant(100.0, 1e9)
         self.machines: dict[int, Machine] = {}
         self.sides: dict[int, int] = {}
         """In which part of the network each host is."""
-        self.owner = HostKey(self.chance.randbytes(32)) if with_owner_key else None
+        self.owner = HostKey(self.rng.randbytes(32)) if with_owner_key else None
         self.tries: dict[tuple[int, int], tuple[tuple[View, View], int]] = {}
         """How often two hosts have tried to connect with what they know."""
         self.is_busy = True
@@ -112,7 +112,7 @@ class Duel:
         self.run(5)
         self.now = Instant(self.now.mono + 1000, self.now.wall + 1000)
         self.run(3)
-        stolen = 1 if with_owner_key else self.chance.randrange(2, hosts + 1)
+        stolen = 1 if with_owner_key else self.rng.randrange(2, hosts + 1)
         self.theft = self.now.wall
         self.steal(stolen)
 
@@ -128,9 +128,9 @@ class Duel:
 
     def join(self, number: int) -> None:
         """Add a host that knows the first password."""
-        key = HostKey(self.chance.randbytes(32))
+        key = HostKey(self.rng.randbytes(32))
         me = ThisHost(key, PeerName(number), f"h{number}", FIRST_PASSWORD)
-        machine = Machine(number, key, PeerName(number), MembersChannel(me, Random(self.chance.random())))
+        machine = Machine(number, key, PeerName(number), MembersChannel(me, Random(self.rng.random())))
         self.machines[number] = machine
         self.sides[number] = 0
         self.run(1)
@@ -140,7 +140,7 @@ class Duel:
         me = ThisHost(machine.key, machine.name, f"h{machine.number}", password or FIRST_PASSWORD)
         saved = [(kind, key, value) for (kind, key), value in machine.disk.items()]
         machine.members, machine.former_members = (
-            MembersChannel(me, Random(self.chance.random()), saved),
+            MembersChannel(me, Random(self.rng.random()), saved),
             frozenset(),
         )
         self._cut(machine)
@@ -151,16 +151,16 @@ class Duel:
             machine = self.machines[number]
             machine.is_stolen = True
         else:
-            key = HostKey(self.chance.randbytes(32))
+            key = HostKey(self.rng.randbytes(32))
             own = PeerName(number if name is None else name)
             machine = Machine(number, key, own, self.machines[1].members, is_stolen=True)
             self.machines[number] = machine
-            self.sides[number] = self.chance.choice((0, 1))
+            self.sides[number] = self.rng.choice((0, 1))
         me = ThisHost(machine.key, machine.name, f"h{number}", FIRST_PASSWORD)
         saved = [(kind, key, value) for (kind, key), value in machine.disk.items()]
-        thief = Thief(me, Random(self.chance.random()), saved)
-        thief.chance, thief.known_passwords = (
-            self.chance,
+        thief = Thief(me, Random(self.rng.random()), saved)
+        thief.rng, thief.known_passwords = (
+            self.rng,
             [FIRST_PASSWORD, *filter(None, [thief.changed_password])],
         )
         machine.members = thief
@@ -205,7 +205,7 @@ class Duel:
                     self._unlink(machine, other)
             elif not apart and other.number > machine.number and self._tries(machine, other):
                 self.is_busy = True
-                met = _shake_hands(machine, other, self.chance)
+                met = _shake_hands(machine, other, self.rng)
                 if met:
                     machine.linked.add(other.number)
                     other.linked.add(machine.number)
@@ -264,70 +264,68 @@ class Duel:
 
     def attack(self) -> None:
         """One random move."""
-        chance = self.chance
-        move = chance.choice(
+        rng = self.rng
+        move = rng.choice(
             (self._speak, self._speak, self._speak, self._bring_machine, self._divide, self._wait)
         )
         move()
-        self.run(chance.randrange(3))
+        self.run(rng.randrange(3))
 
     def _wait(self) -> None:
-        self.run(self.chance.randrange(5))
+        self.run(self.rng.randrange(5))
 
     def _divide(self) -> None:
         """Cut cables, or repair them; and a host restarts."""
         for number in self.machines:
-            self.sides[number] = self.chance.choice((0, 0, 1))
-        self.restart(self.chance.choice(self.honest))
+            self.sides[number] = self.rng.choice((0, 0, 1))
+        self.restart(self.rng.choice(self.honest))
 
     def _bring_machine(self) -> None:
         if len(self.stolen) < 4:
             number = max(self.machines) + 1
-            self.steal(number, self.chance.choice((None, 1, 2, 3)))
+            self.steal(number, self.rng.choice((None, 1, 2, 3)))
 
     def _speak(self) -> None:
         """Tell some host new statements, signed with a key of the opponent."""
-        chance = self.chance
-        speaker = chance.choice(self.stolen)
-        said = [self._statement(chance.choice(self.stolen).key) for _ in range(chance.randrange(1, 6))]
+        rng = self.rng
+        speaker = rng.choice(self.stolen)
+        said = [self._statement(rng.choice(self.stolen).key) for _ in range(rng.randrange(1, 6))]
         listeners = [self.machines[one] for one in speaker.linked if not self.machines[one].is_stolen]
         if listeners:
-            known = [one for one in self.heard.values() if chance.random() < 0.9]
-            self._tell(chance.choice(listeners), encode([*known, *said]), speaker)
+            known = [one for one in self.heard.values() if rng.random() < 0.9]
+            self._tell(rng.choice(listeners), encode([*known, *said]), speaker)
         self.heard |= {one.place: one for one in said}
 
     def _statement(self, key: HostKey) -> Statement:
         """Any statement, with values that may be of use."""
-        chance = self.chance
-        victim = chance.choice(list(self.machines.values()))
+        rng = self.rng
+        victim = rng.choice(list(self.machines.values()))
         everybody = [one.key.public for one in self.machines.values()]
-        some = marks(chance.sample(everybody, chance.randrange(len(everybody) + 1)))
-        knew = chance.choice((b"", self.machines[1].members.view.sets.knew, some))
-        version = chance.choice((1, 5, int(self.now.wall), MAX_VERSION))
-        at = chance.choice((0, 1, int(self.now.wall), 1 << 40))
+        some = marks(rng.sample(everybody, rng.randrange(len(everybody) + 1)))
+        knew = rng.choice((b"", self.machines[1].members.view.sets.knew, some))
+        version = rng.choice((1, 5, int(self.now.wall), MAX_VERSION))
+        at = rng.choice((0, 1, int(self.now.wall), 1 << 40))
         name = int(victim.name)
         values = {"joined": b"1", "owner": key.public}
-        match chance.choice(
-            (ADMISSION, ADMISSION, REVOCATION, REVOCATION, REMOVAL, HOST, INVITATION, PASSWORD)
-        ):
+        match rng.choice((ADMISSION, ADMISSION, REVOCATION, REVOCATION, REMOVAL, HOST, INVITATION, PASSWORD)):
             case 2:
                 content = Admission(
-                    name, some, b"", knew, at, chance.choice((0, 1, MAX_REMOVALS)), chance.choice(everybody)
+                    name, some, b"", knew, at, rng.choice((0, 1, MAX_REMOVALS)), rng.choice(everybody)
                 )
                 return sign(key, ADMISSION, victim.key.public, version, write(content))
             case 3:
-                stay = marks(one.key.public for one in self.stolen) if chance.random() < 0.5 else some
+                stay = marks(one.key.public for one in self.stolen) if rng.random() < 0.5 else some
                 revocation = Revocation(name, "x", stay, knew)
                 return sign(key, REVOCATION, victim.key.public, version, write(revocation))
             case 6:
-                removal = Removal(MAX_VERSION, chance.choice((0, 1, MAX_REMOVALS)))
+                removal = Removal(MAX_VERSION, rng.choice((0, 1, MAX_REMOVALS)))
                 return sign(key, REMOVAL, victim.key.public, version, write(removal))
             case 1:
                 return sign(key, HOST, b"", version, write(Host(name, "x", b"", False, values)))
             case 5:
                 proof = HostKey(b"opponent".ljust(32)).public
                 return sign(key, INVITATION, b"\0", version, write(Offer(proof, 3600, some, knew, 1 << 40)))
-        passwords = Passwords(key, chance)
+        passwords = Passwords(key, rng)
         return passwords.make(b"of the opponent", version, everybody, self.machines[1].members.view.sets)
 
     # -- the administrator ---------------------------------------------------------------------------------
@@ -358,7 +356,7 @@ class Duel:
 
     def _revoke(self, operator: Machine, stranger: Machine) -> None:
         try:
-            password = self.chance.randbytes(12).hex().encode()
+            password = self.rng.randbytes(12).hex().encode()
             operator.members.revoke(stranger.key.public, password, self.theft, self.owner)
         except UserError:
             return
@@ -377,7 +375,7 @@ class Duel:
             return "the hosts have different passwords"
         view = self.honest[0].members.view
         for one in self.stolen:
-            if view.password and Passwords(one.key, self.chance).read(view.password[1]) is not None:
+            if view.password and Passwords(one.key, self.rng).read(view.password[1]) is not None:
                 return f"h{one.number} can read the password"
             if isinstance(one.members, Thief) and passwords & {*one.members.known_passwords}:
                 return f"h{one.number} knows the password"
@@ -387,7 +385,7 @@ class Duel:
 def duel(seed: int, with_owner_key: bool = False) -> str:
     """Play one run. Returns what is wrong in the end; "" if nothing is."""
     game = Duel(seed, with_owner_key)
-    for _ in range(game.chance.randrange(8)):
+    for _ in range(game.rng.randrange(8)):
         game.attack()
     game.defend()
     if fault := game.fault():
@@ -400,10 +398,10 @@ def duel(seed: int, with_owner_key: bool = False) -> str:
     return game.fault()
 
 
-def _shake_hands(dialler: Machine, acceptor: Machine, chance: Random) -> bool:
+def _shake_hands(dialler: Machine, acceptor: Machine, rng: Random) -> bool:
     """A real handshake; whether both ends accept each other."""
     ends = [
-        HostKeySession(outbound, {"Name": format_name(one.name)}, one.members, chance.randbytes(32))
+        HostKeySession(outbound, {"Name": format_name(one.name)}, one.members, rng.randbytes(32))
         for outbound, one in ((True, dialler), (False, acceptor))
     ]
     waiting = [ends[1].start(), ends[0].start()]

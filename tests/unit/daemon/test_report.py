@@ -10,7 +10,7 @@ from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TransportState, TransportStatus
 from tulle.host.bpf.layout import Counter, Traffic
-from tulle.host.vxlan.device import Names
+from tulle.host.vxlan.device import DeviceNames
 from tulle.report.schema import ConnectionReport, RouterReport
 
 ONE, TWO = "00:00:00:00:00:01", "00:00:00:00:00:02"
@@ -19,7 +19,7 @@ ONE, TWO = "00:00:00:00:00:01", "00:00:00:00:00:02"
 class FakePath:
     """A data path that has counted a little."""
 
-    in_kernel, reason, names = True, "", Names.of("tulle")
+    in_kernel, reason, names = True, "", DeviceNames.of("tulle")
 
     def __init__(self, member: Member) -> None:
         self.member = member

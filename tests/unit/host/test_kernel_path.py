@@ -8,11 +8,11 @@ import pytest
 
 from tulle.datapath.tables import Hop, ShortId, Tables
 from tulle.host.bpf.layout import Config
-from tulle.host.vxlan.device import KernelPath, Names
+from tulle.host.vxlan.device import DeviceNames, KernelPath
 
 
 def path() -> KernelPath:
-    made = KernelPath(Names.of("tulle"), Mock(), 7)
+    made = KernelPath(DeviceNames.of("tulle"), Mock(), 7)
     made._former_lanes, made.groups, made._maps, made.bypass, made._open = (Mock() for _ in range(5))
     made.fast_path = Mock()
     made._ipv6 = Mock(to_kernel=lambda tables: tables)

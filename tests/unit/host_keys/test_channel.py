@@ -123,30 +123,30 @@ def test_two_operators_on_two_sides(seed: int) -> None:
     """
     lab = Lab(7, seed)
     lab.introduce()
-    chance = Random(seed)
+    rng = Random(seed)
     out: set[int] = set()
     for _ in range(3):
         inside = sorted(set(lab.seeds) - out)
-        chance.shuffle(inside)
-        cut = chance.randrange(1, len(inside))
+        rng.shuffle(inside)
+        cut = rng.randrange(1, len(inside))
         lab.groups = [set(inside[:cut]), set(inside[cut:])]
         victims: set[int] = set()
         victims_of: dict[int, set[int]] = {}
         for side in (inside[:cut], inside[cut:]):
-            for _ in range(chance.randrange(1, 3)):
-                number, victim = chance.choice(side), chance.choice(inside)
+            for _ in range(rng.randrange(1, 3)):
+                number, victim = rng.choice(side), rng.choice(inside)
                 operator = lab.hosts[number]
-                password = chance.randbytes(8)
-                if chance.random() < 0.6 and len(out | victims) < 4 and operator is not lab.hosts[victim]:
+                password = rng.randbytes(8)
+                if rng.random() < 0.6 and len(out | victims) < 4 and operator is not lab.hosts[victim]:
                     victims.add(victim)
                     with suppress(UserError):  # somebody has revoked one of them already
                         operator.revoke(lab.hosts[victim].own.public, password)
                         victims_of.setdefault(number, set()).add(victim)
                 elif not operator.problem:
                     operator.rotate(password)
-                lab.settle(chance.choice((0.25, 1.0, 3.0)))
-            if chance.random() < 0.5:
-                lab.launch(chance.choice(side))
+                lab.settle(rng.choice((0.25, 1.0, 3.0)))
+            if rng.random() < 0.5:
+                lab.launch(rng.choice(side))
         rest = set(inside) - victims
         keys = {victim: lab.hosts[victim].own.public for victim in victims}
         heard = {

@@ -16,8 +16,8 @@ def rank(key: bytes) -> int:
     return -1 if key == OWNER else HOSTS.index(key)
 
 
-def some(chance: Random) -> Marks:
-    return frozenset(mark(key) for key in HOSTS if chance.random() < 0.7)
+def some(rng: Random) -> Marks:
+    return frozenset(mark(key) for key in HOSTS if rng.random() < 0.7)
 
 
 def revoked(by: int, key: int, stay: range = range(1, 8), knew: Marks = frozenset()) -> Revoked:
@@ -27,20 +27,20 @@ def revoked(by: int, key: int, stay: range = range(1, 8), knew: Marks = frozense
 
 @pytest.mark.parametrize("seed", range(50))
 def test_the_order_does_not_matter_and_what_is_void_excludes_nobody(seed: int) -> None:
-    chance = Random(seed)
-    pairs = {tuple(chance.sample([*HOSTS, OWNER], 2)) for _ in range(chance.randrange(1, 9))}
+    rng = Random(seed)
+    pairs = {tuple(rng.sample([*HOSTS, OWNER], 2)) for _ in range(rng.randrange(1, 9))}
     made: list[Revoked] = []
     for by, key in sorted(pairs):
-        knew = frozenset(one.id for one in made if chance.random() < 0.5)
-        made.append(Revoked(by, key, some(chance), knew))
+        knew = frozenset(one.id for one in made if rng.random() < 0.5)
+        made.append(Revoked(by, key, some(rng), knew))
     admitted = [
-        Admitted(*chance.sample(HOSTS, 2), frozenset(one.id for one in made if chance.random() < 0.5))
+        Admitted(*rng.sample(HOSTS, 2), frozenset(one.id for one in made if rng.random() < 0.5))
         for _ in range(9)
     ]
     valid = valid_revocations(made, admitted, rank, OWNER)
     for _ in range(5):
-        chance.shuffle(made)
-        chance.shuffle(admitted)
+        rng.shuffle(made)
+        rng.shuffle(admitted)
         assert valid_revocations(made, admitted, rank, OWNER) == valid
     assert {one for one in made if one.by == OWNER} <= valid.keys()
     for one in set(made) - valid.keys():

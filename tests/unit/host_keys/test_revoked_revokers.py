@@ -280,17 +280,17 @@ def test_a_host_that_heard_only_the_stolen_one_returns_with_the_new_password() -
 def test_new_keys_do_not_help_a_revoked_host(seed: int) -> None:
     """It joins again where the news has not arrived, twice, and revokes and admits whom it likes."""
     lab = _divided(new=2, seed=seed)
-    chance = Random(seed)
+    rng = Random(seed)
     for number in (7, 8):
-        assert lab.meet(chance.choice((4, 5, number - 1)), number)
+        assert lab.meet(rng.choice((4, 5, number - 1)), number)
     lab.settle(1)
-    for _ in range(chance.randrange(1, 9)):
-        attacker = lab.hosts[chance.choice((6, 7, 8))]
-        victim = lab.hosts[chance.randrange(1, 9)]
+    for _ in range(rng.randrange(1, 9)):
+        attacker = lab.hosts[rng.choice((6, 7, 8))]
+        victim = lab.hosts[rng.randrange(1, 9)]
         try:
-            attacker.revoke(victim.own.public, chance.randbytes(8))
+            attacker.revoke(victim.own.public, rng.randbytes(8))
         except UserError:
             attacker.admit(PeerName(8), lab.hosts[8].own.public)
-        lab.settle(chance.choice((0, 1)))
+        lab.settle(rng.choice((0, 1)))
     _heal(lab)
     assert _agreed(lab) == {1, 2, 3, 4, 5}

@@ -84,7 +84,7 @@ def make_link(
     number: int = 1,
     peer: int | None = 2,
     outbound: bool = True,
-    forwards_topology: bool = True,
+    is_tulle: bool = True,
     uid: int | None = None,
     conn_uid: int = 0,
     mono: float = 0.0,
@@ -93,7 +93,7 @@ def make_link(
     link = Link(LinkId(number), ("10.0.0.9", 6783), ("10.0.0.1", 40000), outbound, FakeSession(), at(mono))
     if peer is not None:
         said = features(config(peer, **({} if uid is None else {"uid": uid})), 5, conn_uid, "10.0.0.1")
-        if not forwards_topology:
+        if not is_tulle:
             del said["TopologyPush"]
         link.set_hello(read_features(said), conn_uid)
         link.transports = ("fastdp",)

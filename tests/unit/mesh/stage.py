@@ -111,24 +111,24 @@ class Stage:
         link: LinkId,
         peer: int,
         conn_id: int = 0,
-        forwards_topology: bool = True,
+        is_tulle: bool = True,
         preference: int | None = None,
         **settings: object,
     ) -> None:
         """The other end says that it is ``peer``; ``conn_uid`` becomes ours xor ``conn_id``."""
         said = features(config(peer, **settings), peer, conn_id, "10.0.0.1")
         said["Channels"] = " ".join(self._channel_names)
-        if not forwards_topology:
+        if not is_tulle:
             del said["TopologyPush"]
         if preference is not None:
             said["Preference"] = str(preference)
         self.give(link, Features(said))
 
-    def meet(self, peer: int, conn_id: int = 0, forwards_topology: bool = True, **settings: object) -> LinkId:
+    def meet(self, peer: int, conn_id: int = 0, is_tulle: bool = True, **settings: object) -> LinkId:
         """``peer`` connects to us and introduces itself."""
         link = self.accept((f"10.0.0.{peer}", 40000))
         assert link is not None
-        self.receive_hello(link, peer, conn_id, forwards_topology, **settings)
+        self.receive_hello(link, peer, conn_id, is_tulle, **settings)
         return link
 
     def our_conn_id(self, link: LinkId) -> int:

@@ -159,11 +159,11 @@ def test_gossip_on_a_duplicate_is_processed_but_not_control_messages() -> None:
     assert not stage.sent(loser)
 
 
-def _twins(forwards_topology: bool = True) -> tuple[Stage, LinkId, LinkId]:
+def _twins(is_tulle: bool = True) -> tuple[Stage, LinkId, LinkId]:
     """A link, and a connection of another process under the same name."""
     stage = Stage()
-    first = stage.meet(2, forwards_topology=forwards_topology)
-    second = stage.meet(2, uid=99, forwards_topology=forwards_topology)
+    first = stage.meet(2, is_tulle=is_tulle)
+    second = stage.meet(2, uid=99, is_tulle=is_tulle)
     stage.mesh.collect()
     return stage, first, second
 
@@ -176,9 +176,9 @@ def test_a_restarted_peer_replaces_its_closed_old_link() -> None:
 
 
 def test_a_restarted_peer_replaces_its_silent_old_link() -> None:
-    for forwards_topology, patience in ((True, NAME_CHECK_SECONDS), (False, WEAVE_NAME_CHECK_SECONDS)):
-        stage, first, second = _twins(forwards_topology)
-        assert (HeartbeatRequest() if forwards_topology else Heartbeat()) in stage.sent(first)
+    for is_tulle, patience in ((True, NAME_CHECK_SECONDS), (False, WEAVE_NAME_CHECK_SECONDS)):
+        stage, first, second = _twins(is_tulle)
+        assert (HeartbeatRequest() if is_tulle else Heartbeat()) in stage.sent(first)
         stage.pass_time(patience - 0.1)
         assert {view.link for view in stage.mesh.links()} == {first, second}
         stage.pass_time(0.1)
@@ -186,17 +186,17 @@ def test_a_restarted_peer_replaces_its_silent_old_link() -> None:
         assert not stage.mesh.problems(ProblemKind.NAMES, stage.now.mono)
 
 
-@pytest.mark.parametrize("forwards_topology", [True, False])
-def test_the_second_host_with_the_same_name_is_refused_with_a_reason(forwards_topology: bool) -> None:
-    stage, first, second = _twins(forwards_topology)
+@pytest.mark.parametrize("is_tulle", [True, False])
+def test_the_second_host_with_the_same_name_is_refused_with_a_reason(is_tulle: bool) -> None:
+    stage, first, second = _twins(is_tulle)
     stage.give(first, Heartbeat())
     (close,) = _of(CloseLink, stage.mesh.collect())
     assert isinstance(close, CloseLink)
     assert close.link == second
     assert "have the same name" in close.reason
     assert "--name" in close.reason
-    assert bool(close.final_message) is forwards_topology
-    assert (CloseReason(close.reason) in stage.sessions[second].sent) is forwards_topology
+    assert bool(close.final_message) is is_tulle
+    assert (CloseReason(close.reason) in stage.sessions[second].sent) is is_tulle
     assert stage.mesh.problems(ProblemKind.NAMES, stage.now.mono) == [close.reason]
     stage.pass_time(700)
     assert not stage.mesh.problems(ProblemKind.NAMES, stage.now.mono)

@@ -194,7 +194,7 @@ def test_an_overloaded_daemon_reads_what_waits_before_it_closes_links() -> None:
 
 def test_a_peer_of_another_kind_has_its_minute() -> None:
     stage = Stage()
-    link = stage.meet(2, forwards_topology=False)
+    link = stage.meet(2, is_tulle=False)
     stage.mesh.set_established(link, True, stage.now)
     stage.mesh.set_established(link, False, stage.now)
     assert HeartbeatRequest() not in stage.sent(link)

@@ -166,18 +166,18 @@ def test_what_a_host_says_of_a_new_container_does_not_grow_with_those_it_has() -
 
 def test_what_a_host_says_does_not_depend_on_what_it_said_before() -> None:
     (one,) = hosts(1)
-    chance = Random(1)
+    rng = Random(1)
     networks = [one.create(Network(name=f"n{number}", subnet=""), NOW) for number in range(20)]
     given = [IPv4Interface((int(IPv4Address("10.32.0.1")) + 100 * number, 12)) for number in range(20)]
     used, held = list(networks[:5]), list(given[:5])
     for _ in range(200):
         for every, here in ((networks, used), (given, held)):
-            if chance.random() < 0.6:
-                here += [each for each in chance.sample(every, 1) if each not in here]  # type: ignore[operator]
+            if rng.random() < 0.6:
+                here += [each for each in rng.sample(every, 1) if each not in here]  # type: ignore[operator]
             elif here:
-                del here[chance.randrange(len(here))]
-        elsewhere = {networks[0].id: chance.sample([networks[0].range[number] for number in range(9)], 2)}
-        routes = [IPv4Network("10.99.0.0/24")] if chance.random() < 0.5 else []
+                del here[rng.randrange(len(here))]
+        elsewhere = {networks[0].id: rng.sample([networks[0].range[number] for number in range(9)], 2)}
+        routes = [IPv4Network("10.99.0.0/24")] if rng.random() < 0.5 else []
         fresh = NetworkChannel(ONE)
         for channel in (one, fresh):
             describe(channel, used, routes, elsewhere, held)

@@ -10,23 +10,23 @@ from tulle.networks.network import SHARED, Network
 NETWORKS = [SHARED, *(Network(name=name, subnet="10.9.0.0/24") for name in ("shop", "blog"))]
 
 
-def some_endpoint(chance: Random, number: int) -> Endpoint:
-    box = chance.randrange(4)
-    container = Container(f"c{box}", f"ns{box}" if chance.random() < 0.8 else "", f"netns:{box}")
-    address = IPv4Interface((chance.randrange(1 << 24, 1 << 31), 16))
-    port = f"tl{chance.randrange(12)}"
-    return Endpoint(container, chance.choice(NETWORKS), (address,), "", "tulle0", port, number)
+def some_endpoint(rng: Random, number: int) -> Endpoint:
+    box = rng.randrange(4)
+    container = Container(f"c{box}", f"ns{box}" if rng.random() < 0.8 else "", f"netns:{box}")
+    address = IPv4Interface((rng.randrange(1 << 24, 1 << 31), 16))
+    port = f"tl{rng.randrange(12)}"
+    return Endpoint(container, rng.choice(NETWORKS), (address,), "", "tulle0", port, number)
 
 
 def test_look_ups_agree_with_the_list_after_any_changes() -> None:
-    chance, endpoints = Random(5), Endpoints()
+    rng, endpoints = Random(5), Endpoints()
     there: dict[str, Endpoint] = {}
     for number in range(1, 600):
-        port = f"tl{chance.randrange(12)}"
-        if chance.random() < 0.4:
+        port = f"tl{rng.randrange(12)}"
+        if rng.random() < 0.4:
             assert endpoints.remove(port) == Change(there.pop(port, None), None)
         else:
-            made = some_endpoint(chance, number)
+            made = some_endpoint(rng, number)
             assert endpoints.put(made) == Change(there.get(made.veth), made)
             there[made.veth] = made
         every = list(there.values())

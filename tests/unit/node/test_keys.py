@@ -65,11 +65,11 @@ def said(lives: Sequence[tuple[PeerName, int]]) -> list[bytes]:
 
 @given(st.lists(st.tuples(st.sampled_from([FRIEND, OTHER]), st.integers(2, 9)), max_size=5), st.randoms())
 def test_order_and_repetition_of_messages_do_not_matter(
-    lives: list[tuple[PeerName, int]], chance: Random
+    lives: list[tuple[PeerName, int]], rng: Random
 ) -> None:
     payloads = said(lives)
     shuffled = [*payloads, *payloads]
-    chance.shuffle(shuffled)
+    rng.shuffle(shuffled)
     one, other = keys(), keys()
     for payload in payloads:
         tell(one, payload)

@@ -31,16 +31,16 @@ SETTINGS = [
 
 @pytest.mark.parametrize("seed", range(5))
 def test_random_changes(seed: int) -> None:
-    chance, directory = random.Random(seed), Directory(DOMAIN)
+    rng, directory = random.Random(seed), Directory(DOMAIN)
     directory.add(Entry(KEYS[6], 0, 0))
     index, zones, settings, able = BackendIndex(directory, DOMAIN), {}, [], HOSTS
     for _ in range(150):
-        for key in chance.sample(KEYS, chance.randrange(3)):
+        for key in rng.sample(KEYS, rng.randrange(3)):
             directory.discard(key)
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 directory.add(Entry(key, 0, 0))
-        some_hosts = chance.sample(HOSTS, chance.randrange(4))
-        match chance.randrange(20):
+        some_hosts = rng.sample(HOSTS, rng.randrange(4))
+        match rng.randrange(20):
             case 0:
                 directory.set_failed(frozenset(some_hosts))
             case 1:
@@ -48,9 +48,9 @@ def test_random_changes(seed: int) -> None:
             case 2:
                 able = some_hosts
             case 3:
-                zones = chance.choice([{}, {"shop": False}, {"shop": True}])
+                zones = rng.choice([{}, {"shop": False}, {"shop": True}])
             case 4 | 5:
-                settings = [setting for setting in SETTINGS if chance.random() < 0.6]
+                settings = [setting for setting in SETTINGS if rng.random() < 0.6]
         before = {*index.services.items()}
         changed = index.refresh(zones, settings, able.__contains__)
         arguments = directory, DOMAIN, zones, directory.services, settings

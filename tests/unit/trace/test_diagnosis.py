@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from tulle.trace.diagnosis import diagnose
-from tulle.trace.facts import Found, Hop, Interface, Location, Names, Replies, Sightings, Trace
+from tulle.trace.facts import DnsAnswer, Found, Hop, Interface, Location, Replies, Sightings, Trace
 from tulle.trace.missing import missing, outside
 from tulle.trace.path import End, Silence, TracedPath
 
@@ -29,7 +29,7 @@ HEALTHY = TracedPath(
     end=End(DB, interface(DB.address)),
     wanted_name="db",
     replies=ANSWERED,
-    names=Names(server="10.0.0.1", answered=True, addresses=[DB.address]),
+    names=DnsAnswer(server="10.0.0.1", answered=True, addresses=[DB.address]),
     hops=[DIRECT],
 )
 
@@ -176,7 +176,7 @@ def test_a_host_whose_containers_answer_is_not_off() -> None:
 
 def test_dns_is_not_blamed_for_an_interface_that_is_down() -> None:
     down = End(WEB, interface(WEB.address, up=False))
-    path = replace(HEALTHY, start=down, replies=SILENT, names=Names(server="10.0.0.1"))
+    path = replace(HEALTHY, start=down, replies=SILENT, names=DnsAnswer(server="10.0.0.1"))
     assert problems(diagnose(path)) == ["web: its interface tulle0 is down"]
 
 
@@ -232,7 +232,7 @@ def test_answers_that_come_too_late_are_not_dropped() -> None:
 
 
 def test_names_size_and_what_cannot_be_known() -> None:
-    unknown = replace(HEALTHY, names=Names(server="10.0.0.1", answered=True))
+    unknown = replace(HEALTHY, names=DnsAnswer(server="10.0.0.1", answered=True))
     assert problems(diagnose(unknown)) == ["web: the name db does not exist for it"]
     small = replace(HEALTHY, replies=Replies(ping=True, full_size=1376))
     assert problems(diagnose(small)) == ["h1 → h3: small packets pass, but none of 1376 bytes"]
@@ -266,7 +266,7 @@ def test_ends_that_are_not_there() -> None:
     absent = missing("db", Found(), [DEAD])
     assert [step.status for step in absent.steps] == ["problem", "unknown"]
     assert "all addresses" in missing("db", Found(full=True), []).steps[1].text
-    dead = Names(server="10.0.0.1", answered=True, silent=["192.0.2.1"])
+    dead = DnsAnswer(server="10.0.0.1", answered=True, silent=["192.0.2.1"])
     assert "DNS server 192.0.2.1 does not answer" in outside(WEB, "example.org", dead).steps[0].text
 
 
@@ -290,7 +290,7 @@ def test_the_advice_has_the_name_that_docker_knows() -> None:
 )
 def test_why_a_name_resolves_to_other_containers(changes: dict[str, Any], cause: str) -> None:
     end = End(msgspec.structs.replace(DB, **changes), interface(DB.address))
-    names = Names(server="10.0.0.1", answered=True, addresses=["10.40.0.3"])
+    names = DnsAnswer(server="10.0.0.1", answered=True, addresses=["10.40.0.3"])
     found = diagnose(replace(HEALTHY, end=end, names=names))
     assert not problems(found)
     assert f"note: {cause}, so its name resolves to others" in "".join(lines(found))

@@ -166,8 +166,8 @@ class WeavePathMonitor:
         return None
 
     def collect(self) -> list[PathEvent]:
-        utterances, self._events = self._events, []
-        return utterances
+        events, self._events = self._events, []
+        return events
 
     # Heartbeats
 

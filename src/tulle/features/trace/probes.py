@@ -31,7 +31,7 @@ from tulle.networks.endpoints import Endpoint
 from tulle.networks.ipv6 import with_prefix
 from tulle.node.node import Node
 from tulle.resources.policy import ALLOW_ALL, PING, TCP, UDP, accepts, format_rules
-from tulle.trace.facts import Interface, Names, PortAnswer, Replies, Sightings
+from tulle.trace.facts import DnsAnswer, Interface, PortAnswer, Replies, Sightings
 
 T = TypeVar("T")
 
@@ -219,11 +219,11 @@ class Probes:
 
     # -- names -----------------------------------------------------------------------------------------------
 
-    async def names(self, probe: Probe) -> Names:
+    async def names(self, probe: Probe) -> DnsAnswer:
         """Look up a name as the container would, and ask the DNS servers of this host whether they work."""
         names, server = self._node.names, self._dns_server
         if names is None or server is None or self._dns is None:
-            return Names()
+            return DnsAnswer()
         endpoint = self.at(probe.address)
         asked = _dns_server_of(endpoint)
         if not asked and endpoint is not None and server.probes is not None:
@@ -234,7 +234,7 @@ class Probes:
             server.upstream.silent(UPSTREAM_SECONDS),
             self._inside(probe.address, lambda: packets.look_up(asked, complete, probe.seconds)),
         )
-        return Names(server=asked, answered=found is not None, addresses=found or [], silent=silent)
+        return DnsAnswer(server=asked, answered=found is not None, addresses=found or [], silent=silent)
 
     # -- where packets are seen ------------------------------------------------------------------------------
 

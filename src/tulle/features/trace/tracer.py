@@ -28,11 +28,11 @@ from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
 from tulle.trace.diagnosis import diagnose, host_network_note
 from tulle.trace.external import from_host, from_vpn_client, isolated, through_gateway
 from tulle.trace.facts import (
+    DnsAnswer,
     Found,
     Hop,
     Interface,
     Location,
-    Names,
     PolicyQuery,
     PolicyVerdict,
     Replies,
@@ -200,7 +200,7 @@ class Tracer:
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
-        found = await self._rpc.call(start.peer, "names", probe, Names, SENDING + FOLLOW_UP_TIMEOUT)
+        found = await self._rpc.call(start.peer, "names", probe, DnsAnswer, SENDING + FOLLOW_UP_TIMEOUT)
         return outside(
             start, name, found, await self._leave(report, [start], min(found.addresses, default=""))
         )
@@ -300,14 +300,16 @@ class Tracer:
             await self._rpc.try_call(location.peer, "send", probe, Replies, probe.seconds + FOLLOW_UP_TIMEOUT)
         )[0]
 
-    async def _names(self, path: TracedPath, probe: Probe) -> Names | None:
+    async def _names(self, path: TracedPath, probe: Probe) -> DnsAnswer | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""
         start, end = path.start.location, path.end.location
         name = next(filter(None, [path.wanted_name, *end.names, *start.names]), "")
         if not name or start.is_host:
             return None
         asked = msgspec.structs.replace(probe, name=name)
-        return (await self._rpc.try_call(start.peer, "names", asked, Names, SENDING + FOLLOW_UP_TIMEOUT))[0]
+        return (await self._rpc.try_call(start.peer, "names", asked, DnsAnswer, SENDING + FOLLOW_UP_TIMEOUT))[
+            0
+        ]
 
     async def _namesakes(self, path: TracedPath, there: Probe) -> dict[str, Replies]:
         """The replies of other containers to which the name of the end resolves."""

@@ -20,7 +20,7 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, Link
 from tulle.host.userspace.switch import Switch
 from tulle.host.userspace.tap import BridgeTap
-from tulle.host.vxlan.device import KernelPath, Names, remove_device
+from tulle.host.vxlan.device import DeviceNames, KernelPath, remove_device
 
 
 class AllGroups:
@@ -39,7 +39,7 @@ class UserSpacePath:
 
     in_kernel = False
 
-    def __init__(self, names: Names, tap: BridgeTap, switch: Switch, reason: str) -> None:
+    def __init__(self, names: DeviceNames, tap: BridgeTap, switch: Switch, reason: str) -> None:
         self.names = names
         self.tap = tap
         self.groups = AllGroups()
@@ -53,7 +53,7 @@ class UserSpacePath:
 
         ``mtu`` is the containers' MTU.
         """
-        names = Names.of(bridge)
+        names = DeviceNames.of(bridge)
         await remove_device(bridge)
         switch = Switch()
         tap = await asyncio.to_thread(_open_tap, names.tap, mtu, switch)
@@ -62,7 +62,7 @@ class UserSpacePath:
         except BaseException:
             tap.close()
             raise
-        return cls(Names(bridge, names.tap, names.tap), tap, switch, reason)
+        return cls(DeviceNames(bridge, names.tap, names.tap), tap, switch, reason)
 
     @property
     def tables(self) -> Tables:

@@ -28,7 +28,7 @@ class InitialSync:
         """Schedule the complete states for a new neighbour."""
         hello = link.hello
         assert hello is not None
-        self._send_by[hello.name] = now.mono + (MAX_DELAY_SECONDS if hello.forwards_topology else 0.0)
+        self._send_by[hello.name] = now.mono + (MAX_DELAY_SECONDS if hello.is_tulle else 0.0)
         for name, send_by in self._send_by.items():
             self._due[name] = min(send_by, now.mono + QUIET_SECONDS)
 

@@ -65,6 +65,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     and this host's address, from its perspective; "" if unknown. ``port``: its ``--port``; None if unknown.
     ``ipv6``: frames can go over IPv6. ``preference``: see ``PREFERENCE``; None if it does not send one.
     ``channels``: see ``CHANNELS``; empty for Weave Net and versions up to 0.6, which do not list them.
+    ``is_tulle``: it runs tulle. Weave Net does not announce that it forwards topology updates.
     """
 
     name: PeerName
@@ -74,7 +75,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     short_id: int | None
     trusted: bool
     transports: tuple[str, ...]
-    forwards_topology: bool
+    is_tulle: bool
     records: bool = False
     seeks: PeerName | None = None
     own_ip: str = ""
@@ -146,7 +147,7 @@ def read_features(values: Mapping[str, str]) -> PeerHello:
         short_id=_short_id(values.get("ShortID")),
         trusted=_boolean(values.get("Trusted", "false")),
         transports=tuple(values.get("Overlays", "sleeve").split()),
-        forwards_topology=values.get(_FORWARDS_TOPOLOGY) == "true",
+        is_tulle=values.get(_FORWARDS_TOPOLOGY) == "true",
         records=_FORWARDS_TOPOLOGY in values and values.get(_RECORDS) == "1",
         seeks=_name(values[SEEKS]) if SEEKS in values else None,
         own_ip=values.get(FROM, ""),

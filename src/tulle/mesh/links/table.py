@@ -102,11 +102,11 @@ class LinkTable:
         self._up[link.peer] = link
         if self._duplicates.pop(link.id, None) is not None:
             self._promoted.append(link)
-        if link.hello is not None and link.hello.forwards_topology:
+        if link.hello is not None and link.hello.is_tulle:
             self._natives.add(link.peer)
 
     def natives(self) -> set[PeerName]:
-        """The neighbours that run tulle (see ``PeerHello.forwards_topology``)."""
+        """The neighbours that run tulle (see ``PeerHello.is_tulle``)."""
         return set(self._natives)
 
     def add_duplicate(self, link: Link) -> None:

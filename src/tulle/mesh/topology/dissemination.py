@@ -229,7 +229,7 @@ class TopologyGossip:
         """Queue the descriptions for a new neighbour, leaving out its own neighbours, which describe
         themselves to it."""
         hello = link.hello
-        if hello is None or not hello.forwards_topology:
+        if hello is None or not hello.is_tulle:
             link.queue.add_full(CHANNEL)
             return
         names = self._fanout.not_neighbours_of(hello.name, self._topology.peers.keys())

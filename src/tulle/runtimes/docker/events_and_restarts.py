@@ -58,7 +58,7 @@ class Listener(Protocol):
         """Called at the start and after a gap, with all containers."""
 
 
-class Watch:
+class EngineWatcher:
     """Follows an engine. ``start`` returns immediately, whether the engine runs or not."""
 
     def __init__(self, engine: DockerClient) -> None:

@@ -15,7 +15,7 @@ INTERVAL = 60.0
 
 
 class Rechecks:
-    """``what`` names the checks in the log. ``events_and_restarts.Watch`` reports an unreachable engine."""
+    """``what`` names the checks in the log. ``EngineWatcher`` reports an unreachable engine."""
 
     def __init__(self, what: str) -> None:
         self._what = what

@@ -144,19 +144,19 @@ async def test_a_cancelled_request_leaves_the_address_that_another_one_gets(
 @pytest.mark.parametrize("seed", range(100))
 async def test_any_requests_at_once(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """Without ``hide``, the host has exactly what it was told. Names are only at addresses that it has."""
-    rig, chance, hides = Rig(monkeypatch), Random(seed), seed % 2
+    rig, rng, hides = Rig(monkeypatch), Random(seed), seed % 2
     choices = [(AutoAddress(),), (ManualAddress(SECOND),), (AutoAddress(), ManualAddress(SECOND))]
     requests: list[asyncio.Future[list[IPv4Interface]]] = []
     for _ in range(40):
-        step, specs = chance.randrange(8), chance.choice(choices)
+        step, specs = rng.randrange(8), rng.choice(choices)
         if step == 0:
             requests.append(asyncio.ensure_future(rig.exposures.expose(ExposeRequest(specs, "host"))))
         elif step == 1 and hides:
             requests.append(asyncio.ensure_future(rig.exposures.hide(specs)))
         elif step in (2, 3) and requests:
-            chance.choice(requests).cancel()
+            rng.choice(requests).cancel()
         elif step == 4:
-            chance.choice([rig.bridge.firewall.set, rig.bridge.firewall.clear])()
+            rng.choice([rig.bridge.firewall.set, rig.bridge.firewall.clear])()
         await asyncio.sleep(0)
     rig.bridge.firewall.set()
     answers = await asyncio.gather(*requests, return_exceptions=True)

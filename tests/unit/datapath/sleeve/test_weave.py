@@ -65,15 +65,15 @@ class Wire:
 
     def carry(self, name: UdpAddress) -> int:
         end = self.ends[name]
-        utterances = end.collect()
+        events = end.collect()
         other = self.ends[THERE if name == HERE else HERE]
-        for utterance in utterances:
-            self.heard[name].append(utterance)
-            if isinstance(utterance, SendControlMessage):
-                other.control(utterance.tag, utterance.payload, self.now)
-            elif isinstance(utterance, SendMessage):
-                self.send(utterance, name, other)
-        return len(utterances)
+        for event in events:
+            self.heard[name].append(event)
+            if isinstance(event, SendControlMessage):
+                other.control(event.tag, event.payload, self.now)
+            elif isinstance(event, SendMessage):
+                self.send(event, name, other)
+        return len(events)
 
     def send(self, order: SendMessage, name: UdpAddress, other: WeavePathMonitor) -> None:
         packet = datagram_size(len(order.message) - 14, self.encrypted) + 28

@@ -124,17 +124,17 @@ class Replay:
 
     def settle(self) -> None:
         """Be the kernel: send what fits, refuse what does not."""
-        for utterance in self.conversation.collect():
-            if isinstance(utterance, SendControlMessage):
-                self.told.append(utterance)
-            elif isinstance(utterance, SendMessage):
-                size = len(utterance.message) + FRAME_OVERHEAD + overhead(self.encrypted) + 28
-                if utterance.df and size > WIRE_MTU:
+        for event in self.conversation.collect():
+            if isinstance(event, SendControlMessage):
+                self.told.append(event)
+            elif isinstance(event, SendMessage):
+                size = len(event.message) + FRAME_OVERHEAD + overhead(self.encrypted) + 28
+                if event.df and size > WIRE_MTU:
                     self.conversation.refused(WIRE_MTU, self.now)
                     self.settle()
                 else:
-                    self.sent.append(utterance)
-                    self.acknowledge(utterance.message)
+                    self.sent.append(event)
+                    self.acknowledge(event.message)
 
     def acknowledge(self, message: bytes) -> None:
         """The original tests the MTU once, we for ever: it would go on to acknowledge, as it did before."""

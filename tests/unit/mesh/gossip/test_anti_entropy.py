@@ -26,10 +26,10 @@ class Coloured(RecordingChannel):
         return NO_KEYS if theirs == self.digest(False, now) else None
 
 
-def _stage(forwards_topology: bool = True) -> tuple[Stage, Coloured, LinkId]:
+def _stage(is_tulle: bool = True) -> tuple[Stage, Coloured, LinkId]:
     channel = Coloured()
     stage = Stage(channels=(channel,))
-    link = stage.meet(2, forwards_topology=forwards_topology)
+    link = stage.meet(2, is_tulle=is_tulle)
     stage.pass_time(10)
     channel.state |= {b"red", b"blue"}
     stage.sent(link)
@@ -52,7 +52,7 @@ def test_tulle_peers_get_digests_and_others_complete_states() -> None:
     stage, _, link = _stage()
     stage.pass_time(1.5 * PERIOD_SECONDS)
     assert _gossip(stage.sent(link))[0] == (CHANNEL, b"\0\x07colours2")
-    stage, _, link = _stage(forwards_topology=False)
+    stage, _, link = _stage(is_tulle=False)
     stage.pass_time(1.5 * PERIOD_SECONDS)
     assert ("colours", b"red") in _gossip(stage.sent(link))
 

@@ -17,7 +17,7 @@ def _initial_sync(*links: object) -> InitialSync:
 
 
 def test_weave_peers_at_once_and_tulle_peers_when_no_more_appear() -> None:
-    foreign, ours = make_link(1, 2, forwards_topology=False), make_link(2, 3)
+    foreign, ours = make_link(1, 2, is_tulle=False), make_link(2, 3)
     sync = _initial_sync(foreign, ours)
     sync.plan(foreign, at(0))
     assert sync.due(at(0)) == [foreign]

@@ -18,7 +18,7 @@ def _star(*peers: int, natives: bool = True) -> tuple[Stage, RecordingChannel, d
     """A stage with these neighbours, which know nobody but us, after everything was said."""
     channel = RecordingChannel(COLOURS)
     stage = Stage(channels=(channel,))
-    links = {peer: stage.meet(peer, forwards_topology=natives) for peer in peers}
+    links = {peer: stage.meet(peer, is_tulle=natives) for peer in peers}
     for peer, link in links.items():
         stage.tell(link, peer, summary(peer, 1, version=5))
     stage.pass_time(10)

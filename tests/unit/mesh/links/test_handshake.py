@@ -50,7 +50,7 @@ def test_reading_back() -> None:
     greeting = read_features(GOOD)
     assert (greeting.name, greeting.nickname, greeting.uid, greeting.conn_id) == (2, "h2", 1002, 123)
     assert (greeting.short_id, greeting.trusted, greeting.transports) == (77, False, ("fastdp", "sleeve"))
-    assert greeting.forwards_topology
+    assert greeting.is_tulle
     assert greeting.port == 6783
 
 
@@ -58,7 +58,7 @@ def test_what_may_be_missing() -> None:
     few = {key: GOOD[key] for key in ("PeerNameFlavour", "Name", "NickName", "UID", "ConnID")}
     greeting = read_features(few)
     assert (greeting.short_id, greeting.trusted, greeting.transports) == (None, False, ("sleeve",))
-    assert not greeting.forwards_topology
+    assert not greeting.is_tulle
     assert greeting.port is None
 
 

@@ -12,20 +12,20 @@ from tulle.mesh.wire_protocol import GossipMessage
 
 
 def test_a_burst_is_fine_and_a_flood_is_not() -> None:
-    appetite = InboundBudget()
-    appetite.spend("10.0.0.2", BURST_BYTES, 0.0)
+    budget = InboundBudget()
+    budget.spend("10.0.0.2", BURST_BYTES, 0.0)
     with pytest.raises(BadMessage, match="more gossip than"):
-        appetite.spend("10.0.0.2", 1000, 0.0)
-    appetite.spend("10.0.0.3", BURST_BYTES, 0.0)
-    appetite.spend("10.0.0.2", BYTES_PER_SECOND, 1.0)
+        budget.spend("10.0.0.2", 1000, 0.0)
+    budget.spend("10.0.0.3", BURST_BYTES, 0.0)
+    budget.spend("10.0.0.2", BYTES_PER_SECOND, 1.0)
 
 
 def test_what_is_remembered_of_hosts_is_bounded() -> None:
-    appetite = InboundBudget()
-    appetite.spend("10.0.0.2", BURST_BYTES, 0.0)
+    budget = InboundBudget()
+    budget.spend("10.0.0.2", BURST_BYTES, 0.0)
     for number in range(MAX_HOSTS):
-        appetite.spend(f"host {number}", 1, 0.0)
-    appetite.spend("10.0.0.2", BURST_BYTES, 0.0)
+        budget.spend(f"host {number}", 1, 0.0)
+    budget.spend("10.0.0.2", BURST_BYTES, 0.0)
 
 
 def test_a_new_connection_is_no_new_beginning() -> None:

@@ -51,7 +51,7 @@ def test_while_there_is_news_only_who_differs_twice_is_answered() -> None:
 
 def test_those_of_our_kind_are_sent_digests_and_others_complete_descriptions() -> None:
     stage = Stage()
-    natives, other = stage.meet(2), stage.meet(3, forwards_topology=False)
+    natives, other = stage.meet(2), stage.meet(3, is_tulle=False)
     stage.pass_time(10)
     stage.sent(natives)
     stage.sent(other)
@@ -75,7 +75,7 @@ def test_whoever_lacks_something_is_told_everything() -> None:
 
 def test_nobody_else_can_make_us_tell_everything() -> None:
     stage = Stage()
-    link = stage.meet(2, forwards_topology=False)
+    link = stage.meet(2, is_tulle=False)
     stage.pass_time(10)
     stage.sent(link)
     stage.give(link, GossipMessage(CHANNEL, TWO, b"anything"))

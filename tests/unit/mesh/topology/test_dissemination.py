@@ -13,10 +13,10 @@ from tulle.mesh.wire_protocol import BroadcastMessage, GossipMessage, Heartbeat
 from tulle.mesh.wire_protocol.weave.topology import encode_topology
 
 
-def _full(*peers: int, forwards_topology: bool = True) -> tuple[Stage, dict[int, LinkId]]:
+def _full(*peers: int, is_tulle: bool = True) -> tuple[Stage, dict[int, LinkId]]:
     """A stage with these neighbours, which list each other and us, after everything was said."""
     stage = Stage()
-    links = {peer: stage.meet(peer, forwards_topology=forwards_topology) for peer in peers}
+    links = {peer: stage.meet(peer, is_tulle=is_tulle) for peer in peers}
     for peer, link in links.items():
         others = [other for other in (1, *peers) if other != peer]
         stage.tell(link, peer, summary(peer, *others, version=5))
@@ -72,7 +72,7 @@ def test_news_goes_only_where_its_sender_does_not_reach() -> None:
 
 def test_news_from_another_kind_goes_to_all_of_ours() -> None:
     stage, links = _full(2, 3)
-    foreign = stage.meet(4, forwards_topology=False)
+    foreign = stage.meet(4, is_tulle=False)
     stage.pass_time(5)
     stage.sent(foreign)
     stage.tell(foreign, 4, summary(4, 1, 2, 3, version=7))
@@ -197,7 +197,7 @@ def test_newcomers_are_told_everything_but_their_own_neighbours() -> None:
 
 def test_newcomers_of_another_kind_are_told_everything_at_once() -> None:
     stage, _ = _full(2, 3)
-    newcomer = stage.meet(7, forwards_topology=False)
+    newcomer = stage.meet(7, is_tulle=False)
     assert set(stage.told(newcomer)) == {1, 2, 3, 7}
 
 
@@ -306,7 +306,7 @@ def test_a_large_topology_goes_in_several_messages() -> None:
     ]
     for start in range(0, 50, 10):
         stage.tell(links[2], 2, summary(2, 1, 100, version=6), *many[start : start + 10])
-    newcomer = stage.meet(7, forwards_topology=False)
+    newcomer = stage.meet(7, is_tulle=False)
     sizes = [len(m.payload) for m in stage.sent(newcomer) if isinstance(m, GossipMessage)]
     assert len(sizes) > 1
     assert max(sizes) < 1_000_000

@@ -141,7 +141,7 @@ def test_one_peer_is_described_once() -> None:
 
 def test_only_those_who_offer_it_are_told_in_the_short_form() -> None:
     stage = Stage()
-    ours, foreign = stage.meet(2), stage.meet(3, forwards_topology=False)
+    ours, foreign = stage.meet(2), stage.meet(3, is_tulle=False)
     stage.pass_time(1)
     channels = {
         link: {message.channel for message in stage.sent(link) if isinstance(message, GossipMessage)}

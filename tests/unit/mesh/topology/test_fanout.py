@@ -20,7 +20,7 @@ def _fanout(me: int, neighbours: dict[int, set[int]], foreign: frozenset[int] = 
     for number, (peer, others) in enumerate(sorted(neighbours.items()), 1):
         topology.merge([summary(peer, *sorted(others))])
         topology.connect(edge(peer))
-        link = make_link(number, peer, forwards_topology=peer not in foreign)
+        link = make_link(number, peer, is_tulle=peer not in foreign)
         links.add(link)
         links.mark_up(link)
     return Fanout(topology, Routes(topology.graph, PeerName(me)), links, Random(0))

@@ -24,7 +24,7 @@ class _Fixture:
         self.topology = Topology(summary(1, version=0))
         links = LinkTable()
         for peer, kind in enumerate(kinds, 2):
-            link = make_link(peer, peer, forwards_topology=kind)
+            link = make_link(peer, peer, is_tulle=kind)
             links.add(link)
             links.mark_up(link)
             self.topology.connect(edge(peer))

@@ -19,7 +19,7 @@ from tulle.runtimes.docker.client import (
     Event,
     Summary,
 )
-from tulle.runtimes.docker.events_and_restarts import Watch
+from tulle.runtimes.docker.events_and_restarts import EngineWatcher
 
 ID = "ab" * 32
 
@@ -101,7 +101,7 @@ def line(action: str, time: int) -> bytes:
 async def follow(engine: FakeEngine, heard: Heard) -> None:
     """Until enough was heard."""
     client = DockerClient(engine.path)
-    watch = Watch(client)
+    watch = EngineWatcher(client)
     watch.add(heard)
     await watch.start()
     try:
@@ -167,7 +167,7 @@ async def test_an_engine_that_hangs_is_noticed_and_comes_back(
     monkeypatch.setattr(engine_events, "RESPONSE_TIMEOUT", 0.05)
     async with FakeEngine(tmp_path) as fake:
         engine = DockerClient(fake.path)
-        watch = Watch(engine)
+        watch = EngineWatcher(engine)
         await watch.start()
         await until(lambda: watch.connected)
         fake.answers.clear()
@@ -184,7 +184,7 @@ async def test_a_restart_logs_no_warning_and_leaves_no_problem(
 ) -> None:
     async with FakeEngine(tmp_path) as stopping:
         engine = DockerClient(stopping.path)
-        watch = Watch(engine)
+        watch = EngineWatcher(engine)
         await watch.start()
         await until(lambda: watch.connected)
         await stopping.site.stop()
@@ -201,7 +201,7 @@ async def test_a_restart_logs_no_warning_and_leaves_no_problem(
 async def test_a_boot_logs_one_line_without_a_remedy(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "tulle")
     errors = [EngineStopped(), EngineUnreachable("docker.sock", "no answer in time", Kind.SILENT)]
-    watch = Watch(Mock(events=Mock(side_effect=errors)))
+    watch = EngineWatcher(Mock(events=Mock(side_effect=errors)))
     for error in errors:
         await watch._try_to_follow()
         assert watch.problem == str(error)

@@ -46,8 +46,8 @@ class Machine:
     """An engine, a kernel and a daemon. ``running`` has the address of each running container, by
     endpoint."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, chance: Random) -> None:
-        self.docker, self.chance = Docker(monkeypatch), chance
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, rng: Random) -> None:
+        self.docker, self.rng = Docker(monkeypatch), rng
         self.running: dict[str, str] = {}
         self.commands: list[asyncio.Task[None]] = []
         self.requests: list[asyncio.Task[dict[str, Any]]] = []
@@ -105,7 +105,7 @@ class Machine:
         return request.result()
 
     async def pause(self) -> None:
-        for _ in range(self.chance.randrange(4)):
+        for _ in range(self.rng.randrange(4)):
             await asyncio.sleep(0)
 
     def begin(self, command: Coroutine[Any, Any, None]) -> None:
@@ -121,7 +121,7 @@ class Machine:
             self.starting.discard(wanted)
 
     async def _start(self, wanted: str) -> None:
-        endpoint = self.chance.randbytes(32).hex()
+        endpoint = self.rng.randbytes(32).hex()
         try:
             address = (await self.call("IpamDriver.RequestAddress", PoolID=self.pool, Address=wanted))[
                 "Address"
@@ -183,20 +183,20 @@ class Machine:
 
 @pytest.mark.parametrize("seed", [*range(20), 104, 177])
 async def test_any_calls_with_cancellations_and_kills(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    chance = Random(seed)
-    machine = Machine(monkeypatch, chance)
+    rng = Random(seed)
+    machine = Machine(monkeypatch, rng)
     await machine.start_daemon()
     machine.pool = await machine.docker.network("n1", SUBNET)
     for _ in range(300):
-        step = chance.randrange(100)
+        step = rng.randrange(100)
         if step < 10:
-            machine.begin(machine.start_container(chance.choice(["", chance.choice(CHOSEN)])))
+            machine.begin(machine.start_container(rng.choice(["", rng.choice(CHOSEN)])))
         elif step < 17 and machine.running:
-            machine.stop_container(chance.choice(list(machine.running)))
+            machine.stop_container(rng.choice(list(machine.running)))
         elif step in (17, 18, 19):
-            machine.begin(machine.refuse_network(chance.choice(CHOSEN)))
+            machine.begin(machine.refuse_network(rng.choice(CHOSEN)))
         elif step in (20, 21) and machine.commands:  # Docker is killed, and forgets a command
-            chance.choice(machine.commands[-3:]).cancel()
+            rng.choice(machine.commands[-3:]).cancel()
         elif step == 22:
             await machine.kill_daemon()
         elif step in (23, 24, 25):
