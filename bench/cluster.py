@@ -1,11 +1,11 @@
 """What an idle host spends among 4 and 20 real daemons, and how long failover takes among 20."""
 
 from bench.growing_cluster import GrowingCluster
-from lab import Lab
+from lab import Lab, Mode
 
 
 def run() -> dict[str, dict[str, float]]:
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         cluster = GrowingCluster(lab)
         cluster.grow(4)
         small = cluster.idle()

@@ -19,7 +19,7 @@ import dns.message
 
 from bench.effort import effort
 from bench.rivals import docker_version, use_newest_docker
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import Engine
 from lab.lookups import EXTERNAL_NAME, add_name_server, use_name_server
 from lab.namespace import Namespace
@@ -55,7 +55,7 @@ class _Container(Namespace):
 def run() -> dict[str, Any]:
     """Medians for tulle and for the bridge; ``ratio`` is the median of the ratios of the turns."""
     use_newest_docker()
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         router, engine = add_name_server(lab), Engine(lab)
         router.ip(f"address add {_SLOW_SERVER}/24 dev eth0")
         router.start(sys.executable, "-c", _ANSWER_LATE)

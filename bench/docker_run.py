@@ -8,6 +8,7 @@ from bench.interleave import in_turns, median_ratio
 from bench.rivals import docker_version, use_newest_docker
 from lab.engines import Engine, joined_engines
 from lab.lab import Lab
+from lab.mode import Mode
 
 ROUNDS = effort(21, 2)
 rivals = docker_version
@@ -15,7 +16,7 @@ rivals = docker_version
 
 def run() -> dict[str, float]:
     use_newest_docker()
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         (engine,) = joined_engines(lab, 1)
         variants = {network: partial(_seconds, engine, network) for network in ("tulle", "bridge")}
         in_turns(variants, 1)  # warms the caches

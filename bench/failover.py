@@ -15,7 +15,7 @@ from contextlib import ExitStack, suppress
 
 from bench.effort import effort
 from bench.requirements import FAILURES
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.namespace import Namespace
 from lab.reach import Echo
 
@@ -195,7 +195,7 @@ def _serve_name(site: Container, name: str, cleanup: ExitStack) -> None:
 def run() -> dict[str, dict[str, list[float]]]:
     """The seconds of each round, by event and client: see ``Cluster.measure``."""
     found: dict[str, dict[str, list[float]]] = {}
-    with Lab() as lab, ExitStack() as cleanup:
+    with Lab(mode=Mode.BARE) as lab, ExitStack() as cleanup:
         cluster = Cluster(lab, cleanup)
         for event in EVENTS:
             for client, seconds in cluster.measure(event).items():

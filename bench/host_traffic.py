@@ -8,6 +8,7 @@ from bench.load import Ends, Load, Ratios, compile_load
 from bench.previous import previous_hosts
 from lab.host import Host
 from lab.lab import Lab
+from lab.mode import Mode
 from lab.wait import wait_until
 
 ROUNDS, MILLISECONDS = effort(100, 2), 20
@@ -15,7 +16,7 @@ ROUNDS, MILLISECONDS = effort(100, 2), 20
 
 def run() -> dict[str, Ratios]:
     """The ratios of each setup to hosts without tulle, and to the previous release."""
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         pairs: dict[str, Sequence[Host]] = {"bare": lab.make_hosts(2)}
         cases = {}
         for setup in ("containers", "forwarding"):

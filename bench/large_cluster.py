@@ -2,11 +2,11 @@
 
 from bench.effort import effort
 from bench.growing_cluster import GrowingCluster
-from lab import Lab
+from lab import Lab, Mode
 
 
 def run() -> dict[str, float]:
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         cluster = GrowingCluster(lab)
         cluster.grow(effort(100, 3))
         return cluster.idle() | cluster.failovers() | cluster.recovery()

@@ -5,6 +5,7 @@ from bench.load import Ends, Load, Ratios, compile_load
 from bench.rivals import docker_version, use_newest_docker
 from bench.swarm import NETWORKS, DockerContainer, swarm_with_tulle
 from lab.lab import Lab
+from lab.mode import Mode
 from lab.wait import wait_until
 
 ROUNDS, MILLISECONDS = effort(21, 2), 100
@@ -15,7 +16,7 @@ rivals = docker_version
 def run() -> dict[str, Ratios]:
     """``offloaded``: the wire carries packets of up to 64 KB. ``segmented``: of up to 1,500 bytes."""
     use_newest_docker()
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         engines = swarm_with_tulle(lab, 2)
         compared = {}
         for system, network in NETWORKS.items():

@@ -11,7 +11,7 @@ from bench import ROOT
 from bench.effort import effort
 from bench.load import Ends, Load, Ratios, compile_load
 from bench.rivals import use_kubernetes, version_of
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.kubernetes import Cluster
 from tulle.mtu import DEFAULT_MTU
 
@@ -34,7 +34,7 @@ def rivals() -> dict[str, str]:
 def run() -> Ratios:
     use_kubernetes()
     subprocess.run([sys.executable, ROOT / "scripts" / "build-image"], check=True)
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         cluster = Cluster(lab)
         trusted = '\n            - {name: TULLE_TRUSTED_SUBNETS, value: "10.99.0.0/24"}'
         manifest = cluster.prepare_tulle().replace("has a variable", "has a variable" + trusted)

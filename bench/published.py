@@ -15,6 +15,7 @@ from bench.swarm import DockerContainer
 from lab.engines import engines, joined_engines
 from lab.host import Host
 from lab.lab import Lab
+from lab.mode import Mode
 from lab.namespace import Namespace
 from lab.wait import wait_until
 
@@ -28,7 +29,7 @@ def run() -> dict[str, Ratios]:
     use_newest_docker()
     ratios = {}
     for set_up in (_on_own_host, _through_another_host):
-        with Lab() as lab:
+        with Lab(mode=Mode.BARE) as lab:
             load = Load(compile_load(lab.directory), ROUNDS, MILLISECONDS, set_up(lab, lab.host()))
             ratios |= load.against_each_rival()
     return ratios

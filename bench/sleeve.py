@@ -12,6 +12,7 @@ from bench.load import Ends, Load, Ratios, compile_load
 from bench.rivals import use_newest_wireguard_go, version_of
 from lab.host import Host
 from lab.lab import Lab
+from lab.mode import Mode
 from lab.namespace import run as command
 from lab.wait import wait_until
 
@@ -27,7 +28,7 @@ def rivals() -> dict[str, str]:
 
 def run() -> Ratios:
     use_newest_wireguard_go()
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         first, second = hosts = lab.make_hosts(2)
         for host in hosts:
             host.nft(_BLOCK_KERNEL_TRANSPORTS)

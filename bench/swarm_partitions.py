@@ -13,6 +13,7 @@ from bench.rivals import docker_version, use_newest_docker
 from bench.swarm import NETWORKS, swarm_with_tulle
 from lab.engines import Engine
 from lab.lab import Lab
+from lab.mode import Mode
 from lab.wait import wait_until
 
 TIMEOUT = 40
@@ -29,7 +30,7 @@ def run() -> dict[str, dict[str, dict[str, int]]]:
     """By situation and system, how many commands were tried and how many succeeded."""
     use_newest_docker()
     counts = {}
-    with Lab() as lab, ThreadPoolExecutor(6) as pool:
+    with Lab(mode=Mode.BARE) as lab, ThreadPoolExecutor(6) as pool:
         engines = swarm_with_tulle(lab, 3)
         for engine in engines:
             for system, network in NETWORKS.items():

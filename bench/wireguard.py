@@ -20,6 +20,7 @@ from bench.effort import SMOKE, effort
 from bench.load import Ends, Load, compile_load
 from lab.host import Host
 from lab.lab import Lab
+from lab.mode import Mode
 from lab.namespace import run as command
 from lab.wait import wait_until
 from tulle.host.wireguard.device import is_available
@@ -38,7 +39,7 @@ def run() -> dict[str, Any]:
 
 
 def _measure(program: Path) -> dict[str, Any]:
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         first, second = hosts = lab.cluster(2, *paths.PASSWORD)
         _manual_wireguard(hosts)
         for host in hosts:

@@ -14,6 +14,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
+from cluster_modes import mode_of
 from lab import Lab, machine, probe
 from smoke import SMOKE_TESTS
 from tulle.host import failures
@@ -60,7 +61,9 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    Lab.default_mode = mode_of(item.path)
     if item.get_closest_marker("netns") and (reason := machine.missing()):
         pytest.skip(reason)
 

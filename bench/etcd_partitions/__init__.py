@@ -13,6 +13,7 @@ from bench.results import NO_PARTITION
 from bench.rivals import version_of
 from lab.host import Host
 from lab.lab import Lab
+from lab.mode import Mode
 
 HOSTS, MEMBERS, ROUNDS = 5, 3, effort(2, 1)
 SITUATIONS = {
@@ -30,7 +31,7 @@ def rivals() -> dict[str, str]:
 def run() -> dict[str, dict[str, dict[str, int]]]:
     """By situation and system, how many operations were tried and how many succeeded."""
     counts = {}
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:
         hosts = lab.cluster(HOSTS, "--ipalloc-init", f"consensus={HOSTS}")
         with members(hosts[:MEMBERS]):
             networks = {

@@ -5,7 +5,7 @@ import json
 import pytest
 from test_upgrade import use_released
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, engines, joined_engines
 
 VERSION_0_7 = "28c36038"
@@ -44,6 +44,7 @@ def test_the_own_name_has_an_ipv4_address_from_the_start(joined: list[Engine]) -
 
 
 def test_existing_networks_keep_tulle0(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    lab.mode = Mode.ALWAYS_IPV6  # the old version has no other
     (engine,) = engines(lab, 1)
     with monkeypatch.context() as before:
         use_released(engine.host, VERSION_0_7, before)

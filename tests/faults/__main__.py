@@ -11,7 +11,7 @@ from faults.cluster import Cluster
 from faults.faults import FAULTS, SEPARATING, Fault, LostState
 from faults.relay_secrecy import check_relays
 from faults.site_outage import cut_off_site
-from lab import Lab
+from lab import Lab, Mode
 
 DAEMONS = 7
 SITE_OUTAGE_EVERY, RELAY_CHECK_EVERY = 4, 8
@@ -43,7 +43,7 @@ def campaign(seed: int, minutes: float, password: str, mesh: str) -> int:
         f"faults: seed {seed}, {minutes:g} minutes, {mesh} mesh, {'a' if password else 'no'} password",
         flush=True,
     )
-    with Lab() as lab, ExitStack() as cleanup:
+    with Lab(mode=Mode.BARE) as lab, ExitStack() as cleanup:
         cluster = Cluster(lab, rng, DAEMONS, password, is_partial_mesh=mesh == "partial")
         rounds = 0
         try:

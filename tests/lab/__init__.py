@@ -3,6 +3,7 @@
 from lab.container import Container, PingStream, receive_all
 from lab.host import Host
 from lab.lab import Lab, Router
+from lab.mode import Mode
 from lab.namespace import CommandFailed, Namespace, run
 from lab.switch import Switch
 from lab.wait import wait_until
@@ -12,6 +13,7 @@ __all__ = [
     "Container",
     "Host",
     "Lab",
+    "Mode",
     "Namespace",
     "PingStream",
     "Router",

@@ -7,7 +7,7 @@
 
 Such a host has mounts and a host name of its own: ``/run/docker`` (where plugins put their sockets),
 ``/run/containerd``, ``/etc/docker`` and ``/var/lib/docker`` are private to it, so that engines do not see
-each other. Everything else is the machine's, network namespaces in ``/run/netns`` included.
+each other, and so is ``/etc/resolv.conf``. Everything else is the machine's, ``/run/netns`` included.
 
 What the engines started ends with the lab, also after Ctrl-C and ``kill -9`` (see ``lab.reaper``).
 """
@@ -103,7 +103,8 @@ class EngineHost(Host):
         absent = [Path(place) for place in self.places if not os.path.exists(place)]
         parents = [str(place.parent) for place in absent if not place.is_relative_to("/run")]
         shadowed = sorted(filter(os.path.isdir, {*self.shadowed, *parents}))
-        lines = [line for directory in shadowed for line in self._shadow(directory)]
+        lines = [f"[ ! -e /etc/resolv.conf ] || mount --bind {self.resolv_conf} /etc/resolv.conf"]
+        lines += [line for directory in shadowed for line in self._shadow(directory)]
         for place in self.places:
             private = self.private(place)
             private.mkdir(parents=True)
@@ -157,6 +158,7 @@ class EngineHost(Host):
     def environment(self) -> dict[str, str]:
         """As any host's, and what Docker's programs need."""
         kept = super().environment()
+        del kept["TULLE_RESOLV_CONF"]  # it is mounted at the usual path
         return {
             **kept,
             "DOCKER_CONFIG": str(self.directory / "docker-config"),

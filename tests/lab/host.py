@@ -14,14 +14,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from lab.container import Container
+from lab.mode import PASSWORD, Mode
 from lab.namespace import CommandFailed, Namespace
 from lab.wait import freeze, wait_until
 
 if TYPE_CHECKING:
     from lab.lab import Lab
 
-EVERYWHERE = os.environ.get("LAB_PASSWORD", "")
-"""A password for the hosts of tests that give none, to run them over encrypted carriers."""
+ABSENT_NAME_SERVER = "10.254.0.53"
+"""In each host's resolv.conf, until a test writes another server there."""
+
+_CREDENTIAL_FLAGS = {"--password", "--password-file", "--invitation"}
 
 READY = 90
 """Seconds that a daemon may take to answer on a busy machine; the bench measures the real figure."""
@@ -50,6 +53,8 @@ class Host(Namespace):
         self.state = directory / "state"
         self.socket_path = directory / "tulle.sock"
         self.log = directory / "daemon.log"
+        self.resolv_conf = directory / "resolv.conf"
+        self.resolv_conf.write_text(f"nameserver {ABSENT_NAME_SERVER}\n")
         self.process: subprocess.Popen[str] | None = None
         self._arguments: tuple[str, ...] = ()
         self.further_addresses: list[IPv4Address | IPv6Address] = []
@@ -58,6 +63,10 @@ class Host(Namespace):
     def addresses(self) -> list[IPv4Address | IPv6Address]:
         """All addresses at which the others reach it."""
         return [self.address, *self.further_addresses]
+
+    @property
+    def mode(self) -> Mode:
+        return self.lab.mode
 
     @property
     def switch_port(self) -> str:
@@ -81,6 +90,7 @@ class Host(Namespace):
             **{name: value for name, value in os.environ.items() if not name.startswith(others)},
             "TULLE_SOCKET": str(self.socket_path),
             "TULLE_STATE_DIR": str(self.state),
+            "TULLE_RESOLV_CONF": str(self.resolv_conf),
             "DOCKER_HOST": f"unix://{self.docker_socket}",
         }
 
@@ -116,7 +126,7 @@ class Host(Namespace):
         """Start the daemon; arguments as for ``tulle launch``, host objects count as their addresses.
 
         It runs in the foreground of a process of ours, so that it can be killed by its pid. The nickname is
-        the host's short name.
+        the host's short name. The arguments take precedence over the lab's mode.
         """
         self.begin_launch(*arguments)
         if wait:
@@ -125,12 +135,23 @@ class Host(Namespace):
     def begin_launch(self, *arguments: object) -> None:
         assert self.process is None or self.process.poll() is not None, f"{self.short} has a daemon: stop it"
         words = [str(word.address) if isinstance(word, Host) else str(word) for word in arguments]
-        if EVERYWHERE and "--password" not in words:
-            words += ["--password", EVERYWHERE]
         self._arguments = tuple(words)
+        flags = {word.partition("=")[0] for word in words}
+        words += [f"{flag}={value}" for flag, value in self.mode.options().items() if flag not in flags]
+        if Mode.UNAUTHENTICATED not in self.mode and not flags & _CREDENTIAL_FLAGS:
+            self._provide_password()
         command = [*tulle_program(), "launch", "--foreground", "--nickname", self.short, *words]
         with self.log.open("a") as output:
             self.process = self.start(*command, output=output, env=self.environment())
+
+    def _provide_password(self) -> None:
+        """Before the first start, as ``tulle init`` and ``tulle join --password-file`` do."""
+        if (self.state / "tulle.db").exists():
+            return
+        self.state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = self.state / "password"
+        file.touch(mode=0o600)
+        file.write_text(f"{PASSWORD}\n")
 
     def relaunch(self) -> None:
         """Start the daemon again as it was started last."""

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from lab.container import Container
 from lab.host import Host
+from lab.mode import Mode
 from lab.namespace import Namespace, run
 from lab.reaper import Reaper
 from lab.switch import Pair, Switch
@@ -37,7 +38,11 @@ class Lab:
     All names start with ``prefix``. Whatever happens to this process, another (``Reaper``) removes it all.
     """
 
-    def __init__(self, prefix: str | None = None, families: str = "4") -> None:
+    default_mode = Mode.README
+    """Each test file has its own: see ``cluster_modes``."""
+
+    def __init__(self, prefix: str | None = None, families: str = "4", mode: Mode | None = None) -> None:
+        self.mode = self.default_mode if mode is None else mode
         self.families = families
         self.prefix = prefix or unique_prefix()
         self.directory = Path(tempfile.mkdtemp(prefix=f"tulle-lab-{self.prefix}"))
@@ -137,6 +142,8 @@ class Lab:
     def sees_all(host: Host, hosts: Sequence[Host]) -> bool:
         lines = host.view("connections").splitlines()
         established = [line for line in lines if " established " in f" {line} "]
+        if Mode.KERNEL_PATH in host.mode:
+            established = [line for line in established if {"fastdp", "wireguard"} & set(line.split())]
         missing = [
             other.short
             for other in hosts

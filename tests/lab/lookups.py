@@ -35,10 +35,8 @@ def add_name_server(lab: "Lab") -> Namespace:
 
 
 def use_name_server(host: EngineHost, server: str = NAME_SERVER) -> None:
-    """Give a host a default route and a resolv.conf of its own, before its engine and its daemon start."""
-    file = host.directory / "resolv.conf"
-    file.write_text(f"nameserver {server}\n")
-    host.run("mount", "--bind", file, "/etc/resolv.conf")
+    """Give a host a default route and a DNS server, before its engine and its daemon start."""
+    host.resolv_conf.write_text(f"nameserver {server}\n")
     host.ip(f"route add default via {NAME_SERVER}")
 
 

@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl, urlsplit
 from lab import Lab, run, wait_until
 from lab.container import Container
 from lab.echo import TCP, background, listen
+from lab.mode import Mode
 from lab.plugin_host import PluginHost
 
 _PORT = 6443
@@ -147,6 +148,7 @@ class _Request(BaseHTTPRequestHandler):
 class SmallNode(PluginHost):
     places = (*PluginHost.places, "/run/secrets")
     uses_cni = False
+    mode = Mode.BARE  # as in the manifest; the password is in a Secret
     api: ApiServer
     account: Path
 

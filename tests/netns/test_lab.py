@@ -91,3 +91,13 @@ def test_nothing_is_left_after_a_violent_end(end: str) -> None:
     prefix = done.stdout.strip()
     assert prefix, done.stderr
     wait_until(lambda: not names(prefix), 20, "the reaper has removed the namespaces")
+
+
+def test_the_default_is_the_cluster_of_the_readme(lab: Lab) -> None:
+    first, second = lab.cluster(2)
+    assert " encrypted " in second.view("connections")
+    assert "--invitation" in second.tulle("host", "invite")
+    web = first.container("web")
+    first.attach(web)
+    assert not web.run("ip", "-6", "address", "show", "scope", "global").stdout
+    wait_until(lambda: "no problems" in first.view("status"))
