@@ -1,6 +1,7 @@
 """The systemd unit: what it allows the daemon is enough, and the daemon tells systemd when it is ready."""
 
 import re
+import signal
 import socket
 from pathlib import Path
 
@@ -44,3 +45,26 @@ def test_the_unit_allows_enough_and_is_notified(lab: Lab) -> None:
         assert here.pings(one.tulle("expose").split()[0])
         one.tulle("stop")
         assert systemd.recv(100) == b"STOPPING=1"
+        assert one.process.wait(60) == 0
+
+
+def test_signals_do_not_look_like_a_stop_command(lab: Lab) -> None:
+    host = lab.host()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(lab.directory / "notify"))
+        systemd.settimeout(90)
+        launch_as_systemd_would(host, lab.directory / "notify")
+        wait_until(lambda: systemd.recv(100) == b"READY=1", 90)
+        host.process.send_signal(signal.SIGHUP)
+        wait_until(lambda: "SIGHUP is ignored" in host.log.read_text())
+        host.tulle("status")
+        host.process.terminate()
+        assert host.process.wait(60) == -signal.SIGTERM
+        assert systemd.recv(100) == b"STOPPING=1"
+
+
+def test_a_core_dump_gets_none_of_the_memory(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    process = Path(f"/proc/{host.process.pid}")
+    assert int((process / "coredump_filter").read_text(), 16) == 0
+    assert re.search(r"Max core file size +0 +0 ", (process / "limits").read_text())

@@ -90,10 +90,20 @@ def test_no_name_is_denied_during_an_upgrade_or_a_hang(debian_packages: tuple[Pa
         wait_until(lambda: service(machine, "NRestarts") == "1", 60, "systemd ends the daemon")
         clients.wait_for_answers()
 
+        machine.sh(f"kill -TERM {service(machine, 'MainPID')}")  # as earlyoom does
+        wait_until(lambda: service(machine, "NRestarts") == "2", 60, "systemd restarts the daemon")
+        clients.wait_for_answers()
+
+        wait_until(lambda: service(machine, "ActiveState") == "active", 60, "the daemon is ready")
+        machine.sh("tulle daemon stop")
+        wait_until(lambda: service(machine, "ActiveState") == "inactive", 60, "no restart is pending")
+        machine.sh("systemctl start tulle")
+
         machine.sh("systemctl stop tulle")  # it returns before systemd has closed the stored sockets
         wait_until(
             lambda: not machine.sh("ss -Hlntu 'sport = 5354 or sport = 6753'").stdout, what="no socket"
         )
+        assert service(machine, "Result") == "success"
 
 
 @pytest.mark.long

@@ -20,7 +20,9 @@ from tulle.daemon.notify import notify_failure, report_life
 from tulle.errors import NoCredentials, StorageError, UserError, shortage
 from tulle.host.checks import Check
 from tulle.host.client_limit import raise_file_limit
+from tulle.host.core_dumps import forbid_core_dumps
 from tulle.host.process_priority import raise_priority
+from tulle.host.service_manager import is_supervised
 from tulle.host.sleeve.event_loop import DirectLoop
 from tulle.host.threads import Workers
 
@@ -47,10 +49,11 @@ def main() -> int:
         logging.getLogger(library).setLevel(max(logging.INFO, logging.getLogger().level))
     faulthandler.enable()  # systemd kills a daemon that hangs with SIGABRT; then the log says where it was
     try:
+        forbid_core_dumps()
         raise_file_limit()
         raise_priority()
         with asyncio.Runner(loop_factory=DirectLoop) as runner:
-            runner.run(_run(options, background))
+            by_signal = runner.run(_run(options, background))
     except NoCredentials as error:
         _failed(str(error), background)
         return 2
@@ -63,6 +66,10 @@ def main() -> int:
         if lack := shortage(error):
             return _failed(f"the daemon cannot run: {lack}", background)
         return _failed(f"internal error; the daemon stops: {error!r}", background, error)
+    if by_signal and is_supervised():
+        # systemd restarts the daemon unless it has sent the signal itself. Status 0 would prevent that.
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTERM)
     return 0
 
 
@@ -92,7 +99,9 @@ def _set_up_logging(options: LaunchOptions, background: bool) -> None:
     logging.basicConfig(handlers=[handler], level=options.log_level.upper())
 
 
-async def _run(options: LaunchOptions, background: bool) -> None:
+async def _run(options: LaunchOptions, background: bool) -> bool:
+    """Returns whether a signal has stopped the daemon."""
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _ignore_hangup)
     _import_aiohttp()
     from tulle.daemon.startup import run_daemon
 
@@ -127,11 +136,16 @@ async def _run(options: LaunchOptions, background: bool) -> None:
         if background:
             raise UserError("the daemon was stopped during its start")
         logging.getLogger("tulle").info("stopped during the start")
-        return
+        return True
     if background and not daemon.done():
         _close_standard_streams()
-    await daemon
+    by_signal = await daemon
     life.cancel()
+    return by_signal
+
+
+def _ignore_hangup() -> None:
+    logging.getLogger("tulle").warning("SIGHUP is ignored; restart the daemon to apply changed settings")
 
 
 def _import_aiohttp() -> None:

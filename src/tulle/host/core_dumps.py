@@ -1,0 +1,16 @@
+"""Keeps the daemon's memory, which has the host key, the password and session keys, out of core dumps."""
+
+import logging
+import resource
+from pathlib import Path
+
+log = logging.getLogger(__name__)
+
+
+def forbid_core_dumps() -> None:
+    """The kernel ignores the size limit if it pipes dumps to a process such as apport, hence the filter."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    try:
+        Path("/proc/self/coredump_filter").write_text("0")
+    except OSError as error:  # a kernel without core dumps lacks the file
+        log.debug("the filter for core dumps cannot be set: %s", error)
