@@ -12,7 +12,6 @@ from lab.vpn_client import GatewayHost
 
 TABLES = {
     "inet tulle": ("input", ""),
-    "netdev tulle": ("answers", ""),
     "inet tulle-host": ("chosen", "containers"),
     "inet tulle-resolver": ("queries", ""),
     "inet tulle-clients": ("passing", ""),
@@ -30,8 +29,6 @@ DAMAGES = {
     "delete table": "delete table {table}",
 }
 """Fewer than the repairs after which an object is left alone."""
-UNNOTICED = {("netdev tulle", "replace rule")}
-"""Only the number of its rules is compared."""
 
 
 def listed(host: Host, table: str, kind: str) -> list[Any]:
@@ -65,7 +62,7 @@ def test_a_changed_table_is_restored(host: Host, damage: str) -> None:
     before, script = contents(host), []
     for table, (chain, the_set) in TABLES.items():
         handle = next(one["handle"] for one in listed(host, table, "rule") if one["chain"] == chain)
-        if (the_set or damage != "flush set") and (table, damage) not in UNNOTICED:
+        if the_set or damage != "flush set":
             script.append(DAMAGES[damage].format(table=table, chain=chain, set=the_set, handle=handle))
     host.nft("\n".join(script))
 

@@ -35,6 +35,7 @@ FRONT, BACK, INNER = (IPv4Interface(one).network for one in ADDRESSES.values())
 ROUTED = Routed.of([FRONT, BACK], [INNER])
 HERE, OUTSIDE = "2001:db8:7::1", "2001:db8:7::2"
 PORT = 5000
+IPV6_RECVERR = 25
 AT_ONCE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES)
 """The errors after which programs try the next address."""
 OTHERS = """
@@ -168,6 +169,32 @@ def test_programs_learn_at_once_that_a_host_lacks_an_ip_version(
     boxes["outside"].ip("address add 2001:db8:99::1/128 dev lo")
     host.ip(f"route add default via {OUTSIDE}")
     assert seen_source(boxes["front"], boxes["outside"], "2001:db8:99::1") == HERE
+
+
+@pytest.mark.parametrize("br_netfilter", [0, 1])
+def test_a_flow_without_a_route_gets_an_error_and_works_when_the_route_returns(
+    run: Run, host: Namespace, boxes: Boxes, br_netfilter: int
+) -> None:
+    for family in ("ip", "ip6"):
+        host.run("sysctl", "-qew", f"net.bridge.bridge-nf-call-{family}tables={br_netfilter}")
+    host.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1", "net.ipv4.conf.all.src_valid_mark=1")
+    host.nft("table inet ufw { chain input { type filter hook input priority 0; policy drop; }; }")
+    host.nft("add rule inet ufw input meta l4proto ipv6-icmp accept")
+    serve(run)
+    far = "2001:db8:99::1"
+    assert {error_of(boxes["front"], address) for address in ("198.51.100.1", far)} == {errno.ECONNREFUSED}
+    boxes["outside"].ip(f"address add {far}/128 dev lo")
+    with boxes["front"].socket(socket.AF_INET6) as client, boxes["outside"].socket(socket.AF_INET6) as server:
+        server.bind(("", PORT))
+        client.setsockopt(socket.IPPROTO_IPV6, IPV6_RECVERR, 1)
+        client.connect((far, PORT))
+        client.send(b"early")
+        with pytest.raises(OSError, match="Network is unreachable"):
+            client.recv(10)
+        host.ip(f"route add default via {OUTSIDE}")
+        client.settimeout(None)
+        client.send(b"late")
+        assert server.recv(10) == b"late"
 
 
 def advertise(router: Namespace) -> None:

@@ -10,11 +10,12 @@ import pytest
 
 from lab.container import Container as Space
 from lab.namespace import Namespace
+from lab.saved_firewall import assert_loads_at_boot
 from netns.support import MAC
 from tulle.core.containers import port_mappings as published_ports
 from tulle.core.requests import Published
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
-from tulle.host.firewall import missing_routes, nft
+from tulle.host.firewall import nft
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Gateway, Routed
 from tulle.host.firewall.nfnetlink import NftSocket
@@ -56,8 +57,7 @@ def test_the_rules_are_those_that_nft_makes(
     forwards = [Forward(Port("tcp", 443), REPLICAS, ANY[4])]
     forwards += [Forward(Port(protocol, 53), ipv4_only, ANY[4]) for protocol in ("tcp", "udp")]
     commands = [
-        *whole_table(config, PEERS, wanted),
-        *missing_routes.commands("tulle"),
+        *whole_table(config, PEERS, replace(wanted, can_reject=True)),
         *(one for version in ADDRESSES for one in published_ports.commands("tl1", version, ADDRESSES, PORTS)),
         *cluster_table(
             [rule for forward in forwards for rule in rules_of(forward)], (), spares_listeners=True
@@ -72,7 +72,8 @@ def test_the_rules_are_those_that_nft_makes(
     listed = [space.run("nft", "list", "ruleset").stdout for space in (host, other)]
     assert listed[0] == listed[1]
     assert "chain input" in listed[0]
-    assert "reject with icmpx no-route" in listed[0]
+    assert ("reject with icmpx no-route" in listed[0]) == (config.gateway is not None)
+    assert_loads_at_boot(host)
 
 
 MANY = Routed.of(

@@ -32,6 +32,7 @@ from tulle.host.firewall import nft, published_ports
 from tulle.host.firewall.forwarding import Forwarding, NoRouter
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
+from tulle.host.firewall.stale_tables import StaleTables
 from tulle.host.firewall.table import Firewall
 from tulle.host.full_tables import FullTables
 from tulle.host.netlink import interfaces, sysctl
@@ -149,6 +150,8 @@ class Kernel:
                 undo.push_async_callback(remove_bridge, bridge.name)
                 undo.push_async_callback(asyncio.to_thread, remove_wireguard, bridge.name)
                 undo.push_async_callback(remove_device, bridge.name)
+            stale_tables = await asyncio.to_thread(StaleTables, takes_over=bridge.adopted)
+            await asyncio.to_thread(stale_tables.remove)
             firewall = Firewall(plan.firewall)
             undo.push_async_callback(firewall.stop if bridge.adopted else firewall.remove)
             exposure = Exposure(bridge, firewall)
@@ -168,6 +171,7 @@ class Kernel:
         kernel = cls(plan, bridge, path, firewall, veths, exposure, sleeve, wireguard, wireguard_use)
         kernel.reannouncer.device = path.names.vxlan
         kernel.reannouncer.sources += [veths.announcements, exposure.announcements]
+        kernel.reconciler.add(stale_tables)
         await kernel.reconciler.adapt()
         kernel.reconciler.start()
         return kernel

@@ -32,6 +32,7 @@ from tulle.host.firewall import (
 from tulle.host.firewall.pods import remove_node_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
+from tulle.host.firewall.stale_tables import StaleTables
 from tulle.host.firewall.table import Firewall
 from tulle.host.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.netlink.links import list_links
@@ -110,6 +111,7 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     await remove_client_rules()
     await asyncio.to_thread(remove_node_tables)
     await asyncio.to_thread(node_routes.remove, bridge)
+    await asyncio.to_thread(StaleTables(takes_over=False).remove)
     await asyncio.to_thread(forwarding.turn_off)
 
 

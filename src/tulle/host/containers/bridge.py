@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from tulle.errors import UserError
-from tulle.host.firewall import marks, missing_routes
+from tulle.host.firewall import marks
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.interfaces import has_ipv6
@@ -128,7 +128,6 @@ def _ensure(config: BridgeConfig) -> Bridge:
         adopted = link is not None
         try:
             if link is None:
-                missing_routes.forget()
                 rtnl.send([_new_bridge(config)])
                 link = rtnl.get(netlink.get_link(config.name))
             _check_kind(link, config.name)
@@ -197,7 +196,6 @@ def _routing(bridge: str, addresses: Iterable[IPv4Address | IPv6Address]) -> Ite
     for address in addresses:
         yield Route(bridge, _EVERYTHING[address.version], RESOLVER_TABLE)
         yield _routing_rules(bridge, address)
-    yield missing_routes.RejectTable(bridge)
 
 
 def _both(resolver: IPv4Address, ipv6: bool) -> list[IPv4Address | IPv6Address]:
@@ -299,7 +297,6 @@ def _ruled_sources(rtnl: Rtnl) -> list[IPv4Address]:
 def _remove(name: str) -> None:
     with Rtnl() as rtnl:
         _remove_routing_rules(rtnl, name)
-        missing_routes.forget()
         link = rtnl.get(netlink.get_link(name))
         if link is not None:
             rtnl.send([netlink.delete_link(link["index"])])

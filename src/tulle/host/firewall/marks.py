@@ -39,6 +39,8 @@ program drops outgoing packets by default, also for the host's packets to contai
 """
 BRIDGED = 0x1010
 """For packets between containers, only while prerouting chains see them."""
+UNROUTABLE = 0x1011
+"""For packets of containers that are about to be rejected: see ``missing_routes``."""
 
 OTHER_BRIDGES = 6785
 """The routing table to other bridges of this host: see ``tulle.host.firewall.other_bridges``."""

@@ -4,77 +4,40 @@ A host can have IPv4 or IPv6 alone, and containers have a default route for both
 next address of a name as soon as they get an error. The kernel's own error does not arrive: it would need a
 route to the container, its number is limited, and a TCP socket ignores it in the first moment. So connections
 are reset.
+
+A reset needs that route too, and only packets from the gateway's address have it. So the packet is DNATed to
+that address, and refused there. It leaves no conntrack entry that could outlast the missing route. An
+ingress chain would need no route, but names the bridge, and then a saved ruleset does not load at boot.
 """
 
-import errno
-import logging
-from dataclasses import dataclass
-from typing import ClassVar
+from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.firewall import marks
+from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.expressions import ACCEPT, bits, field, match, meta, route
+from tulle.host.firewall.nft import Rule
 
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import Expression, bits, field, match, meta, route
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.netlink.requests import Rtnl
-
-_FAMILY, _TABLE = "netdev", "tulle"
 _SYN = 2
-_MISSING = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.EINVAL)
-"""The errors of a kernel that does not know the table's family or an expression."""
-_UNSUPPORTED: list[OSError] = []
-"""Such an error, after the first attempt."""
-
-log = logging.getLogger(__name__)
+_CLOSED_PORT = 0
+"""No process can listen on it, so TCP itself sends the reset. With ``br_netfilter``, the reset of a reject
+rule would skip the reverse translation."""
 
 
-@dataclass(frozen=True, slots=True)
-class RejectTable:
-    """The nftables table for packets from a bridge: a ``KernelObject``.
-
-    The rules need Linux 5.11 with ``CONFIG_NFT_REJECT_NETDEV``, which Debian 12 and 13 lack.
-    """
-
-    bridge: str
-    kind: ClassVar[str] = "firewall"
-
-    def __str__(self) -> str:
-        return f"the nftables table {_FAMILY} {_TABLE}"
-
-    def difference(self, rtnl: Rtnl) -> str:
-        table = OwnedTable(_TABLE, _FAMILY)  # a new one can only count the rules
-        table.expect(commands(self.bridge))
-        return "" if _UNSUPPORTED else table.difference()
-
-    def restore(self, rtnl: Rtnl) -> None:
-        try:
-            nft.apply_here(commands(self.bridge))
-        except OSError as error:
-            if error.errno not in _MISSING:
-                raise
-            _UNSUPPORTED.append(error)
-            log.debug("this kernel cannot reject packets in the nftables family netdev: %s", error.strerror)
-
-
-def forget() -> None:
-    """Remove the table. Blocking. Raises OSError."""
-    OwnedTable(_TABLE, _FAMILY).remove()
-
-
-def commands(bridge: str) -> list[nft.Command]:
-    """The commands that replace the table."""
-    chain = nft.Chain("answers", "ingress", device=bridge)
-    return nft.whole_table(_TABLE, [chain], [(chain.name, "", rule) for rule in _rules()], family=_FAMILY)
-
-
-def _rules() -> list[list[Expression]]:
-    to_host = match(meta("pkttype"), "host")
-    unreachable = [match(route("oif"), 0), match(route("type"), "local", "!=")]
-    begins = match(bits(field("tcp", "flags"), _SYN), _SYN)
-    return [
-        [to_host, begins, *unreachable, {"reject": {"type": "tcp reset"}}],
-        [
-            to_host,
-            match(meta("l4proto"), "tcp", "!="),
-            *unreachable,
-            {"reject": {"type": "icmpx", "expr": "no-route"}},
-        ],
-    ]
+def rules(gateway: Gateway, can_reject: bool) -> list[Rule]:
+    """Rules for the main table. Without ``can_reject``, only for TCP."""
+    from_bridge = match(meta("iifname"), gateway.bridge)
+    to_host = match(field("ether", "daddr"), gateway.mac)
+    unroutable = [from_bridge, to_host, match(route("oif"), 0), match(route("type"), "local", "!=")]
+    is_syn, is_not_tcp = match(bits(field("tcp", "flags"), _SYN), _SYN), match(meta("l4proto"), "tcp", "!=")
+    mark, is_marked = marks.give(marks.PACKET, marks.UNROUTABLE), marks.has(marks.PACKET, marks.UNROUTABLE)
+    to_closed_port = match(field("tcp", "dport"), _CLOSED_PORT)
+    for_host = marks.give(marks.PACKET, marks.FOR_HOST)
+    reject = {"reject": {"type": "icmpx", "expr": "no-route"}}
+    tcp: list[Rule] = [("input", "TCP without a route", [from_bridge, to_closed_port, for_host, ACCEPT])]
+    others: list[Rule] = [("input", "other packets without a route", [from_bridge, is_marked, reject])]
+    for version, family, address in (("ipv4", "ip", gateway.address), ("ipv6", "ip6", RESOLVER_6)):
+        of_version, target = match(meta("nfproto"), version), {"family": family, "addr": str(address)}
+        resetting = [of_version, is_syn, *unroutable, {"dnat": {**target, "port": _CLOSED_PORT}}]
+        rejecting = [of_version, is_not_tcp, *unroutable, mark, {"dnat": target}]
+        tcp.append(("unroutable", f"TCP over {version}", resetting))
+        others.append(("unroutable", f"other protocols over {version}", rejecting))
+    return [*tcp, *others] if can_reject else tcp

@@ -8,7 +8,7 @@ never read.
 import itertools
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from ipaddress import (
     IPv4Address,
     IPv4Network,
@@ -72,7 +72,7 @@ IPV4_PAIR = "ipv4_addr . ipv4_addr"
 """The type of a set whose members only its rules add."""
 
 _EXCLUSIVE = 0x200
-_HOOKS = {"ingress": 0, "prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
+_HOOKS = {"prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
 _TYPES = {
     "ipv4_addr": IPV4,
     IPV4_PAIR: IPV4._replace(number=IPV4.number << 6 | IPV4.number, length=2 * IPV4.length),
@@ -101,7 +101,6 @@ class Chain(NamedTuple):
     hook: str = ""
     kind: str = "filter"
     priority: int = 0
-    device: str = ""
 
 
 class Set(NamedTuple):
@@ -131,6 +130,17 @@ def exists(name: str, family: str = "inet") -> bool:
     """
     with NftSocket() as kernel:
         return kernel.has_table(FAMILIES[family], name)
+
+
+@cache
+def can_reject() -> bool:
+    """Whether the kernel has ``nft_reject_inet``. The trial changes nothing. Blocking. Raises OSError."""
+    name, rule = "tulle-reject-probe", ("probe", "", [{"reject": {"type": "icmpx", "expr": "no-route"}}])
+    try:
+        apply_here([*whole_table(name, [Chain("probe")], [rule]), *removal(name)])
+    except FileNotFoundError:
+        return False
+    return True
 
 
 def table_names(family: str = "") -> list[str]:
@@ -182,8 +192,8 @@ def contents(
     for nft_set in sets:
         added.append(("set", {"name": nft_set.name, "type": nft_set.kind, **nft_set.options}))
         added += [("element", {"name": nft_set.name, "elem": nft_set.elements})] if nft_set.elements else []
-    for chain, hook, kind, priority, device in chains:
-        base = {"hook": hook, "type": kind, "prio": priority} | ({"dev": device} if device else {})
+    for chain, hook, kind, priority in chains:
+        base = {"hook": hook, "type": kind, "prio": priority}
         if chain in used or not hook:
             added.append(("chain", {"name": chain} | (base if hook else {})))
     for chain, comment, expressions in rules:
@@ -289,7 +299,6 @@ def _chain(content: Command) -> bytes:
     if "hook" not in content:  # other chains jump to it
         return text(3, content["name"])
     place = number(1, _HOOKS[content["hook"]]) + number(2, content["prio"] & 0xFFFFFFFF)
-    place += text(3, content["dev"]) if "dev" in content else b""
     return text(3, content["name"]) + nested(4, place) + text(7, content["type"])
 
 

@@ -5,6 +5,8 @@ import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
+from weakref import WeakSet
 
 from tulle.host.firewall import nfnetlink, nft
 from tulle.host.firewall.nfnetlink import (
@@ -25,6 +27,23 @@ from tulle.host.reconcile.reconciler import Difference
 
 Addresses = Collection[IPv4Address | IPv6Address]
 _RULE_PLACE = nfnetlink.TABLE, nfnetlink.RULE_CHAIN, nfnetlink.RULE_HANDLE
+_owners: WeakSet["OwnedTable"] = WeakSet()
+_owners_lock = threading.Lock()
+
+
+class TableName(NamedTuple):
+    family: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"the nftables table {self.family} {self.name}"
+
+
+def tables_in_use() -> set[TableName]:
+    """The tables that this process maintains. Blocks while a table is written."""
+    with _owners_lock:
+        owners = list(_owners)
+    return {owner.full_name for owner in owners if owner.is_in_use()}
 
 
 class _Listing:
@@ -79,9 +98,16 @@ class OwnedTable:
         self._listing: _Listing | None = None
         self._compared = b""
         """The generation of the kernel's tables at the last comparison without a difference."""
+        self.full_name = TableName(family, name)
+        with _owners_lock:
+            _owners.add(self)
 
     def __str__(self) -> str:
-        return f"the nftables table {self._family} {self._name}"
+        return str(self.full_name)
+
+    def is_in_use(self) -> bool:
+        with self._lock:
+            return self._rules > 0
 
     def write(self, commands: Sequence[nft.Command]) -> None:
         """Replace the table (``nft.whole_table``) in one transaction. Without commands, remove it."""

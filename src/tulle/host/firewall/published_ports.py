@@ -20,7 +20,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import NamedTuple, TypeVar
 
@@ -195,7 +195,7 @@ class PublishedPortsTable:
         similar, before, after = _regrouped(self._similar, self.ports, ports)
         comments = dict(self._comments)
         outdated = [comments.pop(forward) for forward in before - after]
-        rules_for = partial(rules_of, refuses=_kernel_can_reject())
+        rules_for = partial(rules_of, refuses=nft.can_reject())
         new = {forward: rules_for(forward) for forward in sorted(after - before, key=_comment)}
         comments.update((forward, rules[0][1]) for forward, rules in new.items())
         if not ports:
@@ -306,17 +306,6 @@ def _forwards(similar: BackendsByPort) -> list[Forward]:
     first = min(similar)
     group = sorted((port.number, next(iter(targets)).port) for port, targets in similar.items())
     return [Forward(first, similar[first], ANY[4], tuple(group))]
-
-
-@cache
-def _kernel_can_reject() -> bool:
-    """Whether it has ``nft_reject_inet``. The trial changes nothing. Blocking. Raises OSError."""
-    name, rule = f"{TABLE}-probe", (_PORTS, "", [{"reject": _REFUSALS["udp"]}])
-    try:
-        nft.apply_here([*nft.whole_table(name, [nft.Chain(_PORTS)], [rule]), *nft.removal(name, "inet")])
-    except FileNotFoundError:
-        return False
-    return True
 
 
 def rules_of(forward: Forward, refuses: bool = True) -> list[nft.Rule]:

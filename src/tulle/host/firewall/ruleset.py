@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Network
 
 from tulle.host.containers.bridge import RESOLVER_6
-from tulle.host.firewall import after_dnat, marks, nft, pods
+from tulle.host.firewall import after_dnat, marks, missing_routes, nft, pods
 from tulle.host.firewall import default_gateway as gateway
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.early_exit import with_early_exits
@@ -85,7 +85,8 @@ class Wanted:
     ``uplinks``: bridges that connect to the underlay. ``others``: hosts that cannot distinguish masqueraded
     packets of containers from this host's own packets, so their ports are blocked here. ``drops_output``:
     another process drops outgoing packets by default. ``publishes``: connections to ports of this host go to
-    containers on any host. ``has_clients``: VPN clients enter through this host.
+    containers on any host. ``has_clients``: VPN clients enter through this host. ``can_reject``: the
+    kernel has ``nft_reject_inet``.
     """
 
     exposed: Sequence[Exposed] = ()
@@ -95,6 +96,7 @@ class Wanted:
     drops_output: bool = False
     publishes: bool = False
     has_clients: bool = False
+    can_reject: bool = False
 
 
 def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) -> list[Command]:
@@ -113,6 +115,7 @@ _CHAINS = (
     Chain("spoofed", "prerouting", "filter", -305),
     Chain("untracked", "output", "filter", -310),
     Chain("marked", "prerouting", "filter", -150),
+    Chain("unroutable", "prerouting", "nat", 300),
     Chain("translated", "prerouting", "filter", -99),
     Chain("before_routing", "prerouting", "filter", 300),
     Chain("answers", "output", "route", -150),
@@ -171,6 +174,7 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     return [
         *_bridged(config),
         *_spoofed(config),
+        *(missing_routes.rules(config.gateway, wanted.can_reject) if config.gateway is not None else ()),
         *(client_rules(config.wireguard, config.bridge) if config.wireguard and wanted.has_clients else ()),
         *wireguard_rules(config.wireguard, config.port),
         *_tunnels(config),

@@ -84,8 +84,11 @@ class Firewall:
                 self._peers, routed = await asyncio.to_thread(self._read_sets)
                 self._accepting.update(await asyncio.to_thread(foreign_chains.with_own_rules))
                 self._accepting.update(await legacy_iptables.differing_chains(None))
+                can_reject = await asyncio.to_thread(nft.can_reject)
             has_clients = await asyncio.to_thread(nft.exists, clients.TABLE)
-            self._wanted = Wanted(tuple(exposed), routed, publishes=publishes, has_clients=has_clients)
+            self._wanted = Wanted(
+                tuple(exposed), routed, publishes=publishes, has_clients=has_clients, can_reject=can_reject
+            )
             await self._load()
         routes = (ROUTES, IPV6_ROUTES)
         self._routes = Notifications(ROUTING, routes, lambda _: self._route_changed(), self._route_changed)

@@ -1,0 +1,58 @@
+"""Removes tables of tulle that a saved ruleset brings back, at boot or when the firewall is reloaded.
+
+A table that is in use is restored by its owner. The others have no owner that compares them, and would
+forward ports that are no longer published, to addresses that other containers have by now.
+"""
+
+import asyncio
+from fnmatch import fnmatchcase
+from functools import partial
+
+from tulle.host.firewall import nft
+from tulle.host.firewall.owned_table import OwnedTable, TableName, tables_in_use
+from tulle.host.reconcile.reconciler import Difference
+
+_OPTIONAL = {
+    "inet": ("tulle-clients", "tulle-host", "tulle-published", "tulle-resolver", "tulle-uplinks"),
+    "ip": ("tulle-migration", "tulle-nodes", "tulle-ports-*"),
+    "ip6": ("tulle-ports-*",),
+    "netdev": ("tulle",),
+}
+"""By family. Not all that begin with "tulle", because administrators may give their own tables such names."""
+_OBSOLETE = {TableName("netdev", "tulle")}
+"""Up to version 0.10, it had the rules of ``missing_routes``."""
+
+
+class StaleTables:
+    """A ``reconciler.Part``."""
+
+    def __init__(self, takes_over: bool) -> None:
+        """``takes_over``: a previous daemon has run since the boot. Its tables carry traffic, so they stay
+        until their owners have started. Blocking. Raises OSError."""
+        self._inherited = _present() - _OBSOLETE if takes_over else set()
+
+    def remove(self) -> None:
+        """Blocking. Raises OSError."""
+        for table in self._stale():
+            OwnedTable(table.name, table.family).remove()
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``."""
+        stale = await asyncio.to_thread(self._stale) if complete else ()
+        remove = partial(asyncio.to_thread, self.remove)
+        return [Difference("firewall", str(table), "was no longer in use", remove) for table in stale]
+
+    def _stale(self) -> set[TableName]:
+        used_before = tables_in_use()  # an owner may create or remove its table during the listing
+        present = _present()
+        self._inherited &= present
+        return present - self._inherited - used_before - tables_in_use()
+
+
+def _present() -> set[TableName]:
+    return {
+        TableName(family, name)
+        for family, patterns in _OPTIONAL.items()
+        for name in nft.table_names(family)
+        if any(fnmatchcase(name, pattern) for pattern in patterns)
+    }

@@ -1,0 +1,49 @@
+"""A ruleset that was saved with `nft list ruleset` loads at boot, and brings back nothing outdated."""
+
+from e2e.test_clients import closed_network
+from lab import Host, Lab, wait_until
+from lab.saved_firewall import assert_loads_at_boot
+from lab.vpn_client import GatewayHost
+
+OWN_FIREWALL = """table inet tulle-admin {
+    chain input {
+        type filter hook input priority 0; policy drop; iif lo accept; ct state established accept
+    }
+}"""
+FEATURES = {"tulle-clients", "tulle-published", "tulle-uplinks"}
+
+
+def tables(host: Host) -> set[str]:
+    return {line.split()[2] for line in host.run("nft", "list", "tables").stdout.splitlines()}
+
+
+def test_a_saved_ruleset_loads_and_is_replaced(lab: Lab) -> None:
+    """Also runs with a stock kernel, in a guest of scripts/test-kernels."""
+    (host,) = closed_network(lab, GatewayHost)
+    host.nft(OWN_FIREWALL)
+    host.ip("route add default via 10.99.0.254 table 100", f"rule add from {host.address} table 100")
+    for name in ("web1", "web2"):
+        host.attach(host.container(name), "--hostname", "web")
+    host.tulle("expose")
+    host.tulle("port", "add", "443", "web")
+    host.tulle("client", "add", "anna")
+    wait_until(lambda: tables(host) >= FEATURES, 120, "the tables of all features")
+    saved = assert_loads_at_boot(host)
+
+    booted = lab.host()  # which no longer has these features
+    booted.nft(saved)
+    booted.launch()
+    assert not tables(booted) & FEATURES
+    assert "masquerade" not in booted.run("nft", "list", "table", "inet", "tulle").stdout
+
+    booted.nft(f"flush ruleset\n{saved}")  # systemctl reload nftables
+    wait_until(lambda: not tables(booted) & FEATURES, 120, "the outdated tables are gone")
+    assert "tulle-admin" in tables(booted)
+
+
+def test_the_ingress_chain_of_version_0_10_is_removed(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    host.stop()
+    host.nft("table netdev tulle { chain answers { type filter hook ingress device tulle priority 0; }; }")
+    host.launch()
+    assert_loads_at_boot(host)
