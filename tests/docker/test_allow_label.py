@@ -32,7 +32,9 @@ def write_project(folder: Path) -> Path:
     text = re.sub(
         r"image: .*", lambda _: f"image: {IMAGE}\n    command: {command}\n    stop_signal: KILL", text
     )
+    text = text.replace('"shop:5432"', '"shop:5432, backup"')  # a rule for all ports, too
     folder.mkdir()
+    folder.joinpath(".env").write_text("DB_PASSWORD=unused\n")
     folder.joinpath("docker-compose.yaml").write_text(f'version: "3.5"\n{text}')
     return folder / "docker-compose.yaml"
 

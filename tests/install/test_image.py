@@ -12,7 +12,7 @@ from tulle import __version__
 
 ENGINES = {
     "docker": ("docker.io", "iptables", "ca-certificates"),
-    "podman": ("podman", "dbus"),
+    "podman": ("podman", "dbus", "openssl"),
 }
 IN_THE_LAB = {
     "docker": """
@@ -88,14 +88,19 @@ def test_one_command_starts_the_daemon(engine: str, image: Path, tmp_path: Path)
 
         def start(machine: Debian) -> None:
             peer = "" if machine is one else f" {one.address}"
-            machine.sh(run + peer)
+            # In a trusted subnet, the kernel forwards during the upgrade even without WireGuard.
+            machine.sh(f"{run} --trusted-subnets 10.99.0.0/16{peer}")
             wait_until(lambda: machine.sh(f"{tulle} status", check=False).returncode == 0, 60, "it answers")
 
+        one.sh(documented("Image")[0])
+        password = one.sh("cat /etc/tulle/password").stdout.strip()
+        two.sh(f"mkdir /etc/tulle; umask 077; echo {password} >/etc/tulle/password")
         for machine in (one, two):
             machine.sh(IN_THE_LAB[engine])
             machine.sh(f"{engine} load -i {machine.put(image)}")
             start(machine)
         connect_containers(one, two, tulle)
+        assert "Encryption: enabled" in two.sh(f"{tulle} status -v").stdout
 
         pings = Pings(two, tmp_path / "upgrade")
         for machine in (one, two):

@@ -43,6 +43,7 @@ class Project:
         (compose_file,) = re.findall(r"^```yaml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
         for machine, service in ((self.first, "db"), (self.second, "--no-deps web")):
             machine.write("shop/compose.yaml", compose_file.encode())
+            machine.write("shop/.env", b"DB_PASSWORD=unused\n")
             for name in ("compose.override.yaml", "services.sh"):
                 machine.write(f"shop/{name}", Path(__file__).with_name(name).read_bytes())
             machine.sh(f"cd shop; {readme_command(f'docker compose up -d {service}')} intruder; sync")

@@ -18,12 +18,17 @@ ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 LABELS = {published_ports.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
 MAX_GUIDE_WORDS = 1200
+"""Outside of code blocks, so that a guide can show its files and the output of its commands."""
 MAX_RELEASE_WORDS = 400
 MAX_README_LINES = 100
 
 
 def blocks(page: Path, language: str) -> list[str]:
     return re.findall(rf"^ *```{language}\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL)
+
+
+def prose(page: Path) -> str:
+    return re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
 
 
 def projects() -> list[Any]:
@@ -49,7 +54,7 @@ def test_guides_are_short() -> None:
     sections = [section for section in menu if not section.keys() & {"Reference", "Develop"}]
     guides = re.findall(r"\S+\.md", yaml.safe_dump(sections))
     assert "docker.md" in guides
-    words = {guide: len((ROOT / "docs" / guide).read_text().split()) for guide in guides}
+    words = {guide: len(prose(ROOT / "docs" / guide).split()) for guide in guides}
     assert {guide: count for guide, count in words.items() if count > MAX_GUIDE_WORDS} == {}
 
 
@@ -71,12 +76,23 @@ def test_postgres_examples_can_start() -> None:
     assert databases
     for database in databases:
         assert database["image"] == "postgres:17"
-        assert database["environment"]["POSTGRES_PASSWORD"]
+        assert database["environment"]["POSTGRES_PASSWORD"] == "${DB_PASSWORD:?}"
     commands = [line for page in PAGES for block in blocks(page, "sh") for line in block.splitlines()]
     for command in commands:
         if re.search(r"\brun\b.* postgres", command):
             assert " postgres:17" in command
             assert "POSTGRES_PASSWORD=" in command
+
+
+def test_examples_are_safe_on_a_public_server() -> None:
+    lines = [
+        line for page in PAGES for block in blocks(page, "(?:sh|yaml|console)") for line in block.splitlines()
+    ]
+    opening = [line for line in lines if re.search(r"tulle\.publish|port add| ports: |-addr | -p \d", line)]
+    assert opening
+    assert [line for line in opening if not re.search(r"127\.0\.0\.1:|open to everybody", line)] == []
+    # A literal password is public, and sudo drops an exported one.
+    assert [line for line in lines if re.search(r'PASSWORD(=|: )"?[\w.]|-e TULLE_PASSWORD\b', line)] == []
 
 
 def test_all_variables_labels_and_network_options_are_listed() -> None:
