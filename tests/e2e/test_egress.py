@@ -251,7 +251,7 @@ def test_a_gateway_goes_back_to_an_older_version(lab: Lab, servers: ExitStack) -
     old.upgraded = False
     old.relaunch()
     wait_until(lambda: "containers on h2 use no gateways" in warnings(new))
-    wait_until(lambda: "leave through h1 (h2: it needs version 0.6 and eBPF)" in warnings(new))
+    wait_until(lambda: "leave through h1 (h2: it runs a version before 0.6)" in warnings(new))
     leaves(here, FAR, new)
     assert "it runs a version before 0.6" in new.refuses("gateway", "--internet", "h2").stderr
     assert here.pings(address)

@@ -10,6 +10,8 @@ from lab import Container, Host, Lab, wait_until
 from lab.echo import is_open, serve
 from lab.host import tulle_program
 from lab.namespace import Namespace, run
+from problem_codes import provoked
+from tulle.problems import Code
 
 
 def create_namespace(namespace: Namespace, unshare: Sequence[str]) -> "subprocess.Popen[str]":
@@ -63,4 +65,13 @@ def test_it_joins_with_the_userspace_data_path(lab: Lab) -> None:
         serve(cleanup, web, 80)
         unprivileged.tulle("port", "add", "80", "web")
         wait_until(lambda: is_open(external, unprivileged.address, 80), what="the port is published")
+
+    assert "it has no eBPF" in ordinary.refuses("gateway", "add", "--internet", unprivileged.short).stderr
+    ordinary.tulle("gateway", "add", "--internet", ordinary.short)
+    wait_until(lambda: provoked(Code.HOST_TOO_OLD, ordinary.report()).count("eBPF is missing there") == 2)
+    assert "upgrade" not in ordinary.view("status")
+    unprivileged.tulle("network", "create", "shop")
+    isolated = f"netns:{unprivileged.container('isolated').name}"
+    refusal = unprivileged.refuses("container", "attach", "--network", "shop", isolated)
+    assert "use the shared network `tulle`" in refusal.stderr
     unprivileged.tulle("cluster", "leave")

@@ -16,7 +16,7 @@ from tulle.mesh.peername import PeerName, called, format_name, label
 from tulle.mesh.views import TargetState
 from tulle.node.host_states import HostState, HostStates
 from tulle.node.parts import Parts
-from tulle.node.versions import Capability, capabilities_of
+from tulle.node.versions import WITHOUT_EBPF, Capability, capabilities_of
 from tulle.resources.channel import Drain
 
 
@@ -54,6 +54,11 @@ class Host(msgspec.Struct, frozen=True):
     def label(self) -> str:
         """The peer ID and the host name."""
         return label(self.id, self.name)
+
+    @property
+    def lacks_ebpf(self) -> bool:
+        """Whether it has announced that. An upgrade of tulle does not help such a host."""
+        return self.version.endswith(WITHOUT_EBPF)
 
     def supports(self, capability: Capability) -> bool:
         return capability in self.capabilities

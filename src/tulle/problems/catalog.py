@@ -40,7 +40,7 @@ class Code(Enum):
         Severity.WARNING,
         "At its start, the daemon found its state damaged, missing, or written on another machine.",
         "Check that the networks and settings are complete, then restart the daemon to clear the message. On"
-        " a cloned machine, stop the daemon, remove the state directory and join again.",
+        " a cloned machine, run `tulle down`, `tulle cluster leave` and `tulle join`.",
     )
     SAFEGUARD_UNWRITABLE = (
         Severity.WARNING,
@@ -122,7 +122,7 @@ class Code(Enum):
     DAEMON_HUNG = (
         Severity.ERROR,
         "Another host accepts connections, but its daemon does not respond.",
-        "Restart the daemon there. systemd does that by itself after two minutes.",
+        "Restart the daemon there. systemd does that by itself after 15 s, or later under load.",
     )
     CONNECTION_DOWN = (
         Severity.WARNING,
@@ -142,12 +142,12 @@ class Code(Enum):
     PATH_BLOCKED = (
         Severity.ERROR,
         "Gossip reaches a host, but container traffic does not.",
-        "Allow UDP ports 6783 and 6784 between the hosts.",
+        "Allow UDP port 6783 between the hosts. Unencrypted traffic also uses UDP port 6784.",
     )
     TRANSPORT_DEGRADED = (
         Severity.WARNING,
         "A connection has fallen back to a slower transport.",
-        "`tulle status connections` shows why. Often UDP port 6784 is blocked.",
+        "`tulle status connections` shows why. For unencrypted traffic, UDP port 6784 is often blocked.",
     )
     PACKET_LOSS = (
         Severity.WARNING,
@@ -162,7 +162,7 @@ class Code(Enum):
     DUPLICATE_PEER_ID = (
         Severity.ERROR,
         "Two hosts have the same peer ID, usually because one is a clone.",
-        "On the clone, stop the daemon, remove the state directory and join again.",
+        "On the clone, run `tulle down`, `tulle cluster leave` and `tulle join`.",
     )
     HOST_INCOMPATIBLE = (
         Severity.ERROR,
@@ -173,7 +173,8 @@ class Code(Enum):
     HOST_TOO_OLD = (
         Severity.WARNING,
         "A host lacks the version, or the eBPF support, that a published port or egress gateway needs.",
-        "Run `tulle host upgrade`.",
+        "For an old version, run `tulle host upgrade`. If eBPF is missing, an upgrade does not help:"
+        " `tulle status -v` on that host says why.",
     )
 
     # -- Membership -----------------------------------------------------------------------------------------

@@ -39,7 +39,11 @@ class AntiSpoofing:
                     raise
                 report_unprotected(endpoint, error)
         elif network.isolated:
-            raise UserError(f"this host cannot isolate the network {network.name}: {path.reason}", 503)
+            raise UserError(
+                f"this host cannot isolate the network {network.name}: {path.reason}. Without eBPF, use the"
+                " shared network `tulle` instead; allow rules are not enforced on this host",
+                503,
+            )
 
     def changed(self, change: Change) -> None:
         """Let a container with several interfaces on the shared network use all its addresses on each.

@@ -162,8 +162,8 @@ class EgressGateways:
         host = self._hosts.find(text)
         if self._hosts.is_able(host) is False:
             raise UserError(
-                f"{self._hosts.name(host)} cannot be a gateway for other hosts: it runs a version before 0.6,"
-                " or has no eBPF"
+                f"{self._hosts.name(host)} cannot be a gateway for other hosts:"
+                f" {self._hosts.why_unable(host)}"
             )
         return host
 
@@ -348,7 +348,7 @@ class EgressGateways:
 
     def _host_problem(self, gateway: Gateway, host: PeerName) -> str:
         if self._hosts.is_able(host) is False:
-            return "it needs version 0.6 and eBPF"
+            return self._hosts.why_unable(host)
         return {
             Health.WORKS: "",
             Health.DRAINED: "it is drained",

@@ -7,6 +7,7 @@ import math
 from collections.abc import Mapping
 from ipaddress import IPv4Network
 
+from tulle.core.limited_hosts import limited_host_problems
 from tulle.core.node.runner import now
 from tulle.datapath.tables import ShortId
 from tulle.errors import UserError
@@ -16,6 +17,7 @@ from tulle.node.host_states import HostState
 from tulle.node.hosts import Role
 from tulle.node.node import Node
 from tulle.node.versions import Capability
+from tulle.problems import Problem
 
 VERSION_TIMEOUT = 10.0
 """Seconds in which a new host announces its version, unless it is too old for that."""
@@ -97,11 +99,21 @@ class GatewayHosts:
         known = self._node.hosts[host]
         return known.supports(Capability.EGRESS_GATEWAYS) if known.version else None
 
-    def unable(self) -> list[str]:
+    def why_unable(self, host: PeerName) -> str:
+        """For a host that is not able."""
+        return "it has no eBPF" if self._node.hosts[host].lacks_ebpf else "it runs a version before 0.6"
+
+    def problems(self) -> list[Problem]:
         """The connected hosts whose containers cannot use the gateways of others."""
-        connected, mono = self._node.hosts.connected(), now().mono
+        connected, mono = sorted(self._node.hosts.connected(), key=self.name), now().mono
         old = [host for host, since in self._without_version.items() if mono > since + VERSION_TIMEOUT]
-        return sorted(self.name(host) for host in connected if host in old or self.is_able(host) is False)
+        return limited_host_problems(
+            [self._node.hosts[host] for host in connected if host in old or self.is_able(host) is False],
+            lambda hosts: (
+                f"containers on {', '.join(self.name(host.id) for host in hosts)} use no gateways and reach"
+                " no clients, and leave through their own host"
+            ),
+        )
 
     def name(self, host: PeerName) -> str:
         """The host's name for messages."""

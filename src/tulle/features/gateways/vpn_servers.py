@@ -122,7 +122,7 @@ class VpnServers:
     def problem(self, members: MembersChannel, host: PeerName) -> str:
         """Why a client cannot use this gateway now; "" if it can."""
         if self._hosts.is_able(host) is False:
-            return "it needs version 0.6 and eBPF"
+            return self._hosts.why_unable(host)
         if not self._hosts.is_reachable(host):
             return "it cannot be reached"
         is_off = host == self._hosts.me and self._kernel.wireguard is None

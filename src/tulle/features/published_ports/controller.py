@@ -14,6 +14,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 import msgspec
 
+from tulle.core.limited_hosts import limited_host_problems
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
@@ -410,16 +411,12 @@ class PublishedPortsController:
         return limited(problems, _MAX_SHOWN, "published ports have problems", "`tulle port ls` lists all")
 
     def _hosts_left_out(self) -> list[Problem]:
-        unable = [host.label for host in self._node.hosts.lacking(Capability.PUBLISHED_PORTS)]
-        if not unable:
-            return []
-        hosts = some_of(unable)
-        return [
-            Problem(
-                Code.HOST_TOO_OLD,
-                f"published ports leave out {hosts} and the containers there: they need tulle 0.6, with eBPF",
-            )
-        ]
+        return limited_host_problems(
+            self._node.hosts.lacking(Capability.PUBLISHED_PORTS),
+            lambda hosts: (
+                f"published ports leave out {some_of(host.label for host in hosts)} and the containers there"
+            ),
+        )
 
     def changed(self) -> None:
         """Names or settings may have changed."""
