@@ -5,6 +5,7 @@ from typing import Any
 
 import click
 
+from tulle.cli.command_tree import RULE_HELP
 from tulle.cli.completion import complete_containers
 from tulle.cli.session import (
     Session,
@@ -20,10 +21,7 @@ from tulle.cli.session import (
 from tulle.resources.policy import NOBODY, parse_rules
 
 
-@click.command(
-    epilog="A RULE is WHO or WHO:PORT. WHO is the DNS name of containers on the same network, an address, a"
-    " subnet, or `outside`. PORT is 5432, 53/udp or 8000-8010. The rule `nobody` removes all others."
-)
+@click.command(epilog=RULE_HELP)
 @click.option("--remove", is_flag=True, help="Remove these rules.")
 @click.option("--reset", is_flag=True, help="Go back to the rules of its label, or to none.")
 @click.option(

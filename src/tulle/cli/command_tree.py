@@ -11,6 +11,10 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 _SOCKET, _BOTH = ("socket",), ("socket", "state_dir")
+RULE_HELP = (
+    "A RULE is WHO or WHO:PORT. WHO is the DNS name of containers on the same network, an address, a subnet,"
+    " or `outside`. PORT is 5432, 53/udp or 8000-8010. The rule `nobody` removes all others."
+)
 
 
 class Entry(NamedTuple):
@@ -90,7 +94,8 @@ _PORT = {
         required=("port", "container"),
         help="Publish a PORT on all hosts. Connections go to the containers called NAME, on any host.\n\n"
         "PORT is written as for `docker run -p`: 443, 443:8080, 53/udp, 10000-10100/udp or"
-        " 127.0.0.1:8080:80. Containers can also publish ports with the label tulle.publish.",
+        " 127.0.0.1:8080:80. Containers can also publish ports with the label tulle.publish.\n\nWithout an"
+        " address, the port is open to everybody, even if ufw denies it.",
     ),
     "rm": Entry(
         "publishing:publish",
@@ -119,7 +124,8 @@ _POLICY = {
         only=("container", "rules", "as_json"),
         required=("container", "rules"),
         help="Allow connections to a CONTAINER on this host. Once it has allow rules, all others are denied."
-        "\n\nThe rules last until the container is removed. The label tulle.allow sets them permanently.",
+        "\n\nThe rules last until the container is removed. The label tulle.allow sets them permanently."
+        f"\n\n{RULE_HELP}",
     ),
     "rm": Entry(
         "allow:allow",
@@ -128,7 +134,8 @@ _POLICY = {
         fixed={"remove": True},
         only=("container", "rules", "as_json"),
         required=("container", "rules"),
-        help="Remove allow rules from a CONTAINER on this host. Established TCP connections stay open.",
+        help="Remove allow rules from a CONTAINER on this host. Established TCP connections stay open."
+        f"\n\n{RULE_HELP}",
     ),
     "reset": Entry(
         "allow:allow",
@@ -182,10 +189,11 @@ _PROXY = {
 
 SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
     "Get started": {
-        "init": Entry("init:init", "Start an encrypted cluster on this host.", "", _BOTH),
+        "init": Entry(
+            "init:init", "Start an encrypted cluster on this host.", "--container-ipv6 on-request", _BOTH
+        ),
         "join": Entry("joining:join", "Join a cluster.", "--invitation TOKEN 192.0.2.1", _BOTH),
         "status": Entry("status:status", "Show a summary, and problems with their remedies.", "connections"),
-        "ps": Entry("status:ps", "List the containers on this host.", "web"),
         "trace": Entry("trace:trace", "Test whether A reaches B, and show what blocks it.", "web db:5432"),
         "map": Entry("map:show_map", "Show the cluster in the browser."),
         "top": Entry("top:top", "Show the current traffic between containers.", "--once"),
@@ -224,6 +232,7 @@ SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
     },
     "Other": {
         "report": Entry("status:report", "Print the complete state as JSON.", "-f '{{.Router.Name}}'"),
+        "ps": Entry("status:ps", "List the containers on this host, for scripts.", "web"),
         "simulate": Entry("simulate:simulate", "Simulate clusters with failures.", "--list", ()),
         "version": Entry("status:version", "Print the versions of all hosts.", "--json"),
         "completion": Entry("completion:completion", "Print the script for shell completion.", "bash", ()),

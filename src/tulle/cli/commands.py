@@ -23,6 +23,12 @@ from tulle.cli.session import Session, add_common_options, common_option, say
 from tulle.cli.weave_commands import REMOVED, ignored_command
 
 _HELP_OPTIONS = ["--help", "-h"]
+_FIRST_STEPS = """\b
+A cluster of two hosts:
+  {tulle} init --container-ipv6 on-request
+  {tulle} host add root@192.0.2.7
+
+`{tulle} help COMMAND` explains a command, with an example."""
 _NOT_FOR_WEAVE = {"host", "cluster", "container", "port", "policy", "dns", "daemon", "proxy", "up", "down"}
 """As ``weave``, the help lists the flat spellings instead of these."""
 
@@ -83,7 +89,7 @@ class Cli(_Table):
             "",
             name=personality.command,
             help="An encrypted overlay network with DNS service discovery for containers on many hosts.",
-            epilog=f"`{personality.command} help COMMAND` explains a command, with an example.",
+            epilog=_FIRST_STEPS.format(tulle=personality.command),
             context_settings={"help_option_names": _HELP_OPTIONS, "max_content_width": 100},
             params=[common_option(field, personality) for field in ("socket", "state_dir")],
         )
@@ -168,7 +174,8 @@ def _load(name: str, entry: Entry, personality: Personality) -> click.Command:
     command = copy.copy(implementation)
     command.name = name.rpartition(" ")[2]
     command.help = entry.help or implementation.help
-    command.epilog = "\n\n".join(filter(None, [implementation.epilog, _example(name, entry, personality)]))
+    epilog = None if entry.help else implementation.epilog
+    command.epilog = "\n\n".join(filter(None, [epilog, _example(name, entry, personality)]))
     command.params = [
         _required(param) if param.name in entry.required else param
         for param in implementation.params

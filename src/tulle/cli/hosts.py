@@ -50,15 +50,15 @@ _SSH_OPTIONS = click.option(
     help="Install this package, instead of the one from which this host was installed. Hosts of another"
     " architecture or package format get their package from the same directory.",
 )
-@click.argument("hosts", nargs=-1, required=True, metavar="HOST...")
+@click.argument("hosts", nargs=-1, required=True, metavar="SSH_TARGET...")
 @json_option()
 @pass_session
 def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bool) -> int:
     """Install tulle on more hosts over SSH, and admit them to the cluster.
 
-    Each HOST is what you give to `ssh`: root, or a user who may use `sudo`. The new host gets this host's
-    version and cluster-wide options, and needs no internet access. If it does not connect, the installation
-    is undone.
+    Each SSH_TARGET is what you give to `ssh`: root, or a user who may use `sudo`. The new host gets this
+    host's version and cluster-wide options, and needs no internet access. If it does not connect, the
+    installation is undone.
 
     A host that is already connected is left alone, or upgraded if its version is older.
     """
@@ -88,15 +88,15 @@ def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bo
 
 @click.command()
 @_SSH_OPTIONS
-@click.argument("targets", nargs=-1, required=True, metavar="[FILE] [HOST...]")
+@click.argument("targets", nargs=-1, required=True, metavar="[FILE] [SSH_TARGET...]")
 @json_option()
 @pass_session
 def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
     """Install another version, one host after the other. Containers stay connected.
 
-    FILE is a package, which is installed on this host first. Without it, the HOSTs get this host's version.
-    Each HOST is written as for `host add`. The command waits until each host has reconnected. It stops at the
-    first host that does not, and says how to roll that host back.
+    FILE is a package, which is installed on this host first. Without it, the others get this host's version.
+    Each SSH_TARGET is written as for `host add`. The command waits until each host has reconnected. It stops
+    at the first host that does not, and says how to roll that host back.
     """
     from tulle.deploy.ssh import Shell
     from tulle.deploy.survey import survey

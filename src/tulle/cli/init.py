@@ -64,8 +64,8 @@ def _start(
         )
     if password.exists():
         raise UserError(
-            f"{password} is the password of a cluster: `tulle join PEER` joins that cluster; for a new one,"
-            " remove the file first"
+            f"{password} is the password of a cluster: `tulle join ADDRESS` joins that cluster; for a new"
+            " one, remove the file first"
         )
     if safeguards.is_encrypted(session.state_dir):
         raise UserError(service.lost_state(session.state_dir))

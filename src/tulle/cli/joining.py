@@ -39,7 +39,7 @@ RESTART_TIMEOUT = 60.0
 )
 @click.option("--password-file", metavar="FILE", help="The cluster's password instead; -: standard input.")
 @shared_options
-@click.argument("peers", nargs=-1, type=PEER, required=True, metavar="PEER...")
+@click.argument("peers", nargs=-1, type=PEER, required=True, metavar="ADDRESS...")
 @if_needed_option()
 @json_option()
 @click.pass_context
@@ -53,7 +53,9 @@ def join(
     as_json: bool,
     **shared: str | None,
 ) -> None:
-    """Join the cluster of a PEER, which is HOST or HOST:PORT. `host invite` prints the complete command.
+    """Join the cluster of the host at ADDRESS. `host invite` prints the complete command.
+
+    ADDRESS is an IP address or a DNS name, with an optional :PORT.
 
     On a new host, this starts the service. A host that already runs alone moves to the other cluster: its
     containers stay connected and keep their DNS names and networks. They also keep their addresses, unless

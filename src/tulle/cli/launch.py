@@ -44,7 +44,7 @@ class Launch(click.Command):
 
 def launch(personality: Personality) -> click.Command:
     """The command, with the defaults for an executable name."""
-    peers = click.Argument(["peers"], nargs=-1, metavar="[PEER...]")
+    peers = click.Argument(["peers"], nargs=-1, metavar="[ADDRESS...]")
     password_file = click.Option(
         ["--password-file"],
         metavar="FILE",
@@ -74,8 +74,9 @@ def launch(personality: Personality) -> click.Command:
             *unsupported_options(),
         ],
         help=(
-            "Start the daemon without a service, for example under another supervisor.\n\nEach PEER is HOST"
-            " or HOST:PORT of a host in the cluster; one is enough, the daemon finds the others. The"
+            "Start the daemon without a service, for example under another supervisor.\n\nEach ADDRESS is an"
+            " IP address or DNS name of a host in the cluster, with an optional :PORT. One is enough:"
+            " the daemon finds the others. The"
             " command returns when the daemon is ready.\n\nStart a new host with `init` or `join` first, or"
             " give it --password-file or --invitation. Otherwise its cluster is unauthenticated and"
             " unencrypted.\n\nMost options can also be set"
@@ -214,4 +215,4 @@ def _origin(ctx: click.Context, flag: str, personality: Personality) -> str:
     """The flag or environment variable that the user set."""
     if ctx.get_parameter_source(flag) is click.core.ParameterSource.ENVIRONMENT:
         return f"{personality.environment}_{flag.upper()}"
-    return "PEER" if flag == "peers" else "--" + flag.replace("_", "-")
+    return "ADDRESS" if flag == "peers" else "--" + flag.replace("_", "-")

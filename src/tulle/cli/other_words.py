@@ -93,7 +93,7 @@ def _option_hint(ctx: click.Context, option: str) -> str:
     """Where an option belongs that users of other tools give to this command; "" if that is not known."""
     if ctx.info_name in ("up", "init", "join", "enable"):
         if option in ("--authkey", "--auth-key", "--setup-key", "--token", "--invitation"):
-            return "`tulle join --invitation TOKEN PEER` uses a join token"
+            return "`tulle join --invitation TOKEN ADDRESS` uses a join token"
         if option != "--password" and any(option == flag.spelling for flag in FLAGS):
             return f"`tulle set {option}` changes that option, before or after this command"
     if option in ("--format", "--output", "-o") and any(

@@ -35,7 +35,7 @@ from tulle.mesh.peername import called
 
 def _check_peer(text: str) -> None:
     if JOIN_TOKEN.search(text):
-        raise UserError("a join token is not a peer; write `tulle join --invitation TOKEN PEER`")
+        raise UserError("a join token is not a peer; write `tulle join --invitation TOKEN ADDRESS`")
     check_target(text)
 
 
@@ -47,11 +47,11 @@ CONNECT_TIMEOUT = 6.0
 
 @click.command()
 @click.option("--replace", is_flag=True, help="Forget all other peers.")
-@click.argument("peers", nargs=-1, type=PEER, metavar="PEER...")
+@click.argument("peers", nargs=-1, type=PEER, metavar="ADDRESS...")
 @json_option()
 @pass_session
 def connect(session: Session, replace: bool, peers: tuple[str, ...], as_json: bool) -> None:
-    """Connect to more hosts. Each PEER is HOST or HOST:PORT.
+    """Connect to more hosts. Each ADDRESS is an IP address or a DNS name, with an optional :PORT.
 
     The command waits some seconds, and lists those that are unreachable. If a host has several addresses, the
     address given here is preferred while it works.
@@ -141,11 +141,11 @@ def _is_at(connection: dict[str, Any], hosts: set[str], port: int | None) -> boo
 
 @click.command()
 @click.option("--key", is_flag=True, help="Forget the keys of these hosts, given by host name or peer ID.")
-@click.argument("peers", nargs=-1, required=True, metavar="PEER...")
+@click.argument("peers", nargs=-1, required=True, metavar="ADDRESS...")
 @json_option()
 @pass_session
 def forget(session: Session, key: bool, peers: tuple[str, ...], as_json: bool) -> None:
-    """Stop connecting to hosts. Each PEER is written as for `host connect`.
+    """Stop connecting to hosts. Each ADDRESS is written as for `host connect`.
 
     Open connections stay open. The other host connects again when it restarts, unless you run `cluster leave`
     on it.
@@ -184,15 +184,15 @@ def _known_targets(client: Client) -> set[str]:
 @click.option(
     "--unreachable-for",
     metavar="DURATION",
-    help="Instead of PEER: all hosts that have been unreachable for this long, such as 30m, 1h or 7d.",
+    help="Instead of HOST: all hosts that have been unreachable for this long, such as 30m, 1h or 7d.",
 )
-@click.argument("peers", nargs=-1, metavar="PEER...")
+@click.argument("peers", nargs=-1, metavar="HOST...")
 @json_option()
 @pass_session
 def rmpeer(
     session: Session, force: bool, unreachable_for: str | None, peers: tuple[str, ...], as_json: bool
 ) -> None:
-    """Free the addresses of hosts that no longer exist. Each PEER is a host name or a peer ID.
+    """Free the addresses of hosts that no longer exist. Each HOST is a host name or a peer ID.
 
     To remove a host that still works, run `cluster leave` on it instead.
 
@@ -206,7 +206,7 @@ def rmpeer(
         _remove_unreachable(session.client, checked(parse_duration, unreachable_for), force, as_json)
         return
     if not peers:
-        raise click.UsageError("Missing argument 'PEER...'; or use --unreachable-for")
+        raise click.UsageError("Missing argument 'HOST...'; or use --unreachable-for")
     if "" in peers:
         raise click.UsageError("a host has an empty name; `status ipam` lists all with their names")
     check = force and len(peers) > 1 and session.personality is not WEAVE

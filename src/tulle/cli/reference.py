@@ -61,7 +61,7 @@ The commands of earlier versions keep their meaning, exit status and machine-rea
 
 | Earlier spelling | Current spelling |
 |---|---|
-| `enable [OPTIONS] [PEER...]` | `join` on a new host, `set` for options, `up` to start. On a new host \
+| `enable [OPTIONS] [ADDRESS...]` | `join` on a new host, `set` for options, `up` to start. On a new host \
 without a join token or a password, `enable` starts an unauthenticated cluster |
 | `invite` | `host invite`. The earlier spelling prints an `enable` command, for hosts with version 0.6 |
 | `publish`, `publish PORT NAME`, `publish --remove PORT` | `port ls`, `port add`, `port rm` |

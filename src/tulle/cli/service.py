@@ -55,7 +55,7 @@ _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
 @click.command()
 @click.option("--invitation", metavar="TOKEN", help="Use a join token; `host invite` prints the command.")
 @shared_options
-@click.argument("peers", nargs=-1, metavar="[PEER...]")
+@click.argument("peers", nargs=-1, metavar="[ADDRESS...]")
 @click.option(
     "--cni/--no-cni",
     default=None,
@@ -74,7 +74,7 @@ def enable(
 ) -> None:
     """Install and start the service, now and at boot. `join`, `set` and `up` are the current spellings.
 
-    Each PEER is HOST or HOST:PORT of a host in the cluster. Peers and options are written to
+    Each ADDRESS is written as for `join`. Addresses and options are written to
     /etc/default/tulle; other settings there stay. On a new host without a join token or a password, this
     starts an unauthenticated cluster.
     """
@@ -136,7 +136,7 @@ def install(
         refuse_unusable_state(state_dir_of(session), has_bridge(session))
     if invitation is not None and _is_unauthenticated(session):  # a join token alone does not make it leave
         raise UserError(
-            "this host is in an unauthenticated cluster already: `tulle join --invitation TOKEN PEER...`"
+            "this host is in an unauthenticated cluster already: `tulle join --invitation TOKEN ADDRESS...`"
             " moves it to the other cluster, and its containers stay connected"
         )
     program = _own_executable()
@@ -188,8 +188,8 @@ def up(ctx: click.Context, as_json: bool) -> None:
         if safeguards.is_encrypted(state_dir):
             raise UserError(lost_state(state_dir))
         raise UserError(
-            "this host is in no cluster yet: `tulle init` starts an encrypted cluster, and `tulle host"
-            " invite` on a host of an existing one prints the `tulle join` command"
+            "this host is in no cluster yet: `tulle init --container-ipv6 on-request` starts an encrypted"
+            " cluster, and `tulle host invite` on a host of an existing one prints the `tulle join` command"
         )
     is_enabled = is_active() and not _systemctl("is-enabled", "--quiet", _UNIT).returncode
     if is_enabled and not _runs_another_version(session):

@@ -24,7 +24,7 @@ from tulle.errors import UserError
 _FIELDS = (*(flag.field for flag in FLAGS), "peers")
 _NOT_OPTIONS = {
     "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
-    "invitation": "`tulle join --invitation TOKEN PEER` uses a join token",
+    "invitation": "`tulle join --invitation TOKEN ADDRESS` uses a join token",
 }
 """Flags of the daemon that have a command of their own. They are secrets, so they are not shown either."""
 

@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from tulle.host_keys.password_exchange import PasswordExchange
 
 COPIED = (
-    "the host there has the same key as this one, so one is a copy of the other: stop the daemon on the copy,"
-    " remove its state directory and join again. If somebody else may have made the copy, revoke this"
-    " host: the key stays valid until then"
+    "the host there has the same key as this one, so one is a copy of the other: on the copy, run"
+    " `tulle down`, `tulle cluster leave` and `tulle join`. If somebody else may have made the copy,"
+    " revoke this host: the key stays valid until then"
 )
 NOT_INVITED = (
     "the join token is not known here, was cancelled, has expired or was used by another host: run"

@@ -388,7 +388,7 @@ WRONG = [
     ("--interface a/b", "--interface: 'a/b' is not an interface name"),
     ("--log-level loud", "--log-level: 'loud' is not a log level"),
     ("--resume h2", "--resume: it takes the peers of the last run"),
-    ("h2:0", "PEER: 'h2:0' is not a peer"),
+    ("h2:0", "ADDRESS: 'h2:0' is not a peer"),
     ("--plugin=maybe", "'maybe' is not a valid boolean"),
     ("--hostname-match=(", "--hostname-match: '(' is not a regular expression"),
     ("--proxy-listen nowhere", "--proxy-listen: 'nowhere' is not an address"),

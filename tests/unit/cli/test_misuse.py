@@ -37,7 +37,7 @@ WRONG = [
     ("set --password swordfish", "`tulle cluster rotate`"),
     ("set --cni --no-cni", "not both"),
     ("up --metrics-addr :6782", "`tulle set --metrics-addr`"),
-    ("up --authkey x", "`tulle join --invitation TOKEN PEER`"),
+    ("up --authkey x", "`tulle join --invitation TOKEN ADDRESS`"),
     ("host ls --format json", "--json prints JSON"),
     ("--json host ls", "it follows the command"),
     ("network create shop 10.5.0.0/16", "did you mean `--subnet 10.5.0.0/16`?"),
