@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from bench.results import Figures
-from bench.rows import emulation_mark, successes
+from bench.rows import dns_ratios, successes
 
 BEGIN, END = "<!-- benchmarks -->", "<!-- /benchmarks -->"
 
@@ -16,26 +16,35 @@ def with_headlines(readme: str, figures: Figures) -> str:
 
 
 def _headlines(figures: Figures) -> Iterator[str]:
-    if swarm := figures.get("swarm_partitions"):
-        yield (
-            f"During network partitions, **{successes(swarm, 'tulle')}** Docker commands succeeded;"
-            f" with swarm's overlay, {successes(swarm, 'rival')}."
-        )
+    """The sleeve has none: its recorded ratio varies too much, and needs a wire that nobody has."""
     if wireguard := figures.get("wireguard"):
+        condition = ", on an emulated CPU" if wireguard["emulated"] else ""
         yield (
-            f"Encrypted traffic has **{wireguard['routed']['stream']:.2f}×** the TCP throughput of containers"
-            f" routed over plain WireGuard{emulation_mark(wireguard)}."
+            f"Encrypted traffic has {wireguard['routed']['stream']:.2f}× the TCP throughput of containers"
+            f" routed over plain WireGuard{condition}."
         )
-    if sleeve := figures.get("sleeve"):
+    if (overlay := figures.get("overlay")) and overlay.get("segmented"):
         yield (
-            "If the kernel lacks WireGuard, the daemon encrypts, with"
-            f" **{sleeve['stream']:.2f}×** the throughput of wireguard-go."
+            f"Unencrypted traffic has {overlay['segmented']['stream']:.2f}× the throughput of Docker's"
+            f" overlay with 1,500-byte packets on the wire, and {overlay['offloaded']['stream']:.2f}× with"
+            " 64 KB."
         )
-    if overlay := figures.get("overlay"):
-        ratio = overlay["offloaded"]["stream"]
-        yield f"Unencrypted traffic has **{ratio:.2f}×** the throughput of Docker's overlay."
     if published := figures.get("published"):
         yield (
-            "A published port on the container's own host is slower than Docker's `-p`:"
-            f" **{published['user_defined']['stream']:.2f}×** the throughput."
+            "A published port on the container's own host has"
+            f" {published['user_defined']['stream']:.2f}× the throughput of Docker's `-p`."
+        )
+    if dns := figures.get("dns_in_containers"):
+        rate, latency = (
+            dns_ratios(dns, measure)["external names"] for measure in ("queries/s", "latency, us")
+        )
+        yield (
+            f"Lookups of external DNS names reach {rate:.2f}× the rate on a bridge, and take"
+            f" {latency:.1f}× as long."
+        )
+    if swarm := figures.get("swarm_partitions"):
+        yield (
+            f"With one and then all of three hosts cut off, {successes(swarm, 'tulle')} host-local Docker"
+            " commands (create a network; start, ping and remove a container) succeeded. With Swarm, which"
+            f" needs a majority, {successes(swarm, 'rival')} did."
         )

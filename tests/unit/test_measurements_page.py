@@ -42,18 +42,18 @@ def test_each_part_can_be_imported(part: str) -> None:
     assert callable(import_module(f"bench.{part}").run)
 
 
-def test_losses_beyond_the_noise_are_marked_and_listed() -> None:
+def test_losses_beyond_the_noise_are_marked() -> None:
     rates = {"stream": 1.2, "round_trips": 0.98, "connections": 0.7}
     text = page({"sleeve": entry(rates), "docker_run": entry({"ratio": 1.2})})
-    assert "| throughput 1.20×, round trips 0.98×, new connections **0.70×** |" in text
-    assert (
-        "against wireguard-go: new connections.\n- `docker run`, against Docker's bridge: duration." in text
-    )
-    assert "| `sleeve`, `docker_run` | tulle 9.8.7 (abcd1234), Docker 28.5 |" in text
+    assert "| throughput 1.20×, round trips 0.98×, new connections **0.70× (slower)** |" in text
+    assert "| duration **1.20× as long (slower)** |" in text
+    assert "| `sleeve`, `docker_run` | tulle 9.8.7 (abcd1234), Docker 28.5; Linux |" in text
 
 
 def test_only_the_text_between_the_markers_changes() -> None:
-    readme = with_headlines(f"before\n{BEGIN}\nold\n{END}\nafter\n", {"sleeve": {"stream": 2}})
+    readme = with_headlines(
+        f"before\n{BEGIN}\nold\n{END}\nafter\n", {"published": {"user_defined": {"stream": 2}}}
+    )
     assert re.fullmatch(rf"before\n{BEGIN}\n- .*2\.00×.*\n{END}\nafter\n", readme)
 
 
