@@ -66,7 +66,8 @@ def test_it_joins_with_the_userspace_data_path(lab: Lab) -> None:
         unprivileged.tulle("port", "add", "80", "web")
         wait_until(lambda: is_open(external, unprivileged.address, 80), what="the port is published")
 
-    assert "it has no eBPF" in ordinary.refuses("gateway", "add", "--internet", unprivileged.short).stderr
+    peer_id = unprivileged.report()["Router"]["Name"]
+    assert "it has no eBPF" in ordinary.refuses("gateway", "add", "--internet", peer_id).stderr
     ordinary.tulle("gateway", "add", "--internet", ordinary.short)
     wait_until(lambda: provoked(Code.HOST_TOO_OLD, ordinary.report()).count("eBPF is missing there") == 2)
     assert "upgrade" not in ordinary.view("status")

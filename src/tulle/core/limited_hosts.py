@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from tulle.node.hosts import Host
 from tulle.problems import Code, Problem
 
-_NO_EBPF = "eBPF is missing there", "`tulle status -v` there says why; unprivileged LXC cannot have it"
+_NO_EBPF = "eBPF is missing there", "run `tulle status -v` on such a host for the cause"
 _TOO_OLD = "Weave Net or a tulle before 0.6 runs there", "run `tulle host upgrade`"
 
 

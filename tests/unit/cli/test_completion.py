@@ -36,7 +36,7 @@ def complete(*words: str) -> list[str]:
 
 
 def test_commands_and_views_are_completed() -> None:
-    assert complete("p") == ["ps", "port", "policy", "proxy"]
+    assert complete("p") == ["port", "policy", "proxy", "ps"]
     assert complete("gateway", "") == ["ls", "add", "rm"]
     assert complete("port", "add", "--ne") == ["--network"]
     assert complete("status", "") == ["targets", "connections", "peers", "dns", "ipam", "groups", "members"]
