@@ -9,7 +9,7 @@ INSTALL ?= tests/install
 KERNELS ?=
 
 .PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
-  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock clean
+  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock audit clean
 
 help: ## this text
 	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -191,6 +191,10 @@ bench-large: ## the benchmark of 100 real daemons; needs 10 GB (as root, on an i
 lock: ## update the pinned versions of the Python packages
 	@scripts/setup test
 	@scripts/lock
+
+audit: ## check the pinned Python packages for known vulnerabilities
+	@scripts/setup package
+	@scripts/audit
 
 clean: ## remove everything that was built and installed in this checkout
 	@rm -rf .venv site build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis
