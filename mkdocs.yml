@@ -15,15 +15,11 @@ theme:
       toggle: {icon: material/brightness-4, name: Light}
 extra_css: [site.css]
 markdown_extensions:
-  - admonition
-  - attr_list
   - tables
   - toc: {permalink: true}
   - pymdownx.highlight
-  - pymdownx.snippets: {base_path: [docs], check_paths: true}
   - pymdownx.superfences
 exclude_docs: |
-  examples/
   dev/redirects.py
   __pycache__/
 validation:
@@ -94,6 +90,7 @@ nav:
       - Data path: dev/datapath.md
       - Protocol: dev/protocol.md
       - Formats: dev/formats.md
+      - Promises and invariants: dev/promises.md
       - Simulate a cluster: dev/simulate.md
       - Kernel tests: dev/kernels.md
       - Releasing: dev/releasing.md
@@ -144,6 +141,7 @@ extra:
     kubernetes#what-is-tested: reference/platforms#what-was-tested
     labels: configuration#container-labels
     laptops: remote-access
+    limits#failure-detection: limits#failover-times
     metrics: monitoring
     migration: migrate#from-weave-net
     networks#addresses-that-docker-chooses: reference/networks#addresses-that-docker-chooses

@@ -2,12 +2,14 @@
 
 import re
 import shlex
+import socket
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Host, Lab, wait_until
 from lab.engine_image import image_archive
 from lab.engines import Engine, EngineHost, engines
 from lab.host import tulle_program
@@ -26,14 +28,25 @@ OWN = (
 )
 """Folders that the commands write to; each host gets empty ones."""
 ELSEWHERE = re.compile(r"# on another|# on the other one")
-STAND_INS = {"apt install": "true", "tulle map": "tulle map --help", "docker compose": "docker-compose"}
-"""What begins with these needs a whole system, a browser, or the newest compose."""
-IMAGES = "nginx", "alpine", "postgres:17", "adminer"
+STAND_INS = {
+    "apt install": "true",
+    "scp": "true",
+    "tulle map": "tulle map --help",
+    "docker compose": "docker-compose",
+}
+"""What begins with these needs a whole system, SSH, a browser, or the newest compose."""
+IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}
+"""With the port on which the stand-in listens."""
+REFUSED = "tulle trace web db:22"
 
 
-def commands(page: str) -> Iterator[str]:
-    for block in re.findall(r"^```sh\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL):
-        yield from filter(None, block.splitlines())
+def commands(page: str) -> Iterator[tuple[int, str]]:
+    """Each with the index of its host, which a comment or the prompt gives."""
+    text = (ROOT / page).read_text()
+    for block in re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
+        yield from ((1 if ELSEWHERE.search(line) else 0, line) for line in block.splitlines() if line)
+    for number, line in re.findall(r"^root@h(\d)# (.*)", text, re.MULTILINE):
+        yield int(number) - 1, line
 
 
 def write_project(page: str, folder: Path) -> None:
@@ -60,9 +73,9 @@ def prepare(host: EngineHost, number: int) -> None:
 
 def give_images(engine: Engine) -> None:
     """Busybox under the names that the pages use, since there is no registry here."""
-    for name in IMAGES:
+    for name, port in IMAGES.items():
         with image_archive().open("rb") as archive:
-            engine.docker("import", "--change", 'CMD ["sleep", "infinity"]', "-", name, stdin=archive)
+            engine.docker("import", "--change", f"CMD httpd -f -p {port} -h /etc", "-", name, stdin=archive)
 
 
 def named(host: EngineHost) -> dict[str, str]:
@@ -74,10 +87,17 @@ def named(host: EngineHost) -> dict[str, str]:
 def run(host: EngineHost, command: str, folder: Path) -> None:
     environment = named(host)
     line = ["sh", "-c", f"cd {folder} && {command}"]
-    if "ping" in command or "trace" in command:  # people type slower than news travels
+    if command == REFUSED:
+        assert "accepts only web:5432" in host.run(*line, env=environment, check=False).stdout
+    elif "ping" in command or "trace" in command:  # people type slower than news travels
         wait_until(lambda: host.run(*line, env=environment, check=False).returncode == 0, 30, command)
     else:
         host.run(*line, env=environment, timeout=120)
+
+
+def accepts(client: Host, address: str) -> bool:
+    with client.socket(kind=socket.SOCK_STREAM) as connection:
+        return connection.connect_ex((address, 8080)) == 0
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
@@ -94,7 +114,7 @@ def test_every_command_works_as_typed(
     for engine in made:
         give_images(engine)
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    for typed in commands(page):
+    for number, typed in commands(page):
         first = next((one for one in STAND_INS if typed.startswith(one)), "")
         command = STAND_INS.get(first, "") + typed.removeprefix(first)
         if command.startswith("tulle host add"):
@@ -102,9 +122,12 @@ def test_every_command_works_as_typed(
         elif command.startswith("make "):
             assert command.split()[1] in targets
         else:
-            number = 1 if ELSEWHERE.search(command) else 0
             if "--network tulle" in command:
                 made[number].wait_network()
             run(hosts[number], command, tmp_path)
+    external = lab.host()
+    for host in hosts:
+        wait_until(partial(accepts, host, "127.0.0.1"), what="the console is open on the loopback")
+        assert not accepts(external, str(host.address))
     for host in hosts:
         run(host, "tulle stop || true", tmp_path)

@@ -1,6 +1,7 @@
 """The manual's Compose files are valid, its lists are complete, and the paths that it mentions exist."""
 
 import re
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -102,12 +103,15 @@ def test_all_variables_labels_and_network_options_are_listed() -> None:
 
 
 def test_the_promises_are_the_invariants_of_the_simulator() -> None:
-    section = (ROOT / "docs" / "limits.md").read_text().partition("## Promises")[2].partition("\n## ")[0]
+    section = (ROOT / "docs" / "dev" / "promises.md").read_text()
     rows = dict(re.findall(r"^\| `([a-z-]+)` \| (.+) \|$", section, re.MULTILINE))
     assert rows == {promise.label: promise.value for promise in Promise}
     assert f"become {promises.OVERLOADED:g} s" in section
     readme = " ".join((ROOT / "README.md").read_text().split())
     assert f"fail over within {promises.FAILOVER:g} seconds" in readme
+    limits = (ROOT / "docs" / "limits.md").read_text()
+    assert f"connections within {promises.FAILOVER:g} s" in limits
+    assert all(f"promises only {promises.OVERLOADED:g} s" in page for page in (readme, limits))
     assert Promise.NO_PLAINTEXT.value in " ".join((ROOT / "docs" / "security.md").read_text().split())
 
 
@@ -136,11 +140,23 @@ def test_the_readme_and_the_quick_start_have_the_same_compose_file() -> None:
     assert blocks(ROOT / "README.md", "yaml") == blocks(ROOT / "docs" / "getting-started.md", "yaml") != []
 
 
-@pytest.mark.parametrize("name", ["README.md", "CONTRIBUTING.md", "SECURITY.md", "CHANGELOG.md"])
-def test_links_outside_the_site_have_a_target(name: str) -> None:
-    """The build of the site checks the links in docs/."""
-    for path, anchor in re.findall(r"\]\(([^)#:]+)(?:#([\w-]+))?\)", (ROOT / name).read_text()):
-        assert (ROOT / path).exists(), path
-        if anchor:
-            headings = re.findall(r"^#+ (.*)$", (ROOT / path).read_text().lower(), re.MULTILINE)
-            assert anchor in [re.sub(r"[^\w -]", "", text).replace(" ", "-") for text in headings], path
+def test_links_have_a_target_in_the_repository() -> None:
+    """With the anchors that GitHub makes of headings. The build of the site checks its own."""
+    for page in {*PAGES, *ROOT.glob("*.md")}:
+        for path, anchor in re.findall(r"\]\(([^)#:]*)(?:#([\w-]+))?\)", prose(page)):
+            target = page.parent / path if path else page
+            assert target.exists(), page
+            if anchor:
+                headings = re.findall(r"^#+ (.*)$", prose(target).lower(), re.MULTILINE)
+                assert anchor in [re.sub(r"[^\w -]", "", text).replace(" ", "-") for text in headings], page
+
+
+def test_pages_need_no_site_generator() -> None:
+    only_for_mkdocs = re.compile(r"--8<--|^!!! |\{ \.\w", re.MULTILINE)
+    assert [page for page in PAGES if only_for_mkdocs.search(page.read_text())] == []
+
+
+def test_the_pages_show_the_example_files_as_they_are() -> None:
+    """Other tests run the files. After a change, copy the file into its page."""
+    shown = {textwrap.dedent(block) for page in PAGES for block in blocks(page, r"\w+")}
+    assert [file for file in (ROOT / "docs" / "examples").glob("*.*") if file.read_text() not in shown] == []
