@@ -11,7 +11,7 @@ from tulle.features.gateways.egress import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.map.host_list import host_rows
 from tulle.features.map.host_view import host_view
-from tulle.features.published_ports.controller import PortReport
+from tulle.features.published_ports.reports import PortReport
 from tulle.problems import Code, Problem
 from tulle.report.schema import MemberReport
 

@@ -16,8 +16,8 @@ from tulle.core.networks.anti_spoofing import AntiSpoofing
 from tulle.errors import UserError
 from tulle.features.discovery.feature import Discovery
 from tulle.features.membership import members
-from tulle.features.published_ports.controller import OpenPorts
 from tulle.features.published_ports.labels import PublishLabels
+from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.published_ports.projects import ProjectRecords
 from tulle.host import failures
 from tulle.host.vxlan.device import KernelPath

@@ -14,8 +14,8 @@ from tulle.features.discovery.replicas import unintended_replicas
 from tulle.features.labels.feature import check_labels
 from tulle.features.policy.effective_rules import OPEN, UNDECIDED, Access, Decision, decide
 from tulle.features.policy.store import NOTHING, StoredPolicy
-from tulle.features.published_ports.controller import OpenPorts
 from tulle.features.published_ports.labels import desired_backend
+from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.traefik.sites import desired_site
 from tulle.host.store import Record
 from tulle.networks import options

@@ -1,8 +1,8 @@
 """Published ports (ingress): every host forwards a port to backends on any host.
 
 Backends announce themselves with gossiped DNS names (``labels``), and ``tulle port add`` adds a cluster
-setting. ``controller`` computes the backends of each port from both, writes them as DNAT rules into this
-host's nftables table, and deletes stale conntrack entries. The kernel then picks the backend of each
+setting. ``planner`` computes the backends of each port from both. ``controller`` writes them as DNAT rules
+into nftables, and deletes stale conntrack entries. The kernel then picks the backend of each
 connection, by a hash of the client's address and port (``host/firewall/published_ports.py``). A port
 that a local process already uses is not taken over.
 """

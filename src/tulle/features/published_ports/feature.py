@@ -4,11 +4,15 @@ from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
 from tulle.core.kernel_plan import closed_ports
-from tulle.features.published_ports.controller import OpenPorts, PublishedPortsController
+from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.features.published_ports.labels import PublishLabels, without_containers
 from tulle.features.published_ports.older_hosts import OlderHosts
+from tulle.features.published_ports.planner import PortPlanner
+from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.published_ports.projects import ProjectRecords
+from tulle.features.published_ports.reports import PortReports
 from tulle.features.published_ports.routes import PublishedPortRoutes
+from tulle.features.published_ports.settings import PortSettings
 from tulle.features.published_ports.unowned_addresses import UnownedAddresses
 from tulle.networks.endpoints import Change
 from tulle.problems import Problem
@@ -23,9 +27,11 @@ class PublishedPorts(Feature):
         own = [*range(options.port, options.port + 3), *closed_ports(options)]
         ports = OpenPorts(options.published_ports, own, options.published_addresses)
         kernel.published.addresses = options.published_addresses
-        self.controller = PublishedPortsController(
-            core.runner, kernel.published, ports, core.networks, kernel.veths, lambda: kernel.path.in_kernel
-        )
+        node = core.runner.node
+        planner = PortPlanner(node, kernel.published, ports, core.networks, lambda: kernel.path.in_kernel)
+        self.controller = PublishedPortsController(node, planner, kernel.published, kernel.veths)
+        self.listing = PortReports(self.controller, kernel.published, node.hosts)
+        self._settings = PortSettings(core.runner, planner, self.controller.catch_up)
         self._labels = PublishLabels(core.containers, ports)
         self._projects = ProjectRecords(core.containers, core.runner.node.settings)
         self._older_hosts = OlderHosts(core.rpc, core.runner.node, self._extended_ports)
@@ -37,7 +43,7 @@ class PublishedPorts(Feature):
         return [status.port for status in self.controller.status if status.port.is_extended]
 
     def routes(self) -> Routes:
-        return PublishedPortRoutes(self.controller, self._core.networks, self.unapplied).routes()
+        return PublishedPortRoutes(self._settings, self.listing, self._core.networks, self.unapplied).routes()
 
     async def start(self) -> None:
         self._core.runner.spawn(self.controller.run())
@@ -72,4 +78,4 @@ class PublishedPorts(Feature):
         return found
 
     def problems(self) -> list[Problem]:
-        return [*self.controller.problems(), *self._older_hosts.problems()]
+        return [*self.listing.problems(), *self._older_hosts.problems()]

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from tulle.core.containers import Containers
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
-from tulle.features.published_ports.controller import OpenPorts
+from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.published_ports.projects import project_of
 from tulle.host import failures
 from tulle.names.catalog import Catalog

@@ -8,7 +8,8 @@ from aiohttp import web
 from tulle.api.responses import as_json, done, read_body
 from tulle.api.validation import parse_port
 from tulle.core.networks.isolated import IsolatedNetworks
-from tulle.features.published_ports.controller import PublishedPortsController
+from tulle.features.published_ports.reports import PortReports
+from tulle.features.published_ports.settings import PortSettings
 from tulle.networks.network import SHARED
 from tulle.resources.port_forms import check_range, parse_listen_address
 from tulle.resources.published_ports import Port, setting_for
@@ -33,12 +34,13 @@ class PublishedPortRoutes:
 
     def __init__(
         self,
-        controller: PublishedPortsController,
+        settings: PortSettings,
+        listing: PortReports,
         networks: IsolatedNetworks,
         unapplied: Callable[[], Sequence[Unapplied]] = tuple,
     ) -> None:
         self._unapplied = unapplied
-        self._controller = controller
+        self._settings, self._listing = settings, listing
         self._networks = networks
 
     def routes(self) -> list[web.RouteDef]:
@@ -50,8 +52,8 @@ class PublishedPortRoutes:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        await self._controller.find_firewalls()
-        return as_json({"ports": self._controller.reports(), "unapplied": self._unapplied()})
+        await self._listing.find_firewalls()
+        return as_json({"ports": self._listing.reports(), "unapplied": self._unapplied()})
 
     async def publish(self, request: web.Request) -> web.Response:
         body = await read_body(request, PublishBody)
@@ -61,8 +63,8 @@ class PublishedPortRoutes:
         address = body.address and parse_listen_address(body.address)
         port = Port(body.protocol, body.port, body.size, address, body.affinity)
         setting = setting_for(port, body.name.lower(), body.target or body.port, zone)
-        modified = not self._controller.is_published(setting)
-        return as_json({"problem": await self._controller.add(setting), "modified": modified})
+        modified = not self._settings.is_published(setting)
+        return as_json({"problem": await self._settings.add(setting), "modified": modified})
 
     async def withdraw(self, request: web.Request) -> web.Response:
         first, dash, last = request.match_info["port"].partition("-")
@@ -70,5 +72,5 @@ class PublishedPortRoutes:
         size = parse_port(last) - number + 1 if dash else 1
         check_range(number, number, size)
         port = Port(request.match_info["protocol"], number, size, address and parse_listen_address(address))
-        await self._controller.withdraw(port)
+        await self._settings.withdraw(port)
         return done()

@@ -51,7 +51,7 @@ class ExternalProbes:
             return IngressState(problem="this host does not know it")
         opened = [status for status in covering if any(part.overlaps(asked) for part in status.parts)]
         if not opened:
-            return IngressState(problem=covering[0].problem or covering[0].gaps)
+            return IngressState(problem=str(covering[0].problem or covering[0].gaps or ""))
         if source is None:
             return IngressState(containers=len(opened[0].service.targets))
         own = await asyncio.to_thread(all_addresses)

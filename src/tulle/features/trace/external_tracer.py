@@ -9,7 +9,7 @@ from dataclasses import replace
 import msgspec
 
 from tulle.core.containers.lookup import begins_name
-from tulle.features.published_ports.controller import PortStatus
+from tulle.features.published_ports.port_status import PortStatus
 from tulle.features.trace.probes import Probe
 from tulle.features.trace.rpc import TraceRpc
 from tulle.features.trace.search import Search

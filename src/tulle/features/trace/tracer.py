@@ -15,7 +15,7 @@ import msgspec
 from tulle.core.containers.lookup import begins_name
 from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import ClientReport
-from tulle.features.published_ports.controller import PortStatus
+from tulle.features.published_ports.port_status import PortStatus
 from tulle.features.trace.external_tracer import ExternalTracer
 from tulle.features.trace.probes import Probe
 from tulle.features.trace.rpc import QUERY_TIMEOUT, TraceRpc

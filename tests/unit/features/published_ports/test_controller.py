@@ -8,8 +8,11 @@ from typing import Any
 import pytest
 
 from problem_codes import provoked
-from tulle.features.published_ports import controller as publishing
-from tulle.features.published_ports.controller import MAX_PORTS, OpenPorts, PublishedPortsController
+from tulle.features.published_ports import local_servers
+from tulle.features.published_ports.controller import PublishedPortsController
+from tulle.features.published_ports.planner import PortPlanner
+from tulle.features.published_ports.port_status import MAX_PORTS, OpenPorts
+from tulle.features.published_ports.reports import PortReports
 from tulle.host.firewall.published_ports import BackendsByPort
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
@@ -46,9 +49,9 @@ class Host:
         self.neighbours: Mapping[IPv4Address, str] = {}
         self.adopted, self.prepared, self.address = False, 0, "first"
         me: Any = self
-        self.publishing = PublishedPortsController(
-            me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True
-        )
+        planner = PortPlanner(me.node, me, OpenPorts([range(2000, 9000)], ()), me, lambda: True)
+        self.publishing = PublishedPortsController(me.node, planner, me, me)
+        self.listing = PortReports(self.publishing, me, self.node.hosts)
 
     def rejection(self, port: Port) -> str:
         return ""
@@ -70,7 +73,7 @@ class Host:
 
 @pytest.fixture(autouse=True)
 def _no_programs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publishing, "taken_ports", lambda udp: {})
+    monkeypatch.setattr(local_servers, "taken_ports", lambda udp: {})
 
 
 async def test_a_server_of_udp_is_prepared_once_although_its_port_is_closed_here() -> None:
@@ -84,20 +87,20 @@ async def test_ports_that_are_closed_here_displace_no_others() -> None:
     host = Host(*(f"_{port}-80._tcp.web" for port in range(1, 2001 + MAX_PORTS)))
     await host.publishing.update()
     assert [one.number for one in host.ports] == list(range(2000, 2000 + MAX_PORTS))
-    assert "only the first" in host.publishing.status[-1].problem
+    assert "only the first" in host.listing.reports()[-1].problem
 
 
 async def test_ports_are_listed_while_the_table_of_an_earlier_daemon_stays() -> None:
     host = Host("_8080-80._tcp.web", "_8081-80._tcp.new")
     host.adopted = host.node.names.is_learning = True
     await host.publishing.update()
-    old, new = host.publishing.reports()
+    old, new = host.listing.reports()
     assert (old.containers, old.problem, host.ports) == ([f"{ADDRESS}:80"], "", {})
     assert "waits for the names of other hosts" in new.problem
     host.node.names.is_learning = False
     await host.publishing.update()
     assert len(host.ports) == 2
-    assert not any(one.problem for one in host.publishing.reports())
+    assert not any(one.problem for one in host.listing.reports())
 
 
 async def test_a_network_gets_another_number() -> None:
@@ -114,4 +117,4 @@ async def test_backends_beyond_the_limit_are_reported() -> None:
         key = Key(f"_8080-80._tcp.web.{DOMAIN}", HERE, f"web{number}", int(ADDRESS) + number)
         host.node.names.directory.add(Entry(key, 0, 0))
     await host.publishing.update()
-    assert "(1001, limit 1000)" in provoked(Code.LIMIT_REACHED, host.publishing.problems())
+    assert "(1001, limit 1000)" in provoked(Code.LIMIT_REACHED, host.listing.problems())

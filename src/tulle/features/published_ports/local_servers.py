@@ -1,0 +1,61 @@
+"""The servers on this host that published ports must take into account."""
+
+from collections.abc import Collection, Mapping
+
+from tulle.host.containers.veths import Veths
+from tulle.host.netlink.requests import replies_of_server
+from tulle.host.probes.listeners import taken_ports
+from tulle.host.probes.processes import socket_owners
+from tulle.resources.published_ports import Port, Service
+
+
+class HostListeners:
+    """Finds the processes of the host that listen on published ports. They keep these ports."""
+
+    def __init__(self) -> None:
+        self._socket_owners: dict[int, str] = {}
+        """The processes that use published ports, by the inode of their socket."""
+
+    def taken(self, ports: Collection[Port]) -> dict[Port, str]:
+        """The numbers among these ports that local processes use, as ports at all addresses with
+        the process's name. Blocking.
+        """
+        inodes: dict[Port, int] = {}
+        for protocol in {port.protocol for port in ports}:
+            these = [port for port in ports if port.protocol == protocol]
+            sockets = taken_ports(protocol == "udp")
+            numbers = sockets.keys() & {port.number for port in these}
+            for port in (port for port in these if port.size > 1):
+                numbers.update(filter(port.numbers.__contains__, sockets))
+            inodes |= {Port(protocol, number): sockets[number] for number in numbers}
+        if self._socket_owners.keys() != set(inodes.values()):  # the search takes long
+            self._socket_owners = socket_owners(inodes.values())
+        return {
+            port: self._socket_owners[inode] or "a process on this host" for port, inode in inodes.items()
+        }
+
+
+class UdpBackends:
+    """Routes the replies of this host's UDP backends through tulle."""
+
+    def __init__(self, veths: Veths) -> None:
+        self._veths = veths
+        self._prepared: set[tuple[int, str, int, int]] = set()
+        """The local UDP servers that were prepared: interface index, namespace, first port, ports."""
+
+    async def prepare(self, found: Mapping[Port, Service]) -> None:
+        """Many UDP servers let the kernel choose the source of a reply: see ``replies_of_server``. Their
+        clients also come through other hosts if the port is not open here.
+        """
+        targets = {
+            (target, port.size) for port in found if port.protocol == "udp" for target in found[port].targets
+        }
+        here = {ip: endpoint for endpoint in self._veths.endpoints for ip in endpoint.ips} if targets else {}
+        servers = {
+            (endpoint.index, endpoint.container.reference, target.port, size): endpoint
+            for target, size in targets
+            if (endpoint := here.get(target.address)) is not None
+        }
+        for server in servers.keys() - self._prepared:
+            await self._veths.send_inside(servers[server], *replies_of_server(*server[2:]))
+        self._prepared = set(servers)

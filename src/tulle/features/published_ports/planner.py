@@ -1,0 +1,206 @@
+"""Computes what each published port needs on this host, from the names and settings of the cluster.
+
+It plans only the ports whose backends have changed, and keeps the plans of the others.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, replace
+from ipaddress import IPv4Address
+
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.features.published_ports.port_status import (
+    Cause,
+    Obstacle,
+    OpenPorts,
+    PortStatus,
+    gaps_of,
+    status_of,
+)
+from tulle.host.firewall.published_ports import PublishedPortsTable
+from tulle.mesh.peername import PeerName
+from tulle.networks.network import Network
+from tulle.networks.zones import zone_of
+from tulle.node.node import Node
+from tulle.node.versions import Capability
+from tulle.resources.backend_index import BackendIndex
+from tulle.resources.channel import PublishedPort
+from tulle.resources.published_ports import Backend, Port, Service, overridden, parts_outside
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a port needs on this host: the arguments of ``PublishedPortsTable.publish``. ``status`` is None if
+    only draining backends claim it."""
+
+    status: PortStatus | None
+    open_parts: Mapping[Port, frozenset[Backend]]
+    draining: frozenset[Backend]
+    neighbours: Mapping[IPv4Address, str]
+
+
+class PortPlanner:
+    """``shares_gateways``: whether containers on other hosts can reply to this host's external clients."""
+
+    def __init__(
+        self,
+        node: Node,
+        published: PublishedPortsTable,
+        open_ports: OpenPorts,
+        networks: IsolatedNetworks,
+        shares_gateways: Callable[[], bool],
+    ) -> None:
+        self._node, self._published, self._networks = node, published, networks
+        self.open_ports = open_ports
+        self._shares_gateways = shares_gateways
+        self._able: dict[PeerName, bool] = {}
+        """The hosts whose containers can reply to the external clients of other hosts, even while they have
+        no daemon.
+        """
+        self.served: set[int] = set()
+        """The addresses of containers that may have connections."""
+        self._ipv4_only: set[int] = set()
+        """The served addresses whose containers lack IPv6."""
+        self._names_generation = 0
+        self._index: BackendIndex | None = None
+        self._plans: dict[Port, Plan] = {}
+        self._planned_for: object = None
+        """What all plans depend on, besides the backends of their port."""
+
+    def services(self) -> dict[Port, Service]:
+        """The containers behind each published port."""
+        index = self._current_index()
+        return dict(index.services) if index is not None else {}
+
+    def plans(self, taken: Mapping[Port, str]) -> Mapping[Port, Plan]:
+        """A plan for each port that has a name or a backend. ``taken``: see ``gaps_of``."""
+        index = self._current_index()
+        if index is None:
+            return {}
+        found = index.services
+        rivals = {
+            port: {other: found[other].name for other in winners}
+            for port, winners in overridden(found).items()
+        }
+        networks = self.isolated() if found or index.running else {}
+        numbering = [
+            (network.range, self._networks.mac(network, network.range[0])) for network in networks.values()
+        ]
+        context = taken, rivals, numbering, self.waits(), self._shares_gateways()
+        if context != self._planned_for:
+            self._planned_for, self._plans = context, {}
+        closed = self.open_ports.closed()
+        for port in {*found, *index.running} - self._plans.keys():
+            status, open_parts = None, {}
+            if (service := found.get(port)) is not None:
+                service = replace(service, targets=self._with_families(service.targets))
+                if self.open_ports.has_address(port.address):
+                    gaps = gaps_of(port, service.name, closed, taken, rivals.get(port, {}))
+                else:
+                    gaps = {port.numbers: Obstacle(Cause.OTHER_ADDRESS)}
+                status = status_of(port, service, gaps, self._unserved(port, service))
+                open_parts = {
+                    part: _shifted(service.targets, part.number - port.number) for part in status.parts
+                }
+            running = self._with_families(index.running.get(port, ()))
+            is_lost = status is not None and bool(status.problem and status.service.targets)
+            keeps_connections = not is_lost and parts_outside(port, closed)
+            draining = frozenset(running - open_parts.get(port, frozenset()) if keeps_connections else ())
+            neighbours = self._neighbours(draining.union(*open_parts.values()), networks)
+            self._plans[port] = Plan(status, open_parts, draining, neighbours)
+        return self._plans
+
+    def waits(self) -> bool:
+        """Whether the table of a previous daemon stays: it may have containers that are not known yet."""
+        return self._published.adopted and self._node.names is not None and self._node.names.is_learning
+
+    def ended(self) -> set[int]:
+        """The served addresses that have no name any more."""
+        self._current_index()  # so an address that returns is planned, and served, again
+        names = self._node.names
+        return self.served.difference(names.directory.named_addresses() if names is not None else ())
+
+    def forget(self, addresses: set[int]) -> None:
+        """These addresses have no connections any more."""
+        self.served -= addresses
+        self._ipv4_only -= addresses
+
+    def isolated(self) -> dict[str, Network]:
+        """The isolated networks, by their label in DNS."""
+        networks = self._node.networks
+        return {
+            zone_of(network.name): network
+            for network in (networks.live.values() if networks is not None else ())
+        }
+
+    def zones(self) -> dict[str, bool]:
+        """Whether each isolated network is internal, by its label in DNS."""
+        return {zone: network.internal for zone, network in self.isolated().items()}
+
+    def _current_index(self) -> BackendIndex | None:
+        """None without DNS. Discards the plans that are outdated."""
+        names = self._node.names
+        if names is None:
+            return None
+        if self._index is None or self._index.directory is not names.directory:
+            self._index, self._plans = BackendIndex(names.directory, names.domain), {}
+        settings = self._node.settings.of_kind(PublishedPort)
+        zones = self.zones() if settings or names.directory.services else {}
+        for port in self._index.refresh(zones, settings, self._can_serve_remote_clients):
+            self._plans.pop(port, None)
+        if names.generation != self._names_generation:
+            self._names_generation = names.generation
+            self._follow_ipv6(self._index)
+        return self._index
+
+    def _follow_ipv6(self, index: BackendIndex) -> None:
+        """Discard the plans whose backends have gained or lost IPv6. Hosts gossip that apart from names."""
+        ipv4_only = {address for address in self.served if not self._has_ipv6(IPv4Address(address))}
+        changed, self._ipv4_only = ipv4_only ^ self._ipv4_only, ipv4_only
+        for port, backends in index.running.items() if changed else ():
+            if any(int(backend.address) in changed for backend in backends):
+                self._plans.pop(port, None)
+
+    def _has_ipv6(self, address: IPv4Address) -> bool:
+        return self._node.names is not None and self._node.names.has_ipv6(address)
+
+    def _with_families(self, backends: Collection[Backend]) -> frozenset[Backend]:
+        """The backends with ``ipv4_only`` set. ``_follow_ipv6`` watches them from now on."""
+        found = frozenset(
+            backend._replace(ipv4_only=not self._has_ipv6(backend.address)) for backend in backends
+        )
+        self.served.update(int(backend.address) for backend in found)
+        self._ipv4_only.update(int(backend.address) for backend in found if backend.ipv4_only)
+        return found
+
+    def _can_serve_remote_clients(self, host: PeerName) -> bool:
+        """Whether containers of a host can reply to this host's external clients. It may have no daemon for
+        now.
+        """
+        mesh = self._node.mesh
+        if host == mesh.self_name or not self._shares_gateways():
+            return host == mesh.self_name
+        if (known := self._node.hosts[host]).version:
+            self._able[host] = known.supports(Capability.PUBLISHED_PORTS)
+        return self._able.get(host, host not in mesh.peers())
+
+    def _neighbours(
+        self, targets: Collection[Backend], networks: Mapping[str, Network]
+    ) -> dict[IPv4Address, str]:
+        """The MAC addresses of the containers on isolated networks, which answer only their own network."""
+        return {
+            address: self._networks.mac(networks[zone], address)
+            for address, _, zone, _ in sorted(targets)
+            if zone in networks and address in networks[zone].range
+        }
+
+    def _unserved(self, port: Port, service: Service) -> Cause | None:
+        if self.waits() and not self._published.has_adopted(port):
+            return Cause.STARTING
+        if service.targets:
+            return None
+        return Cause.NO_BACKEND if self._shares_gateways() else Cause.NO_LOCAL_BACKEND
+
+
+def _shifted(targets: frozenset[Backend], offset: int) -> frozenset[Backend]:
+    """The backends of the part of a range that begins so many ports later."""
+    return frozenset(target._replace(port=target.port + offset) for target in targets) if offset else targets

@@ -1,0 +1,128 @@
+"""Describes this host's published ports for ``tulle port ls`` and ``tulle status``."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from tulle.core.limited_hosts import limited_host_problems
+from tulle.features.published_ports.controller import PublishedPortsController
+from tulle.features.published_ports.port_status import Cause, Obstacle, PortStatus
+from tulle.host.firewall.published_ports import PublishedPortsTable
+from tulle.names.short_names import some_of
+from tulle.node.hosts import Hosts
+from tulle.node.versions import Capability
+from tulle.problems import Code, Problem, limited
+from tulle.resources.published_ports import MAX_BACKENDS, Port, Service
+
+_MAX_SHOWN = 5
+"""Maximum number of problems with one code in the status."""
+_INTENDED = Cause.CLOSED, Cause.OTHER_ADDRESS
+"""The host's options ask for these, so they are no problems."""
+
+
+class PortReport(msgspec.Struct, frozen=True):
+    """A published port, for the HTTP API. ``problem``: why it, or a part of its range, does not work on this
+    host. ``firewalls``: the chains of this host whose default deny it passes. ``families``: the clients that
+    it serves, "IPv4" and "IPv6"."""
+
+    port: str
+    name: str
+    containers: list[str]
+    problem: str
+    firewalls: list[str] = []
+    families: list[str] = []
+
+
+class PortReports:
+    """Reads the controller's latest result."""
+
+    def __init__(
+        self, controller: PublishedPortsController, published: PublishedPortsTable, hosts: Hosts
+    ) -> None:
+        self._controller, self._published, self._hosts = controller, published, hosts
+        self._firewalls: list[str] = []
+
+    async def find_firewalls(self) -> None:
+        """Look for the default denies that ``reports`` lists. Raises UserError."""
+        self._firewalls = await self._published.default_denies() if self._controller.status else []
+
+    def reports(self) -> list[PortReport]:
+        """All published ports, for the HTTP API."""
+        return [
+            PortReport(
+                port=str(port_status.port),
+                name=port_status.service.name,
+                containers=[
+                    f"{target.address}:{target.port}" for target in sorted(port_status.service.targets)
+                ],
+                problem=str(self._problem_of(port_status) or port_status.gaps or ""),
+                firewalls=[] if self._problem_of(port_status) else self._firewalls,
+                families=[f"IPv{version}" for version in port_status.ip_versions],
+            )
+            for port_status in self._controller.status
+        ]
+
+    def problems(self) -> list[Problem]:
+        """Hosts that cannot take part, ports that should forward to backends here and do not, and ports that
+        several names want.
+        """
+        problems = self._hosts_left_out() if self._controller.status else []
+        for status in self._controller.status:
+            problems += [*self._unavailable(status), *_left_out(status.port, status.service)]
+        return limited(problems, _MAX_SHOWN, "published ports have problems", "`tulle port ls` lists all")
+
+    def _problem_of(self, status: PortStatus) -> Obstacle | None:
+        if status.problem is None and (rejection := self._published.rejection(status.port)):
+            return Obstacle(Cause.FIREWALL, (rejection,))
+        return status.problem
+
+    def _unavailable(self, status: PortStatus) -> Iterator[Problem]:
+        port, name, problem = status.port, status.service.name, self._problem_of(status)
+        if problem is not None and problem.cause is Cause.NO_IPV6:
+            yield Problem(
+                Code.PORT_UNAVAILABLE,
+                f"port {port} is not open, because {name} has no IPv6 address",
+                "connect it to a network with IPv6, or publish an IPv4 address",
+            )
+        elif problem is not None and problem.cause not in _INTENDED and status.service.targets:
+            yield Problem(
+                Code.PORT_UNAVAILABLE,
+                f"port {port} forwards to {name} on other hosts, but not here: {problem}",
+            )
+        if status.gaps is not None and status.gaps.cause not in _INTENDED:
+            yield Problem(
+                Code.PORT_UNAVAILABLE, f"a part of the range {port} is not open here: {status.gaps}"
+            )
+
+    def _hosts_left_out(self) -> list[Problem]:
+        return limited_host_problems(
+            self._hosts.lacking(Capability.PUBLISHED_PORTS),
+            lambda hosts: (
+                f"published ports leave out {some_of(host.label for host in hosts)} and the containers there"
+            ),
+        )
+
+
+def _left_out(port: Port, service: Service) -> Iterator[Problem]:
+    """Problems of containers that publish a port, but are not among its backends."""
+    if service.others:
+        yield Problem(
+            Code.PORT_CONFLICT,
+            f"port {port} of all hosts forwards to {service.name}, but {some_of(service.others)}"
+            " published it, too",
+            "choose another port there",
+        )
+    if projects := service.projects:
+        yield Problem(
+            Code.PORT_CONFLICT,
+            f"port {port} forwards only to {service.name} of the project {projects[0]}, although"
+            f" {some_of(projects[1:])} has a service with that name",
+            "give each its own name and port",
+        )
+    if service.left_out:
+        yield Problem(
+            Code.LIMIT_REACHED,
+            f"port {port} has too many backends ({MAX_BACKENDS + service.left_out}, limit {MAX_BACKENDS}),"
+            " so those with the highest addresses get no connections",
+            "run fewer replicas, or divide them among several ports",
+        )

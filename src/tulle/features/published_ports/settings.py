@@ -1,0 +1,91 @@
+"""Adds and removes the cluster settings behind ``tulle port add`` and ``tulle port rm``."""
+
+import secrets
+from collections.abc import Awaitable, Callable
+
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import UserError
+from tulle.features.published_ports.planner import PortPlanner
+from tulle.features.published_ports.port_status import MAX_PORTS, Cause
+from tulle.names.hostname import is_under
+from tulle.resources.channel import ID_SIZE, PublishedPort, check
+from tulle.resources.published_ports import LABEL, Port, name_of, parts_outside, port_of
+
+
+class PortSettings:
+    """``catch_up`` updates this host's kernel."""
+
+    def __init__(
+        self, runner: NodeRunner, planner: PortPlanner, catch_up: Callable[[], Awaitable[bool]]
+    ) -> None:
+        self._runner, self._node, self._planner, self._catch_up = runner, runner.node, planner, catch_up
+
+    async def add(self, wanted: PublishedPort) -> str:
+        """Publish a port on all hosts, even if it forwarded to another port of these containers.
+
+        This host's kernel has the port when this returns, unless ``status`` says why not. Returns why this
+        host's options keep it closed; "" if they do not. Raises UserError and StorageError.
+        """
+        if self._node.names is None:
+            raise UserError(
+                "this host runs without DNS, and ports belong to names: publish it on another host"
+            )
+        check(wanted)
+        self._check_reachable(name_of(wanted), self._node.names.domain)
+        self._check_free(wanted)
+        self._node.settings.add(secrets.token_bytes(ID_SIZE), wanted)
+        port = port_of(wanted)
+        for published_port in self._settings():
+            if port_of(published_port).overlaps(port) and published_port != wanted:
+                self._node.settings.remove(published_port)
+        await self._runner.saved()
+        await self._catch_up()
+        if not self._planner.open_ports.has_address(port.address):
+            return Cause.OTHER_ADDRESS.value
+        return "" if parts_outside(port, self._planner.open_ports.closed()) else Cause.CLOSED.value
+
+    def is_published(self, wanted: PublishedPort) -> bool:
+        """Whether ``add`` has published exactly this."""
+        return wanted in self._settings()
+
+    async def withdraw(self, port: Port) -> None:
+        """Stop publishing a port on all hosts. Raises UserError and StorageError."""
+        forms = port._replace(affinity=False), port._replace(affinity=True)
+        found = [published for published in self._settings() if port_of(published) in forms]
+        if not found:
+            service = next(filter(None, map(self._planner.services().get, forms)), None)
+            raise UserError(
+                f"port {port} is not published; `tulle port ls` lists those that are"
+                if service is None
+                else f"port {port} is published by the label {LABEL} of the container {service.name}:"
+                " recreate the container without that label",
+                404 if service is None else 409,
+            )
+        for published_port in found:
+            self._node.settings.remove(published_port)
+        await self._runner.saved()
+        await self._catch_up()
+
+    def _settings(self) -> list[PublishedPort]:
+        return self._node.settings.of_kind(PublishedPort)
+
+    def _check_reachable(self, name: str, domain: str) -> None:
+        if is_under(name, domain):
+            raise UserError(f"name the containers without the domain: {name[: -len(domain)]}")
+        _, dot, zone = name.rpartition(".")
+        if dot and self._planner.zones().get(zone):
+            raise UserError(f"the network {zone} is internal: nobody outside reaches its containers")
+
+    def _check_free(self, wanted: PublishedPort) -> None:
+        port, published = port_of(wanted), self._planner.services()
+        if port not in published and len(published) >= MAX_PORTS:
+            raise UserError(f"{MAX_PORTS} ports are published, which is the limit; remove some first", 409)
+        for other, service in published.items():
+            if other.overlaps(port) and service.name != name_of(wanted):
+                raise UserError(
+                    f"port {other} of all hosts belongs to {service.name}: choose another port, or run"
+                    f" `tulle port rm {other}` first",
+                    409,
+                )
+            if other.overlaps(port) and other.numbers != port.numbers:
+                raise UserError(f"port {other} overlaps it; run `tulle port rm {other}` first", 409)
