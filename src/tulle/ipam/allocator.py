@@ -28,6 +28,7 @@ from tulle.ipam.lent_pieces import LentPieces
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.pending_requests import PendingRequests, check_subnet
 from tulle.ipam.prefetch import Prefetch
+from tulle.ipam.rebalancer import Rebalancer
 from tulle.ipam.reclaim import Reclaimer
 from tulle.ipam.requests import Allocate, Claim, Prime, Request
 from tulle.ipam.required_settings import required_settings
@@ -174,12 +175,10 @@ class Allocator:
         """Ask a reachable peer for an aligned block of this size. False if none has one to spare."""
         double = 2 * size  # the giver keeps half
         blocks = []
-        for arc in self._owned.ring.arcs():
-            if arc.entry.peer in self._space_requests.reachable and arc.entry.free >= double:
-                for part in (piece.clip(network_range(within)) for piece in arc.ranges):
-                    end = part.end // double * double
-                    if end - double >= part.start:
-                        blocks.append(Range(end - double, end))
+        for span in self._owned.ring.free_spans(network_range(within), self._space_requests.reachable):
+            end = span.range.end // double * double
+            if span.free >= double and end - double >= span.range.start:
+                blocks.append(Range(end - double, end))
         return bool(blocks) and self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
 
     def released_last(self, candidates: Iterable[IPv4Address]) -> Iterator[IPv4Address]:
@@ -517,7 +516,7 @@ class Allocator:
 
 def _prefetches(
     config: IpamConfig, owned: OwnedRanges, space_requests: SpaceRequests, rng: Random
-) -> list[Prefetch]:
+) -> list[Prefetch | Rebalancer]:
     """For the default subnet, and for the reserve if there is one."""
     if config.is_ephemeral:
         return []
@@ -525,9 +524,11 @@ def _prefetches(
     if reserve is None or reserve == subnet:
         return [Prefetch(owned, space_requests, host_range(subnet), rng)]
     spare = network_range(reserve) if reserve.subnet_of(subnet) else None
+    share = Prefetch(owned, space_requests, host_range(reserve), rng, fair=True)
     return [
         Prefetch(owned, space_requests, host_range(subnet), rng, spare=spare),
-        Prefetch(owned, space_requests, host_range(reserve), rng, fair=True),
+        share,
+        Rebalancer(owned, space_requests, share, rng),
     ]
 
 

@@ -7,19 +7,21 @@ uses is lost to all if the host disappears.
 The *reserve*, which stands for all isolated networks, is small, and a host needs a good part of it to start
 containers during a partition. So a host gets a starter share, and its fair share with its first container.
 Once unreachable hosts own much of the reserve, newcomers take only a few addresses, and ask when they need
-more.
+more. ``rebalancer`` restores a share that has shrunk.
 """
 
 import math
+from collections.abc import Set
 from random import Random
 
 from tulle.instant import Instant
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.ring import Range
 from tulle.ipam.space_requests import SpaceRequests
+from tulle.mesh.peername import PeerName
 
 MIN_SPARE = 16
-"""Only arcs with this many free addresses in the subnet are asked for some."""
+"""Only spans with this many free addresses in the subnet are asked for some."""
 
 MAX_REQUEST = 256
 """Maximum number of addresses to ask for; the giver keeps half of them."""
@@ -31,12 +33,6 @@ messages per second than small clusters."""
 
 MIN_RETRY, MAX_RETRY = 5.0, 60.0
 """Seconds until the next request; the delay doubles each time, up to the maximum."""
-
-SHARE_CHECK = 30.0
-"""Seconds after the start until we check once whether our share is fair, when we know our peers."""
-
-SMALL_SHARE = 8
-"""A host asks if it has less than a fair share divided by this."""
 
 STARTER_SHARE = 1024
 """Of the reserve, for a host without containers: two addresses on every /24 network."""
@@ -52,7 +48,6 @@ class Prefetch:
     """Keeps some free space in ``subnet``. ``fair``: it is the reserve, so take a share instead of a little.
 
     ``spare``: the end of the subnet, which is left alone while other parts have space.
-    Peers that joined with an earlier version may have a small share. They ask once in each run.
     """
 
     def __init__(
@@ -64,7 +59,7 @@ class Prefetch:
         fair: bool = False,
         spare: Range | None = None,
     ) -> None:
-        self._owned, self._space_requests, self._subnet, self._rng = owned, space_requests, subnet, rng
+        self._owned, self._space_requests, self.subnet, self._rng = owned, space_requests, subnet, rng
         self._fair = fair
         self._preferred = subnet if spare is None else Range(subnet.start, spare.start)
         self._waits_for_container = fair and not self._has_containers
@@ -73,64 +68,67 @@ class Prefetch:
         self.due = math.inf
         """When ``tick`` has something to do."""
         self._retry_delay = MIN_RETRY
-        self._must_check_share = fair
-        self._share_check_at: float | None = None
-        """When to check our share; None until we know any owners, and after the check."""
         self._lacking_since: float | None = None
         self._delay_fraction: float | None = None
         """Our random fraction of the maximum delay; None once we have asked."""
 
     def update(self, now: Instant) -> None:
         """Start or stop asking, depending on whether we lack space now."""
-        if self._must_check_share and self._owned.has_ring:
-            self._must_check_share, self._share_check_at = False, now.mono + SHARE_CHECK
         if self._waits_for_container and self._has_containers:
             self._waits_for_container, self._is_growing = False, not self._lacks
         if not self._lacks:
             self._retry_delay, self._lacking_since = MIN_RETRY, None
-            self.due = now.mono if self._is_growing else self._share_check_at or math.inf
+            self.due = now.mono if self._is_growing else math.inf
             return
         if self._lacking_since is None:
             self._lacking_since, self._delay_fraction = now.mono, self._rng.random()
         if self._delay_fraction is not None:  # the number of peers grows while a cluster starts
-            max_delay = DELAY_FACTOR * len(self._space_requests.reachable) ** 3
-            self.due = self._lacking_since + self._delay_fraction * max_delay
+            self.due = self._lacking_since + self._delay_fraction * self.max_delay
 
     def tick(self, now: Instant) -> None:
         """Ask if it is time to, and if a peer has plenty."""
         if now.mono < self.due:
             return
-        is_growing, self._is_growing = self._is_growing, False
+        self._is_growing = False
         if self._lacks:
             self._delay_fraction = None
             self.due = now.mono + self._retry_delay
             self._retry_delay = min(2 * self._retry_delay, MAX_RETRY)
-        elif is_growing:
-            self.due = self._share_check_at or math.inf
-            if self._owned.space.free_in(self._subnet) > self._share // 2:
-                return
         else:
-            self.due, self._share_check_at = math.inf, None
-            if self._owned.space.free_in(self._subnet) >= self._share // SMALL_SHARE:
+            self.due = math.inf
+            if self._owned.space.free_in(self.subnet) > self.share // 2:
                 return
-        pieces = self._candidates(self._preferred) or self._candidates(self._subnet)
+        self.ask(self._space_requests.reachable, now)
+
+    def ask(self, donors: Set[PeerName], now: Instant) -> None:
+        """Send one request, if one of these peers has plenty."""
+        pieces = self._candidates(self._preferred, donors) or self._candidates(self.subnet, donors)
         if pieces:
             largest = max(piece.size for piece in pieces)
             wanted = self._rng.choice([piece for piece in pieces if piece.size == largest])
             self._space_requests.request(wanted, self._owned.ring, now)
 
     @property
+    def max_delay(self) -> float:
+        """See ``DELAY_FACTOR``."""
+        return DELAY_FACTOR * len(self._space_requests.reachable) ** 3
+
+    @property
     def _lacks(self) -> bool:
-        return self._owned.has_ring and self._owned.space.first_free(self._subnet) is None
+        return self._owned.has_ring and self._owned.space.first_free(self.subnet) is None
 
     @property
     def _has_containers(self) -> bool:
         return bool(self._owned.allocations.idents())
 
     @property
-    def _share(self) -> int:
+    def fair_share(self) -> int:
+        return self.subnet.size // (len(self._space_requests.reachable) + 1)
+
+    @property
+    def share(self) -> int:
         """How many addresses of the reserve this host should own."""
-        fair = self._subnet.size // (len(self._space_requests.reachable) + 1)
+        fair = self.fair_share
         if self._is_scarce:
             return min(fair, SCARCE_SHARE if self._has_containers else SCARCE_STARTER_SHARE)
         return fair if self._has_containers else min(fair, STARTER_SHARE)
@@ -139,25 +137,22 @@ class Prefetch:
     def _is_scarce(self) -> bool:
         present = {self._owned.me, *self._space_requests.reachable}
         out_of_reach = sum(
-            max(piece.clip(self._subnet).size, 0)
+            max(piece.clip(self.subnet).size, 0)
             for arc in self._owned.ring.arcs()
             if arc.entry.peer not in present
             for piece in arc.ranges
         )
-        return out_of_reach > SCARCE * self._subnet.size
+        return out_of_reach > SCARCE * self.subnet.size
 
-    def _candidates(self, within: Range) -> list[Range]:
-        """A part of each arc with plenty of free space: its end, which is used last."""
+    def _candidates(self, within: Range, donors: Set[PeerName]) -> list[Range]:
+        """A part of each span with plenty of free space: its end, which is used last."""
         candidates = []
-        twice_the_share = 2 * self._share if self._fair else 0  # the giver keeps half
-        for arc in self._owned.ring.arcs():
-            for piece in arc.ranges if arc.entry.peer in self._space_requests.reachable else ():
-                inside = piece.clip(within)
-                many = min(inside.size, arc.entry.free)
-                if many >= MIN_SPARE and self._fair:
-                    candidates.append(Range(max(inside.start, inside.end - twice_the_share), inside.end))
-                elif many >= MIN_SPARE:
-                    size = 1 << min(MAX_REQUEST, many // 4).bit_length() - 1
-                    end = inside.end // size * size
-                    candidates.append(Range(end - size, end))
+        twice_the_share = 2 * self.share if self._fair else 0  # the giver keeps half
+        for _, span, free in self._owned.ring.free_spans(within, donors):
+            if free >= MIN_SPARE and self._fair:
+                candidates.append(Range(max(span.start, span.end - twice_the_share), span.end))
+            elif free >= MIN_SPARE:
+                size = 1 << min(MAX_REQUEST, free // 4).bit_length() - 1
+                end = span.end // size * size
+                candidates.append(Range(end - size, end))
         return candidates

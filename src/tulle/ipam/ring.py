@@ -8,7 +8,7 @@ Rings are immutable; every change makes a new ring. Addresses are integers, ends
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import blake2b
@@ -67,6 +67,14 @@ class Arc(NamedTuple):
 
     entry: Entry
     ranges: tuple[Range, ...]
+
+
+class Span(NamedTuple):
+    """Adjacent arcs of one owner. ``free``: at most so many of their addresses are free."""
+
+    peer: PeerName
+    range: Range
+    free: int
 
 
 class RingInvalid(Exception):
@@ -171,6 +179,22 @@ class Ring:
             else:
                 joined.append(piece)
         return joined
+
+    def free_spans(self, within: Range, owners: Container[PeerName]) -> list[Span]:
+        """Where these owners report free addresses in a range, ascending.
+
+        Tokens are never removed, so in an old ring even a large range consists of small arcs.
+        """
+        arcs = (arc for arc in self.arcs() if arc.entry.free and arc.entry.peer in owners)
+        pieces = {piece.clip(within): arc.entry for arc in arcs for piece in arc.ranges}
+        spans: list[Span] = []
+        for piece in sorted(piece for piece in pieces if piece.size > 0):
+            peer, free = pieces[piece].peer, min(pieces[piece].free, piece.size)
+            if spans and (last := spans[-1]).peer == peer and last.range.end == piece.start:
+                spans[-1] = Span(peer, Range(last.range.start, piece.end), last.free + free)
+            else:
+                spans.append(Span(peer, piece, free))
+        return spans
 
     def free_by_owner(self, wanted: Range) -> dict[PeerName, int]:
         """For each owner of a part of ``wanted``: the free addresses that it reports in those arcs."""

@@ -15,7 +15,6 @@ from tulle.ipam.prefetch import (
     MIN_RETRY,
     MIN_SPARE,
     SCARCE_STARTER_SHARE,
-    SHARE_CHECK,
     STARTER_SHARE,
     Prefetch,
 )
@@ -61,18 +60,6 @@ def test_a_fair_share_is_as_much_as_each_peer_can_have() -> None:
     prefetch.update(NOW)
     prefetch.tick(NOW.later(1))
     assert host.asked == [(B, Range(192 - 2 * (254 // 3), 192))]  # which the giver halves
-
-
-def test_a_host_with_a_small_share_asks_for_a_fair_one_once() -> None:
-    """As earlier versions gave it."""
-    for mine, asked in ((8, [(B, Range(80, 248))]), (64, [])):
-        host = Host(owned((0, B, 256 - mine), (256 - mine, A, mine)), B, C)
-        prefetch = Prefetch(host.land, host.space_requests, Range(1, 255), Random(1), fair=True)
-        for seconds in (0.0, SHARE_CHECK, 1000.0):
-            prefetch.update(NOW.later(seconds))
-            prefetch.tick(NOW.later(seconds))
-        assert host.asked == asked
-        assert prefetch.due == math.inf
 
 
 def test_the_delay_grows_with_the_number_of_peers() -> None:

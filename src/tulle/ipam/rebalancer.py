@@ -1,0 +1,68 @@
+"""Keeps this host's share of the reserve from dwindling as hosts are replaced.
+
+Each new host takes addresses from the others, and a host that leaves gives all of its addresses to one host.
+So a host with less than half of its share asks a host with more than a fair share. The giver keeps at least
+half of its addresses, so it never has to ask for them back.
+"""
+
+import math
+from collections import Counter
+from random import Random
+
+from tulle.instant import Instant
+from tulle.ipam.owned_ranges import OwnedRanges
+from tulle.ipam.prefetch import Prefetch
+from tulle.ipam.space_requests import SpaceRequests
+from tulle.mesh.peername import PeerName
+
+CHECK_DELAY = 30.0
+"""Seconds from a change of the ring or of the reachable peers until the share is checked."""
+
+REQUEST_DELAY, URGENT_REQUEST_DELAY = 1800.0, 2.0
+"""Maximum seconds from the check to the request. Concurrent requests would split one range into crumbs."""
+
+URGENT = 1 / 8
+"""With less than this fraction of its share, a host may have no address on a small network."""
+
+
+class Rebalancer:
+    """``reserve`` computes the share and sends the requests."""
+
+    def __init__(
+        self, owned: OwnedRanges, space_requests: SpaceRequests, reserve: Prefetch, rng: Random
+    ) -> None:
+        self._owned, self._space_requests, self._reserve, self._rng = owned, space_requests, reserve, rng
+        self._ring, self._reachable = owned.ring, frozenset[PeerName]()
+        self._check_at = self._request_at = math.inf
+
+    @property
+    def due(self) -> float:
+        """When ``tick`` has something to do."""
+        return min(self._check_at, self._request_at)
+
+    def update(self, now: Instant) -> None:
+        ring, reachable = self._owned.ring, self._space_requests.reachable
+        if ring is not self._ring or reachable is not self._reachable:
+            self._ring, self._reachable = ring, reachable
+            self._check_at = min(self._check_at, now.mono + CHECK_DELAY)
+
+    def tick(self, now: Instant) -> None:
+        if now.mono < self.due:
+            return
+        self._check_at = math.inf
+        free, share = self._owned.space.free_in(self._reserve.subnet), self._reserve.share
+        if not 0 < free < share // 2:  # without any address, the prefetch asks
+            self._request_at = math.inf
+        elif now.mono >= self._request_at:
+            self._request_at = math.inf
+            self._reserve.ask(self._donors(), now)
+        else:
+            delay = URGENT_REQUEST_DELAY if free < URGENT * share else REQUEST_DELAY
+            delay = (delay + self._reserve.max_delay) * self._rng.uniform(0.25, 1)
+            self._request_at = min(self._request_at, now.mono + delay)
+
+    def _donors(self) -> set[PeerName]:
+        free: Counter[PeerName] = Counter()
+        for span in self._owned.ring.free_spans(self._reserve.subnet, self._space_requests.reachable):
+            free[span.peer] += span.free
+        return {peer for peer in free if free[peer] > self._reserve.fair_share}
