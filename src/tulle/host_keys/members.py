@@ -17,6 +17,7 @@ from tulle.host_keys.revocations import (
     Revoked,
     confirmed_revocations,
     considered,
+    revocation_ids,
     valid_revocations,
 )
 from tulle.host_keys.seniority import Seniority
@@ -66,7 +67,12 @@ class MemberSets(NamedTuple):
     @property
     def knew(self) -> bytes:
         """The ``knew`` field for a statement that is made in this state."""
-        return b"".join(sorted(revocation.id for revocation in self.in_force))
+        return revocation_ids(self.in_force)
+
+    @property
+    def standing(self) -> frozenset[Revoked]:
+        """The revocations whose targets are revoked."""
+        return self.confirmed.union(self.in_force)
 
     def is_informed(self, knew: Set[bytes]) -> bool:
         """Whether the author of a statement knew of all valid revocations."""

@@ -42,6 +42,11 @@ def joined_record(key: str, value: bytes) -> Save:
     return Save(JOINED, key, value)
 
 
+def used_token_record(invitation: bytes) -> Save:
+    """The record that this host was admitted with the join token that has this public key."""
+    return Save(JOINED, "token", invitation)
+
+
 def restored_joined(saved: Iterable[tuple[str, bytes]]) -> Iterator[tuple[bytes, int]]:
     """When each host joined, from the stored values by key."""
     for key, value in saved:

@@ -41,6 +41,11 @@ class Revoked(NamedTuple):
         return action_id(Slot(REVOCATION, self.by, self.key))
 
 
+def revocation_ids(revocations: Iterable[Revoked]) -> bytes:
+    """The ``knew`` field of a statement whose author knew of these revocations."""
+    return b"".join(sorted(revocation.id for revocation in revocations))
+
+
 def _trusted_after(
     revocation: Revoked, revocations: Sequence[Revoked], admissions: Sequence[Admitted], owner: bytes
 ) -> Marks:

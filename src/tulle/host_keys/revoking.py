@@ -19,7 +19,7 @@ from tulle.host_keys.members import (
     reachable,
     times_removed,
 )
-from tulle.host_keys.revocations import MAX_EACH, Admitted, Revoked
+from tulle.host_keys.revocations import MAX_EACH, Admitted, Revoked, revocation_ids
 from tulle.host_keys.seniority import Seniority
 from tulle.host_keys.statement import ADMISSION, REMOVAL, REVOCATION, Slot, Statement, Statements
 from tulle.host_keys.statement_contents import Admission, Revocation, action_id, mark, marks, write
@@ -66,7 +66,7 @@ class Revoking:
         """Hosts that were admitted only through the revoked host, and stay."""
         self.restored = after.present - before.present - {own}
         """Hosts that are members again, because the revoked host had revoked or removed them."""
-        self.kept_out = {revocation.key for revocation in _standing(self._sets) if revocation.by == key}
+        self.kept_out = {revocation.key for revocation in self._sets.standing if revocation.by == key}
         """Hosts that the revoked host had revoked, or recently removed, and that stay outside."""
         self.kept_out |= ({place.slot for place in suspect - removals} & after.hosts.keys()) - after.present
 
@@ -125,11 +125,6 @@ def _check(terms: Terms, view: View, seniority: Seniority) -> None:
         raise UserError("this is not the owner key of this cluster", 409)
 
 
-def _standing(sets: MemberSets) -> frozenset[Revoked]:
-    """The revocations whose targets are revoked."""
-    return sets.confirmed.union(sets.in_force)
-
-
 def _expels(revocation: Revoked, host: bytes, sets: MemberSets) -> bool:
     return revocation in sets.in_force and mark(host) not in sets.in_force[revocation]
 
@@ -151,12 +146,10 @@ def _undo_revocations(
 
     undone: set[Revoked] = set()
     if since is not None:  # the new revocation replaces an earlier revocation of the same host
-        undone = {
-            earlier for earlier in _standing(before) if earlier.key == key and earlier.by in (own, owner)
-        }
+        undone = {earlier for earlier in before.standing if earlier.key == key and earlier.by in (own, owner)}
     while True:
         sets = compute_members(own, statements, seniority, without=undone)
-        more = {revocation for revocation in _standing(sets) if is_undone(revocation, sets)}
+        more = {revocation for revocation in sets.standing if is_undone(revocation, sets)}
         if not more:
             return undone, sets
         undone |= more  # without these, others may be valid that were void
@@ -203,7 +196,7 @@ def _sponsors(host: bytes, admitted: list[Admitted], seniority: Seniority) -> se
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
     """This host signs even if the owner key does, which versions up to 0.3.3 do not know."""
     host = view.hosts[terms.key]
-    knew = b"".join(sorted(revocation.id for revocation in _standing(sets)))
+    knew = revocation_ids(sets.standing)
     body = write(Revocation(int(host.name), host.nickname, marks(stay), knew))
     return [
         Statement(REVOCATION, signer, terms.key, 0, body) for signer in (terms.own, terms.owner) if signer

@@ -20,7 +20,8 @@ from tulle.features.membership.invitations import Cancelled, JoinToken, expiring
 from tulle.host import failures
 from tulle.host.atomic_files import write_private
 from tulle.host.waiting import wait_until
-from tulle.host_keys.channel import NOT_JOINED, MembersChannel
+from tulle.host_keys.channel import MembersChannel
+from tulle.host_keys.commands import NOT_JOINED
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.invitation import token_id
 from tulle.host_keys.lookup import find_ephemeral, find_host, shown_name
