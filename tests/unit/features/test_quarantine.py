@@ -6,17 +6,19 @@ from ipaddress import IPv4Interface
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
 
+import msgspec
 import pytest
 
 from problem_codes import provoked_alone
 from tulle.errors import UserError
 from tulle.features.quarantine import feature
 from tulle.features.quarantine.feature import Quarantine
+from tulle.host.store import Record
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import PeerName
 from tulle.node.host_states import HostState
 from tulle.problems import Code
-from tulle.runtimes.docker.plugin.former_addresses import Holder
+from tulle.runtimes.docker.plugin.former_addresses import KIND, FormerAddresses, Holder
 
 ME, LIVE, DEAD = map(PeerName, (1, 2, 3))
 APP = Holder(address=1, network_id="shop", container_id="first", name="app")
@@ -119,3 +121,21 @@ async def test_status_says_why_a_host_declines_and_whether_the_container_is_cut_
     creator.core.kernel.path = Mock(in_kernel=False)
     text = provoked_alone(Code.CONTAINER_QUARANTINED, creator.feature.problems())
     assert "without eBPF it cannot be cut off" in text
+
+
+@pytest.mark.parametrize("obstacle", ["", "absent host", "refusal", "still running"])
+async def test_an_old_holder_causes_no_quarantine_once_all_hosts_have_confirmed(obstacle: str) -> None:
+    creator = Creator()
+    endpoints = creator.core.containers.endpoints
+    holders = (msgspec.structs.replace(APP, address=number, sequence=number) for number in range(1, 100))
+    records = [Record(KIND, holder.key, msgspec.json.encode(holder)) for holder in holders]
+    former = FormerAddresses(Mock(), endpoints, records, Mock(), lambda: [creator.endpoint.network])
+    creator.feature._docker.plugin.former_addresses = former
+    if obstacle != "absent host":
+        creator.members.remove(DEAD)
+    if obstacle != "still running":
+        endpoints.with_address.return_value = []
+    if obstacle == "refusal":
+        creator.core.rpc.call.side_effect = UserError("it still has the DNS name app")
+    await creator.feature._confirm_in_advance()
+    assert bool(former.displaced_by(creator.endpoint)) == bool(obstacle)

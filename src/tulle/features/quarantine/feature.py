@@ -1,5 +1,6 @@
 """Reconciles the kernel's quarantines with the confirmations of the other hosts."""
 
+import logging
 import math
 import time
 from collections.abc import Iterator
@@ -25,12 +26,16 @@ from tulle.problems import Code, Problem, limited
 from tulle.runtimes.docker.plugin.former_addresses import FormerAddresses
 from tulle.runtimes.docker.runtime import Docker
 
+log = logging.getLogger(__name__)
+
 INTERVAL, PACE = 1.5, 0.15
 """Seconds between checks while a connected host has not confirmed, and at least: RPCs have a rate limit."""
 START_WAIT, _PAUSE = 2.0, 0.01
 """Seconds that the start of a container waits for the connected hosts, and between two looks."""
 REPORT_DELAY = 5.0
 """Seconds after which a quarantine is a problem in ``status``."""
+ADVANCE_BATCH = 64
+"""After so many containers have stopped, the hosts confirm in advance for all but as many latest holders."""
 _MAX_SHOWN = 5
 
 
@@ -49,6 +54,8 @@ class Quarantine(Feature):
         """The connected hosts that have failed to confirm, with the reasons. No container waits for them."""
         self._since: dict[str, float] = {}
         """When the quarantine at each host-side veth began, unless that was under a previous daemon."""
+        self._in_advance = Check("the list of former containers", self._confirm_in_advance)
+        self._stops = 0
         core.kernel.veths.wait_quarantine = self._before_start
         core.runner.subscribe(HostsChanged, lambda _: self._changed())
 
@@ -60,11 +67,15 @@ class Quarantine(Feature):
 
     async def start(self) -> None:
         self._core.runner.spawn(self._check.run())
+        self._core.runner.spawn(self._in_advance.run(immediately=False))
 
     def endpoint_changed(self, change: Change) -> None:
         endpoint, former = change.after, self._former
         if endpoint is None:
             self._since.pop(change.endpoints[-1].veth, None)
+            self._stops += 1
+            if self._stops % ADVANCE_BATCH == 0:
+                self._in_advance.request()
         elif change.before is None and endpoint.engine.moves_interface and former is not None:
             if (holder := former.displaced_by(endpoint)) is not None:
                 self._reused.begin(holder)
@@ -160,6 +171,23 @@ class Quarantine(Feature):
         for reuse in reuses:
             self._reused.confirm(reuse, {host: short_id})
         self._check.request()
+
+    async def _confirm_in_advance(self) -> None:
+        """On an old host, each free address has had a holder, so each container would be quarantined."""
+        former, hosts = self._former, self._other_hosts()
+        is_learning = self._node.names is not None and self._node.names.is_learning
+        if former is None or is_learning or not hosts <= self._node.hosts.connected():
+            return
+        holders = set(former.unconfirmed(ADVANCE_BATCH))
+        try:
+            for host in sorted(hosts) if holders else ():
+                await self._confirmation.ask(host, {holder.address for holder in holders})
+        except UserError as error:
+            log.debug("former containers stay unconfirmed until the next batch: %s", error)
+            return
+        for holder in holders.intersection(former.unconfirmed(ADVANCE_BATCH)):  # unless they have run again
+            former.mark_dropped(holder)
+        self._core.runner.pump()
 
     def _write(self) -> None:
         """Raises OSError."""

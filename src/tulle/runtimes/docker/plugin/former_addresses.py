@@ -17,7 +17,7 @@ from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.events import Save
 from tulle.host.store import Record
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
-from tulle.networks.network import Network
+from tulle.networks.network import SHARED, Network
 from tulle.resources.labels import PROJECT, SERVICE
 from tulle.resources.published_ports import LABEL as PUBLISH
 from tulle.runtimes.docker.client import Summary
@@ -25,14 +25,15 @@ from tulle.runtimes.docker.client import Summary
 KIND = "docker-former-address"
 
 MAX_REMEMBERED = 4096
-"""The holders that changed first are forgotten."""
+"""Beyond that, a sixteenth of the holders is evicted."""
 
 
 class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The last container with an address. ``service``: see ``_service``; "" outside of Compose.
 
     ``has_other_names``: it has aliases or a host name. ``published``: the entries of its ``tulle.publish``.
-    ``sequence``: greater for later holders.
+    ``sequence``: greater for later holders. ``is_dropped``: it has stopped, and all hosts have confirmed that
+    they have dropped its names.
     """
 
     address: int
@@ -43,6 +44,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_other_names: bool = False
     published: frozenset[str] = frozenset()
     sequence: int = 0
+    is_dropped: bool = False
 
     @property
     def key(self) -> str:
@@ -71,7 +73,10 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FormerAddresses:
-    """The holders outlive their containers and the daemon. ``keep`` saves a record soon."""
+    """The holders outlive their containers and the daemon. ``keep`` saves a record soon.
+
+    ``networks`` returns the isolated networks that exist.
+    """
 
     def __init__(
         self,
@@ -79,8 +84,9 @@ class FormerAddresses:
         endpoints: Endpoints,
         records: Iterable[Record],
         keep: Callable[[Save], None],
+        networks: Callable[[], Iterable[Network]],
     ) -> None:
-        self._endpoints, self._keep = endpoints, keep
+        self._endpoints, self._keep, self._networks = endpoints, keep, networks
         stored = [msgspec.json.decode(value, type=Holder) for kind, _, value in records if kind == KIND]
         self._holders = {holder.key: holder for holder in sorted(stored, key=lambda holder: holder.sequence)}
         """The holder that changed last comes last."""
@@ -105,12 +111,27 @@ class FormerAddresses:
         (self._for_successors.add if to_successor else self._for_successors.discard)(key)
 
     def displaced_by(self, endpoint: Endpoint) -> Holder | None:
-        """The last holder of a new endpoint's address, unless the endpoint is known to be its successor's."""
+        """The last holder of a new endpoint's address, unless no host can mistake the endpoint for it."""
         key = _key(endpoint.network.id, endpoint.addresses[0].ip)
         if key in self._for_successors:
             self._for_successors.remove(key)
             return None
-        return self._holders.get(key)
+        holder = self._holders.get(key)
+        return None if holder is None or holder.is_dropped else holder
+
+    def unconfirmed(self, skip: int) -> list[Holder]:
+        """The stopped holders that other hosts may still know, oldest first, except the latest ``skip``."""
+        networks = self._network_ids()
+        return [
+            holder
+            for holder in list(self._holders.values())[:-skip]
+            if not holder.is_dropped
+            and holder.network_id in networks
+            and not self._endpoints.with_address(IPv4Address(holder.address))
+        ]
+
+    def mark_dropped(self, holder: Holder) -> None:
+        self._save(msgspec.structs.replace(holder, is_dropped=True))
 
     def remembers(self, holder: Holder) -> bool:
         """Whether its address still has a last holder, this or a later one."""
@@ -147,11 +168,37 @@ class FormerAddresses:
     def _put(self, holder: Holder) -> None:
         known = self._holders.pop(holder.key, None)
         if known is None or msgspec.structs.replace(known, sequence=0) != holder:
-            known = msgspec.structs.replace(holder, sequence=next(self._sequence))
-            self._keep(Save(KIND, holder.key, msgspec.json.encode(known)))
-        self._holders[holder.key] = known
+            self._renew(holder)
+        else:
+            self._holders[holder.key] = known
         if len(self._holders) > MAX_REMEMBERED:
-            self._remove(next(iter(self._holders)))
+            self._evict()
+
+    def _evict(self) -> None:
+        """Evict the holders on removed networks first, then the oldest, and never a running container."""
+        in_use = {
+            _key(endpoint.network.id, address.ip)
+            for endpoint in self._endpoints
+            for address in endpoint.addresses
+        }
+        networks = self._network_ids()
+        stopped = [holder for key, holder in self._holders.items() if key not in in_use]
+        stopped.sort(key=lambda holder: holder.network_id in networks)
+        for holder in stopped[: MAX_REMEMBERED // 16 + 1]:
+            self._remove(holder.key)
+        # As the latest holders, they also survive an eviction while they or their host restart.
+        for key in [key for key in self._holders if key in in_use]:
+            self._renew(self._holders.pop(key))
+
+    def _network_ids(self) -> set[str]:
+        return {SHARED.id, *(network.id for network in self._networks())}
+
+    def _renew(self, holder: Holder) -> None:
+        self._save(msgspec.structs.replace(holder, sequence=next(self._sequence)))
+
+    def _save(self, holder: Holder) -> None:
+        self._holders[holder.key] = holder
+        self._keep(Save(KIND, holder.key, msgspec.json.encode(holder)))
 
     def _remove(self, key: str) -> None:
         if self._holders.pop(key, None) is not None:

@@ -93,7 +93,7 @@ class Plugin:
         """Ids of networks that the engine may have deleted while no events were received."""
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
-        former = FormerAddresses(containers.inventory, containers.endpoints, records, keep)
+        former = FormerAddresses(containers.inventory, containers.endpoints, records, keep, isolated.all)
         self.former_addresses = former
         containers.veths.listeners.append(former.endpoint_changed)
         requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
