@@ -2,6 +2,7 @@
 
 import asyncio
 import ipaddress
+import shutil
 import socket
 import ssl
 from collections.abc import AsyncGenerator
@@ -15,6 +16,7 @@ from runtimes.docker.raw_engine import Exchange, Proxied, proxied
 from tulle.api.listen import TcpAddress
 from tulle.config.proxy_options import ProxyOptions
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.runtimes.docker.proxy.stream import PlainStream, Stream, TlsStream, copy
 from tulle.runtimes.docker.proxy.tls import server_context
 
@@ -166,3 +168,16 @@ def test_files_that_will_not_do(certificates: Path, options: dict[str, object], 
     }
     with pytest.raises(UserError, match=words):
         server_context(ProxyOptions(**given))  # type: ignore[arg-type]
+
+
+async def test_renewed_certificates_apply_without_a_restart(tmp_path: Path, certificates: Path) -> None:
+    port, live = free_port(), tmp_path / "live"
+    live.mkdir()
+    make_certificates(live, LOCAL)
+    files = {"tlscert": str(live / "server.pem"), "tlskey": str(live / "server-key.pem")}
+    async with proxied(tmp_path, proxy_listen=(TcpAddress(LOCAL, port),), **files):
+        for name, authority in (("server.pem", live), ("server-key.pem", certificates)):
+            shutil.copy(certificates / name, live)
+            (await dialled(port, client_context(authority, None))).close()
+            is_reported = any("former certificate" in problem.facts for problem in failures.problems())
+            assert is_reported == (authority == live)

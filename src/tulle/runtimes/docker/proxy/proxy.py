@@ -7,7 +7,6 @@ import asyncio
 import logging
 import os
 import socket
-import ssl
 import stat
 from collections.abc import Sequence
 from dataclasses import replace
@@ -28,7 +27,7 @@ from tulle.runtimes.docker.daemon_api import DaemonApi
 from tulle.runtimes.docker.proxy.create_request import JoinOptions, addresses_wanted
 from tulle.runtimes.docker.proxy.handler import Handler
 from tulle.runtimes.docker.proxy.stream import PlainStream, Stream, TlsStream
-from tulle.runtimes.docker.proxy.tls import server_context
+from tulle.runtimes.docker.proxy.tls import ServerTls
 from tulle.runtimes.docker.start_gate import StartGate
 
 log = logging.getLogger(__name__)
@@ -51,7 +50,7 @@ class Proxy:
         self._engine = engine
         self._joining = joining
         self._addresses = addresses
-        self._tls: ssl.SSLContext | None = None
+        self._tls: ServerTls | None = None
         self._gate = StartGate(Path(joining.directory), self._attach)
         self._handler = Handler(daemon, engine, self._gate, joining, self._dial)
         self._listeners: dict[ListenAddress, tuple[socket.socket, int, asyncio.Task[None]]] = {}
@@ -61,7 +60,7 @@ class Proxy:
 
     async def start(self) -> None:
         """Open all sockets. Raises UserError or OSError."""
-        self._tls = server_context(self._joining.options)
+        self._tls = ServerTls(self._joining.options)
         await self._gate.start()
         try:
             for address in self._addresses:
@@ -163,9 +162,9 @@ class Proxy:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         plain = PlainStream(connection)
-        if self._tls is None:
+        if self._tls is None or (context := self._tls.current()) is None:
             return plain
-        stream = TlsStream(plain, self._tls)
+        stream = TlsStream(plain, context)
         await stream.handshake()
         return stream
 

@@ -1,9 +1,40 @@
 """TLS for Docker clients that use TCP."""
 
+import os
 import ssl
 
 from tulle.config.proxy_options import ProxyOptions
 from tulle.errors import UserError
+from tulle.host import failures
+from tulle.problems import Code
+
+_WORK = "proxy certificate"
+
+
+class ServerTls:
+    """The ``server_context``, reloaded when its files are renewed. Raises UserError for unusable files."""
+
+    def __init__(self, options: ProxyOptions) -> None:
+        self._options = options
+        self._context = server_context(options)
+        self._loaded: list[int] = []
+        """The change times of the files at the last reload."""
+
+    def current(self) -> ssl.SSLContext | None:
+        if self._context is None:
+            return None
+        options = self._options
+        paths = options.tlscert, options.tlskey, options.tlsverify and options.tlscacert
+        try:
+            if (changed := [os.stat(path).st_ctime_ns for path in paths if path]) != self._loaded:
+                self._context, self._loaded = server_context(options), changed
+            failures.cured(_WORK)
+        except (OSError, UserError) as error:
+            effect = "the Docker API proxy keeps its former certificate"
+            failures.report(
+                _WORK, Code.DOCKER_SERVICE_FAILED, effect, error, "correct the files, and connect again"
+            )
+        return self._context
 
 
 def server_context(options: ProxyOptions) -> ssl.SSLContext | None:
