@@ -2,7 +2,9 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
+from pathlib import Path
 
 import pytest
 
@@ -201,3 +203,15 @@ def test_a_copy_of_the_own_address_is_not_floating(cables: Namespace, run: Run, 
 def test_an_address_on_several_interfaces_has_the_best_reach(cables: Namespace, run: Run) -> None:
     cables.ip("link add vmbr0 type bridge", *(f"address add {HOME} dev {link}" for link in ("vmbr0", "lo")))
     assert reach_of_addresses(run)[HOME] is Reach.NETWORK
+
+
+def test_a_stable_ipv6_address_comes_before_a_temporary_one(cables: Namespace) -> None:
+    stable = IPv6Interface("2001:db8:1::5/64")
+    for name, value in (("use_tempaddr", "2"), ("accept_dad", "0")):
+        cables.inside(partial(Path(f"/proc/sys/net/ipv6/conf/outer/{name}").write_text, value))
+    cables.ip(f"address add {stable} dev outer mngtmpaddr nodad", "route add ::/0 via 2001:db8:1::1")
+    found = [
+        address for address in cables.inside(lambda: own_addresses("tulle")) if address in stable.network
+    ]
+    assert len(found) == 2
+    assert found[0] == stable

@@ -26,6 +26,7 @@ _NEVER_A_SOURCE = {socket.AF_INET: 0x01, socket.AF_INET6: 0x20}
 """IFA_F_SECONDARY and IFA_F_DEPRECATED."""
 _NOT_LEASED = 0x80 | 0x20
 """IFA_F_PERMANENT and IFA_F_DEPRECATED."""
+_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2
 
 Listener = Callable[[Mapping[Interface, Reach]], None]
 
@@ -125,6 +126,8 @@ def _source_address(family: socket.AddressFamily, there: str) -> str:
     """The source address for packets to this one; "" if there is no route. Sends nothing."""
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            if family == socket.AF_INET6:  # other hosts store it, and a temporary address expires in a week
+                probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
             probe.connect((there, 9))
             return str(probe.getsockname()[0])
     except OSError:
