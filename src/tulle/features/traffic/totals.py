@@ -75,6 +75,12 @@ class TrafficTotals:
                     add(self._by_veth[endpoint.veth], traffic)
         for veth in self._by_veth.keys() - {endpoint.veth for endpoint in self._endpoints}:
             del self._by_veth[veth]
+        for name in self._by_network.keys() - self._existing():
+            del self._by_network[name]
+
+    def _existing(self) -> set[str]:
+        networks = self._node.networks.live.values() if self._node.networks else ()
+        return {self._shared_network, *(network.name for network in networks)}
 
     def name_of(self, network: Network) -> str:
         """The name of a network in metrics and responses."""
@@ -82,14 +88,8 @@ class TrafficTotals:
 
     def by_network(self) -> list[NetworkTotals]:
         """The totals of all networks that exist and have had containers here."""
-        channel = self._node.networks
-        existing = {
-            self._shared_network,
-            *(network.name for network in (channel.live.values() if channel else ())),
-        }
         used = {self.name_of(endpoint.network) for endpoint in self._endpoints}
-        names = sorted((self._by_network.keys() | used) & existing)
-        self._by_network = defaultdict(Volume, {name: self._by_network[name] for name in names})
+        names = sorted((self._by_network.keys() | used) & self._existing())
         return [NetworkTotals(network=name, **asdict(self._by_network[name])) for name in names]
 
     def by_container(self, rows: Sequence[ContainerReport]) -> list[ContainerTotals]:
