@@ -21,6 +21,7 @@ from functools import partial
 from tulle.sim.ephemeral_histories import EphemeralHistory, ephemeral_history
 from tulle.sim.histories import History, form_cluster, random_history
 from tulle.sim.monitor import Monitor
+from tulle.sim.old_histories import OldHistory, old_history
 from tulle.sim.plan import Step
 from tulle.sim.promises import Violation
 from tulle.sim.shrink import drop_steps
@@ -39,7 +40,10 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--max-cost", type=float, default=math.inf, help="skip histories with more host-seconds"
     )
-    parser.add_argument("--ephemeral", action="store_true", help="most hosts are ephemeral")
+    parser.set_defaults(make=random_history)
+    add_kind = partial(parser.add_mutually_exclusive_group().add_argument, action="store_const", dest="make")
+    add_kind("--ephemeral", const=ephemeral_history, help="most hosts are ephemeral")
+    add_kind("--old", const=old_history, help="the cluster is five years old")
     return parser.parse_args()
 
 
@@ -58,10 +62,7 @@ def main() -> int:
 def by_cluster(options: argparse.Namespace) -> Iterator[list[History]]:
     seeds = options.seed or [random.SystemRandom().randrange(10**9)]
     count = options.count or round(options.minutes * options.jobs * 60)  # none takes less than a second
-    histories = map(
-        ephemeral_history if options.ephemeral else random_history,
-        itertools.count(seeds[0]) if count else seeds,
-    )
+    histories = map(options.make, itertools.count(seeds[0]) if count else seeds)
     affordable = (history for history in histories if history.cost <= options.max_cost)
     for _, group in itertools.groupby(
         itertools.islice(affordable, count or None), lambda history: (history.cluster_seed, history.settings)
@@ -99,7 +100,7 @@ class Player:
         if isinstance(history, EphemeralHistory):
             return in_fork(self._world, partial(history.play, self._world, until))
         if self._monitor is None and (failure := failure_of(self._form_cluster)):
-            failed_at, self._world = self._world.clock.mono, self._first.new_world()
+            failed_at, self._world = self._world.clock.elapsed, self._first.new_world()
             return failed_at, failure
         return in_fork(self._world, partial(history.play_steps, self._world, self._monitor, until))
 
@@ -114,7 +115,7 @@ def in_fork(world: World, play: Callable[[], None]) -> tuple[float, str]:
         try:
             failure = failure_of(play)
             print("".join(f"{line}\n" for line in world.log.lines), end="", flush=True)
-            writer.send((world.clock.mono, failure))
+            writer.send((world.clock.elapsed, failure))
         finally:
             os._exit(0)
     writer.close()
@@ -163,7 +164,7 @@ def explanation(history: History, steps: Sequence[Step]) -> str:
         for site in history.settings.sites
     ]
     lines += [*map(str, steps), f"{history.end:9.3f} s  all failures end"]
-    flags = "--log --ephemeral" if isinstance(history, EphemeralHistory) else "--log"
+    flags = {EphemeralHistory: "--log --ephemeral", OldHistory: "--log --old"}.get(type(history), "--log")
     lines.append(
         f"replay: .venv/bin/python tests/histories.py {flags} --seed {history.seed} --steps {numbers}"
     )

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from tulle.instant import Instant
 
 EPOCH = 1_700_000_000.0
-"""Unix time at the beginning of every run."""
+"""Unix time at the beginning of a run, unless it has an old clock."""
 
 Call = Callable[..., None]
 
@@ -16,17 +16,27 @@ class Clock:
 
     def __init__(self) -> None:
         self.mono = 0.0
+        self.start = Instant(0.0, EPOCH)
         self.events = 0
         """Number of calls so far."""
         self._calls: list[tuple[float, int, Call, tuple[object, ...]]] = []
         self._count = 0
-        self._now = Instant(0.0, EPOCH)
+        self._now = self.start
+
+    def begin_at(self, start: Instant) -> None:
+        """Set both clocks, before anything is scheduled."""
+        self.start, self._now, self.mono = start, start, start.mono
+
+    @property
+    def elapsed(self) -> float:
+        """Seconds since the beginning of the run."""
+        return self.mono - self.start.mono
 
     @property
     def now(self) -> Instant:
         """This moment by a correct clock."""
         if self._now.mono != self.mono:
-            self._now = Instant(self.mono, EPOCH + self.mono)
+            self._now = Instant(self.mono, self.start.wall + self.elapsed)
         return self._now
 
     def call_at(self, mono: float, call: Call, *arguments: object) -> None:

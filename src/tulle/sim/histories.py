@@ -78,10 +78,10 @@ class History:
     def play_steps(self, world: World, monitor: Monitor, until: float = math.inf) -> None:
         """The same after ``form_cluster``."""
         for step in self.steps:
-            monitor.run(step.at - world.clock.mono)
+            monitor.run(step.at - world.clock.elapsed)
             world.log.add(None, str(step.do))
             step.do.apply(world)
-        monitor.run(min(self.end, until) - world.clock.mono)
+        monitor.run(min(self.end, until) - world.clock.elapsed)
         if until >= self.end:
             self.recover(world, monitor)
 
@@ -108,7 +108,7 @@ def form_cluster(world: World, newcomers: frozenset[int] = frozenset()) -> Monit
         world.clock.run_until(world.clock.mono + 0.1)
     for number, machine in world.machines.items():
         machine.launch(f"{SERVICE}{number}", SERVICE)
-    world.clock.run_until(FORMED_AT - 2)
+    world.clock.run_until(world.clock.start.mono + FORMED_AT - 2)
     monitor = Monitor(world)
     monitor.run(2)
     return monitor
