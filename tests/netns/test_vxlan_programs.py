@@ -56,7 +56,7 @@ def test_a_batch_reads_everything(programs: BpfObject) -> None:
     macs = programs.map(layout.MACS)
     for number in range(10_000):
         macs.set(number.to_bytes(6, "big"), MacEntry(number, 0, 0, 0))
-    assert len(dict(macs.items())) == 10_000
+    assert len(dict(macs.items())) == macs.count() == 10_000
 
 
 def test_all_trees_fit(programs: BpfObject) -> None:

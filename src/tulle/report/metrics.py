@@ -113,7 +113,7 @@ def _mesh(report: Report) -> Iterator[Metric]:
         "Number of peer-to-peer connections terminated.",
         router.termination_count,
     )
-    yield _gauge("weave_flows", "MAC addresses that the data path forwards to.", len(router.macs))
+    yield _gauge("weave_flows", "MAC addresses that the data path forwards to.", router.mac_count)
     changes = CounterMetricFamily(
         "tulle_carrier_changes",
         "Times that frames to a peer went over to this transport.",

@@ -207,7 +207,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     tried to connect recently and cannot join: address and reason. ``open_at``: a public address of this
     host, if the cluster is unauthenticated. ``idle_peers``: the IDs of the reachable peers that get a
     connection when there is traffic. ``overload_delay``: the seconds by which a lack of CPU time delays
-    gossip.
+    gossip. ``macs`` has rows only in ``GET /report``.
     """
 
     protocol: str = "weave"
@@ -234,6 +234,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     data_path_reason: str = ""
     host_key: str = ""
     macs: list[MacReport] = field(name="MACs", default_factory=list)
+    mac_count: int = field(name="MACCount", default=0)
     transport_changes: dict[str, int] = field(default_factory=dict, name="CarrierChanges")
     counters: dict[str, int] = field(default_factory=dict)
     multicast_interests: list[MulticastInterest] = field(default_factory=list)

@@ -5,7 +5,7 @@ from typing import Any, cast
 
 from node.world import RANGE, Member, World
 
-from tulle.daemon.status.sections import dns_report, ipam_report, router_report, timestamp
+from tulle.daemon.status.sections import dns_report, ipam_report, mac_reports, router_report, timestamp
 from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TransportState, TransportStatus
@@ -29,6 +29,9 @@ class FakePath:
 
     def traffic(self, peer: ShortId) -> Traffic:
         return Traffic(tx_packets=1, tx_bytes=100, rx_packets=2, rx_bytes=200)
+
+    def mac_count(self) -> int:
+        return len(self.macs())
 
     def macs(self) -> dict[bytes, ShortId | None]:
         neighbours = list(self.member.tables.routes)
@@ -62,7 +65,9 @@ def test_an_established_connection_with_its_transport_and_traffic() -> None:
     assert connection.traffic.received_bytes == 200
     assert router.targets == ["10.0.0.2"]
     assert (router.counters["flooded"], router.counters["sleeve_dropped"]) == (3, 4)
-    assert [(row.mac[-2:], row.name, row.last_seen) for row in router.macs] == [
+    assert (router.mac_count, router.macs) == (3, [])
+    macs = mac_reports(one.node.mesh, cast(Any, FakePath(one)))
+    assert [(row.mac[-2:], row.name, row.last_seen) for row in macs] == [
         ("07", ONE, "1970-01-01T00:01:00Z"),
         ("08", TWO, ""),
         ("09", "00:00:00:00:00:00", ""),

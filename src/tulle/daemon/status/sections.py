@@ -82,7 +82,7 @@ def router_report(
         interface=f"{path.names.vxlan} ({'kernel VXLAN' if path.in_kernel else 'user space'})",
         data_path="kernel" if path.in_kernel else "user space",
         data_path_reason=path.reason,
-        macs=_macs(mesh, path),
+        mac_count=path.mac_count(),
         transport_changes=dict(node.transport_changes),
         counters={counter.name.lower(): count for counter, count in path.counters().items()} | sleeve,
         multicast_interests=_interests(node),
@@ -316,7 +316,7 @@ def _interests(node: Node) -> list[MulticastInterest]:
     ]
 
 
-def _macs(mesh: Mesh, path: DataPath) -> list[MacReport]:
+def mac_reports(mesh: Mesh, path: DataPath) -> list[MacReport]:
     owners = mesh.short_ids
     seen = path.last_seen()
     rows = []

@@ -86,6 +86,13 @@ class RawMap:
 
     def raw_items(self, key_size: int, value_size: int) -> Iterator[tuple[bytes, bytes]]:
         """All entries, thousands per system call. The map may change meanwhile."""
+        for count, keys, values in self._batches(key_size, value_size):
+            for index in range(count):
+                key_at, value_at = index * key_size, index * value_size
+                yield keys[key_at : key_at + key_size], values[value_at : value_at + value_size]
+
+    def _batches(self, key_size: int, value_size: int) -> Iterator[tuple[int, bytes, bytes]]:
+        """For each system call: the number of entries, their keys and their values."""
         keys = ctypes.create_string_buffer(key_size * _BATCH)
         values = ctypes.create_string_buffer(value_size * _BATCH)
         cursor = ctypes.create_string_buffer(max(key_size, 8))
@@ -101,10 +108,7 @@ class RawMap:
                     raise
                 last = True
             start = cursor
-            all_keys, all_values = keys.raw, values.raw
-            for index in range(count.value):
-                key_at, value_at = index * key_size, index * value_size
-                yield all_keys[key_at : key_at + key_size], all_values[value_at : value_at + value_size]
+            yield count.value, keys.raw, values.raw
 
 
 class Map(RawMap, Generic[K, V]):
@@ -143,6 +147,10 @@ class Map(RawMap, Generic[K, V]):
         """All entries; see ``raw_items``."""
         for key, value in self.raw_items(self.layout.key.size, self.layout.value.size):
             yield self.layout.key.unpack(key), self.layout.value.unpack(value)
+
+    def count(self) -> int:
+        """The number of entries, without decoding them."""
+        return sum(count for count, _, _ in self._batches(self.layout.key.size, self.layout.value.size))
 
     def used_items(self) -> Iterator[tuple[K, V]]:
         """The entries of an array that are not zero, which are few of thousands."""

@@ -90,6 +90,9 @@ class UserSpacePath:
         gone = frozenset(macs)
         return self._switch.forget(lambda mac, _: mac in gone)
 
+    def mac_count(self) -> int:
+        return len(self._switch.places())
+
     def macs(self) -> dict[bytes, ShortId | None]:
         """The peer of each known MAC address; None is this host."""
         return {mac: place.peer for mac, place in self._switch.places().items()}

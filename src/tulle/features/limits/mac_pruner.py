@@ -1,0 +1,80 @@
+"""Deletes the MAC addresses of containers that are gone, so that the MAC table never fills up.
+
+Silence does not show that a container is gone, and frames to a deleted address are flooded, so that all hosts
+could read them. So an address is deleted only when its host reports that no container has it.
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+
+from tulle.core.core import Core
+from tulle.core.feature import Feature
+from tulle.datapath.tables import ShortId
+from tulle.errors import UserError
+from tulle.host.checks import Check
+from tulle.networks.mac_address import PREFIX, SHARED_PREFIX
+from tulle.node.host_states import HostState
+
+SUBJECT = "macs-in-use"
+FIRST_DELAY, INTERVAL = 120.0, 3600.0
+"""Seconds until the first check of the table's size, and between two checks."""
+MAX_GROWTH = 1024
+"""Addresses by which the table grows before it is pruned. So an idle cluster sends no requests."""
+MIN_SILENCE = 60.0
+"""Seconds. An address with more recent frames is in use, whatever its host says."""
+
+
+class MacPruner(Feature):
+    def __init__(self, core: Core) -> None:
+        self._core, self._node = core, core.runner.node
+        self._kept = 0
+        """How many addresses the last pruning has kept, without those that it must ask for again."""
+
+    async def start(self) -> None:
+        self._core.rpc.serve(SUBJECT, self._respond)  # only now are all containers known
+        self._core.runner.spawn(self._run())
+
+    async def _run(self) -> None:
+        await asyncio.sleep(FIRST_DELAY)
+        await Check("the table of MAC addresses", self.prune, INTERVAL).run()
+
+    async def prune(self) -> None:
+        """Raises OSError."""
+        kernel = self._core.kernel
+        kept = kernel.path.mac_count()
+        if kept < self._kept + MAX_GROWTH:
+            return
+        silent = await asyncio.to_thread(self._silent)
+        in_use = {short_id: await self._in_use(short_id) for short_id in silent}
+        for short_id, macs in (await asyncio.to_thread(self._silent)).items():  # some have sent meanwhile
+            if (live := in_use.get(short_id)) is None:
+                kept -= len(macs)
+            else:
+                gone = [mac for mac in macs & silent[short_id] if mac.hex(":") not in live]
+                kept -= kernel.path.forget_macs(gone)
+        self._kept = kept
+
+    def _silent(self) -> dict[ShortId | None, set[bytes]]:
+        """The silent addresses that tulle has given to containers, by host; None is this host."""
+        path, silent = self._core.kernel.path, defaultdict(set)
+        last_seen, now = path.last_seen(), time.time()
+        for mac, short_id in path.macs().items():
+            if mac.startswith((PREFIX, SHARED_PREFIX)) and now - last_seen.get(mac, now) > MIN_SILENCE:
+                silent[short_id].add(mac)
+        return silent
+
+    async def _in_use(self, short_id: ShortId | None) -> set[str] | None:
+        """The addresses that a host has; None if it is down, or its version does not tell."""
+        hosts = self._node.hosts
+        host = hosts.me if short_id is None else self._node.mesh.short_ids.get(short_id)
+        if host is None:  # the short ID of a former host, unless a current host is absent
+            current = {known.id for known in hosts.all() if known.state is not HostState.LEFT}
+            return set() if current <= set(self._node.mesh.short_ids.values()) else None
+        try:
+            return await self._core.rpc.call_for(host, SUBJECT, None, set[str])
+        except UserError:
+            return None
+
+    async def _respond(self, _body: object) -> list[str]:
+        return [self._core.kernel.bridge.mac, *(endpoint.mac for endpoint in self._core.containers.endpoints)]
