@@ -18,7 +18,7 @@ from tulle.host.store import Record
 from tulle.host_keys import records as member_records
 from tulle.ipam import stored_addresses
 from tulle.mesh.peername import UNKNOWN_PEER
-from tulle.names import stored_names
+from tulle.names import snapshot, stored_names
 from tulle.networks import stored_networks
 from tulle.node.records import ADDRESS_BOOK, BookRow, restored_short_id
 from tulle.resources import channel as settings
@@ -112,23 +112,9 @@ CORE_KINDS = (
         "if the DNS name is missing, add it again",
     ),
     RecordKind(stored_names.DOMAIN_KIND, lambda record: stored_names.restore_domain(record.value)),
-    RecordKind(
-        stored_names.OTHERS_KIND,
-        lambda record: stored_names.restore_others(record.value),
-        FROM_OTHERS,
-        of_cluster=True,
-    ),
-    RecordKind(
-        stored_names.SNAPSHOT_KIND,
-        lambda record: stored_names.restore_others(record.value),
-        FROM_OTHERS,
-        of_cluster=True,
-    ),
-    RecordKind(
-        stored_names.IPV6_KIND,
-        lambda record: stored_names.restore_ipv6(record.value),
-        FROM_OTHERS,
-        of_cluster=True,
+    *(
+        RecordKind(kind, lambda record: snapshot.decode([record]) is not None, FROM_OTHERS, of_cluster=True)
+        for kind in snapshot.KINDS
     ),
     RecordKind(
         stored_networks.KIND,

@@ -17,7 +17,7 @@ MAX_WAIT = 60.0
 CHECK_INTERVAL = 0.5
 """Seconds between checks of the topology while entries wait."""
 
-MAX_ENTRIES = 4096
+MAX_ENTRIES = 8192
 """Limit of waiting entries; more are ignored."""
 
 
@@ -27,15 +27,17 @@ class EntriesBeforePeer:
     def __init__(self) -> None:
         self._waiting: dict[PeerName, dict[Key, Entry]] = {}
         self._until: dict[PeerName, float] = {}
+        self._reported: dict[PeerName, bool] = {}
         self._count = 0
         self._next_check = math.inf
 
-    def add(self, entry: Entry, now: Instant) -> None:
+    def add(self, entry: Entry, now: Instant, is_report: bool = True) -> None:
         """Let an entry wait. A newer entry replaces an older entry with the same key."""
         if self._count >= MAX_ENTRIES:
             return
         origin = entry.key.origin
         self._until.setdefault(origin, now.mono + MAX_WAIT)
+        self._reported[origin] = is_report
         held = self._waiting.setdefault(origin, {})
         self._count += entry.key not in held
         if entry.key not in held or entry.replaces(held[entry.key]):
@@ -59,8 +61,13 @@ class EntriesBeforePeer:
         """Remove and return the entries of this peer."""
         entries = [*self._waiting.pop(origin, {}).values()]
         self._until.pop(origin, None)
+        self._reported.pop(origin, None)
         self._count -= len(entries)
         return entries
+
+    def take_report(self, origin: PeerName) -> list[Entry]:
+        """Like ``take_from``, if the last entry was a report: usable even if its origin does not appear."""
+        return self.take_from(origin) if self._reported.get(origin) else []
 
     def next_deadline(self) -> float:
         """When to call ``take`` next, on the monotonic clock."""

@@ -1,7 +1,7 @@
 """All DNS records of a peer, with indexes."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address
 from typing import TypeVar
 
@@ -53,8 +53,11 @@ class RecordTable:
             self.digest.toggle(old)
         _take_out(self._of_origin, key.origin, key)
 
-    def of_origin(self, origin: PeerName) -> list[Key]:
-        return list(self._of_origin.get(origin, ()))
+    def origins(self) -> Collection[PeerName]:
+        return self._of_origin.keys()
+
+    def of_origin(self, origin: PeerName) -> list[Entry]:
+        return [self.entries[key] for key in self._of_origin.get(origin, ())]
 
     def containers(self) -> list[str]:
         """All containers of this host that have a name."""

@@ -1,7 +1,4 @@
-"""The stored DNS records: this host's records, and copies of all other records."""
-
-from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+"""The stored DNS records of this host."""
 
 import msgspec
 
@@ -13,16 +10,6 @@ from tulle.names.hostname import parse_domain
 
 KIND = "name"
 DOMAIN_KIND, _DOMAIN_KEY = "names", "domain"
-OTHERS_KIND, _OTHERS_KEY = "other-names", "all"
-SNAPSHOT_KIND = "names-snapshot"
-IPV6_KIND = "other-names-ipv6"
-
-
-class OtherNames(NamedTuple):
-    """The live entries of other hosts at a time of the wall clock."""
-
-    time: float
-    entries: list[Entry]
 
 
 def save(entry: Entry) -> Save:
@@ -57,34 +44,3 @@ def restore_domain(value: bytes) -> str | None:
         return parse_domain(value.decode())
     except (UnicodeDecodeError, UserError):
         return None
-
-
-def save_others(entries: Iterable[Entry], time: float, kind: str = OTHERS_KIND) -> Save:
-    """The record of the live entries of other hosts."""
-    rows = [(*entry.key, entry.version) for entry in entries]
-    return Save(kind, _OTHERS_KEY, msgspec.json.encode((time, rows)))
-
-
-def forget_snapshot() -> Save:
-    return Save(SNAPSHOT_KIND, _OTHERS_KEY, None)
-
-
-def restore_others(value: bytes) -> OtherNames:
-    """The entries of other hosts in a stored record. Raises ValueError if damaged."""
-    time, rows = msgspec.json.decode(value, type=tuple[float, list[tuple[str, int, str, int, int]]])
-    entries = [
-        Entry(Key(hostname, PeerName(origin), container, address), version, 0)
-        for hostname, origin, container, address, version in rows
-    ]
-    return OtherNames(time, entries)
-
-
-def save_ipv6(addresses: Mapping[PeerName, list[int]]) -> Save:
-    """The record of the other hosts' addresses that have AAAA records. Without any, its deletion."""
-    return Save(IPV6_KIND, _OTHERS_KEY, msgspec.json.encode(list(addresses.items())) if addresses else None)
-
-
-def restore_ipv6(value: bytes) -> dict[PeerName, list[int]]:
-    """The reverse of ``save_ipv6``. Raises ValueError if damaged."""
-    rows = msgspec.json.decode(value, type=list[tuple[int, list[int]]])
-    return {PeerName(host): addresses for host, addresses in rows}

@@ -252,7 +252,7 @@ class Routing:
 
     def forget_outage(self, peer: PeerName) -> None:
         """Send nothing more to an unreachable host, and do not resolve its names."""
-        self._names.forget_host(peer)
+        self._names.absent.forget(peer)
         address = self._mesh.address_of(peer)
         self.stale |= self._forwarding.forget(peer, None if address is None else address[0])
 

@@ -184,7 +184,7 @@ def test_a_failed_host_that_others_report_again_stays_failed_over() -> None:
     """h3 still lists h1 when it meets h2 again, so h2 keeps the names of h1 for longer than it probes h1."""
     cluster = Cluster(4, password=b"password")
     cluster.play(Partition(((1, 3),)), 48, Crash(1, power=True), 3, Heal(), Connect(2, (3,)), 7)
-    assert name_of(1) in {entry.key.origin for entry in cluster.node(2).names.entries_without_daemon()}
+    assert name_of(1) in {entry.key.origin for entry in cluster.node(2).names.absent.entries()}
     cluster.play(20)
 
 
@@ -192,7 +192,7 @@ def test_a_host_that_boots_after_a_failure_never_uses_the_failed_host() -> None:
     """h2 still lists h1, so h3 gets its names, but no route to it."""
     cluster = Cluster(3, password=b"password")
     cluster.play(8, Crash(1, power=True), 2, Crash(3, power=True), 3, Start(3), Launch(3, "web3", "web"), 9)
-    assert name_of(1) in {entry.key.origin for entry in cluster.node(3).names.entries_without_daemon()}
+    assert name_of(1) in {entry.key.origin for entry in cluster.node(3).names.absent.entries()}
     assert name_of(1) in cluster.node(3).failed
     cluster.play(15)
     assert not cluster.node(3).failed

@@ -9,7 +9,7 @@ from tulle.errors import BadMessage, UserError
 from tulle.events import Log, Save
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast, Gossip, Merged
-from tulle.mesh.outages import RESTART, SILENCE
+from tulle.mesh.outages import RESTART, SEARCH, SILENCE
 from tulle.mesh.peername import PeerName
 from tulle.names import nameserver as module
 from tulle.names import weave
@@ -469,8 +469,8 @@ def test_names_of_a_host_without_a_daemon_are_answered_while_its_kernel_answers(
     assert server.entries() == [], "the shared state is as if it had never been there"
     gone = entry("db", address="10.32.0.3", version=5, tombstone=1)
     tell(server, entry("web"), gone, now=START.later(17))
-    assert server.next_deadline() == START.later(18).mono
-    server.tick(START.later(18))
+    assert server.next_deadline() == START.later(17 + RESTART).mono
+    server.tick(START.later(17 + RESTART))
     assert len(server.lookup("web")) == 1, "the daemon is back, and has the name"
     assert server.lookup("db") == ()
 
@@ -479,7 +479,7 @@ def test_names_of_a_host_that_is_off_or_was_removed_are_not_answered_for_long() 
     server = nameserver()
     tell(server, entry("web"), entry("web", THIRD, "10.32.0.2"))
     server.peers_gone([OTHER, THIRD], START)
-    server.forget_host(THIRD)
+    server.absent.forget(THIRD)
     assert len(server.lookup("web")) == 1
     server.tick(START.later(10))
     assert server.lookup("web") == ()
@@ -559,6 +559,7 @@ def test_names_of_other_hosts_are_not_answered_after_a_long_stop() -> None:
     again = nameserver(restored=stopped_with(entry("web")).records())
     again.tick(START.later(SILENCE + 1))
     assert again.lookup("web") == ()
+    again.tick(START.later(SILENCE + 1 + SEARCH))
     assert again.next_deadline() == math.inf
 
 
@@ -675,7 +676,8 @@ def crashed_with(*entries: Entry) -> Nameserver:
     """The next daemon of a host that saved a snapshot of these entries. It is connected to nobody."""
     server, disk = nameserver(), Disk()
     tell(server, *entries)
-    server.save_snapshot(START)
+    server.snapshot.is_enabled = True
+    server.tick(START)
     disk.keep(server)
     again = nameserver(restored=disk.records())
     again.known_peers(frozenset())

@@ -20,8 +20,8 @@ MINE, MINE_TOO, THEIRS = entry("a", ME), entry("b", ME, container="c2"), entry("
 
 def test_entries_are_found_by_origin_and_ours_by_container() -> None:
     held = state(MINE, MINE_TOO, THEIRS)
-    assert set(held.of_origin(ME)) == keys(MINE, MINE_TOO)
-    assert held.of_origin(OTHER) == [THEIRS.key]
+    assert set(held.of_origin(ME)) == {MINE, MINE_TOO}
+    assert held.of_origin(OTHER) == [THEIRS]
     assert held.containers() == ["c1", "c2"]
     assert held.of_container("c1") == [MINE.key]
     assert held.of_container("none") == []
@@ -29,7 +29,7 @@ def test_entries_are_found_by_origin_and_ours_by_container() -> None:
 
 def test_a_dead_entry_has_an_origin_but_neither_container_nor_answer() -> None:
     held = state(MINE, entry("a", ME, version=1, tombstone=5))
-    assert held.of_origin(ME) == [MINE.key]
+    assert [one.key for one in held.of_origin(ME)] == [MINE.key]
     assert held.containers() == []
     assert held.directory.reverse(ip("10.32.0.1")) is None
 

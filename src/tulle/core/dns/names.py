@@ -37,12 +37,13 @@ def names_were_off(records: Iterable[tuple[str, str, bytes]]) -> bool:
 
 
 def learn_from_others(node: Node, others_named: bool) -> None:
-    """Wait for the names of other hosts, unless this host has never had any.
+    """Wait for the names of other hosts, unless this host has never had any, and keep them on disk.
 
     ``others_named``: whether this launch specifies other hosts.
     """
     if node.names is None:
         return
+    node.names.snapshot.is_enabled = True
     owners = frozenset() if node.ipam is None else node.ipam.ring.owners
     if others_named or node.mesh.config.known_peers or owners - {node.mesh.self_name}:
         node.names.learn(now())
@@ -157,7 +158,7 @@ class Names:
         last = nameserver.latest_at(address) if nameserver is not None else None
         if nameserver is None or last is None:
             return None
-        known = (entry.key for entry in (*nameserver.entries(), *nameserver.entries_without_daemon()))
+        known = (entry.key for entry in (*nameserver.entries(), *nameserver.absent.entries()))
         hostnames = resolvable(key.hostname for key in known if key[1:] == last[1:]) or [last.hostname]
         names = dict.fromkeys(short_name(name, zone.lstrip(".") or self.domain) for name in hostnames)
         return f"the container {' or '.join(names)}", self._runner.node.mesh.label(last.origin)

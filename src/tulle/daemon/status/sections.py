@@ -161,7 +161,7 @@ def dns_report(
                 version=entry.version,
                 tombstone=entry.tombstone,
             )
-            for entry in (*names.entries(), *names.entries_without_daemon())
+            for entry in (*names.entries(), *names.absent.entries())
         ],
         failed_hosts=sorted(map(format_name, names.directory.failed)),
         drained_hosts=sorted(map(format_name, names.directory.drained)),

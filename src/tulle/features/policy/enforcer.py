@@ -75,7 +75,7 @@ class PolicyEnforcer:
         self._attachments = containers.attachments
         self._path = path
         self.stored = stored
-        self.senders = Senders(runner.node, runner.pump)
+        self.senders = Senders(runner.node)
         self.holds_for_docker = True
         """Whether Docker names the container of each new endpoint."""
         self._labelled_in_docker = {container.id for container in self._inventory if _may_be_held(container)}

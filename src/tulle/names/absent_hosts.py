@@ -1,0 +1,146 @@
+"""The last known names of hosts whose daemons are unreachable.
+
+Their containers may still run, but no daemon announces their names, so these are outside the shared state.
+"""
+
+import math
+from collections.abc import Container, Iterable, Mapping
+from enum import Enum, auto
+
+import msgspec
+
+from tulle.instant import Instant
+from tulle.mesh.outages import RESTART, SEARCH, SILENCE
+from tulle.mesh.peername import PeerName
+from tulle.names.entry import Entry, Key
+from tulle.names.record_table import RecordTable
+from tulle.names.snapshot import SavedHost
+
+
+class State(Enum):
+    RESTORED = auto()
+    """Read from disk. The first tick makes it RESOLVING after a short, clean stop, and otherwise DORMANT."""
+    RESOLVING = auto()
+    """Its names resolve. It becomes DORMANT unless its kernel keeps replying."""
+    DORMANT = auto()
+    """Its names do not resolve. It is forgotten unless its kernel replies again."""
+    REPLYING = auto()
+    """Its kernel replies, but its daemon may soon connect with newer names. RESOLVING when learning ends."""
+    RETURNED = auto()
+    """Its daemon is back. It is forgotten once that has had time to announce all names and IPv6 addresses."""
+
+    @property
+    def resolves(self) -> bool:
+        return self in (State.RESOLVING, State.RETURNED)
+
+
+class AbsentHost(msgspec.Struct):
+    """``ipv6``: the IPv4 addresses whose names have AAAA records. ``until``: when ``state`` ends."""
+
+    entries: dict[Key, Entry] = {}
+    ipv6: frozenset[int] = frozenset()
+    state: State = State.RESTORED
+    until: float = -math.inf
+
+
+class AbsentHosts:
+    """Adds the names that resolve to the directory of ``table``. No key is both here and in the table."""
+
+    def __init__(self, table: RecordTable, saved: Mapping[PeerName, SavedHost]) -> None:
+        self._table, self._directory = table, table.directory
+        self._hosts = {peer: AbsentHost(host.entries(peer), host.ipv6) for peer, host in saved.items()}
+        self._stopped = {peer: host.stopped for peer, host in saved.items() if host.stopped is not None}
+
+    def resolves(self, peer: PeerName) -> bool:
+        return peer in self._hosts and self._hosts[peer].state.resolves
+
+    def entries(self) -> list[Entry]:
+        """The entries that resolve, sorted by name."""
+        hosts = (host for host in self._hosts.values() if host.state.resolves)
+        return sorted((entry for host in hosts for entry in host.entries.values()), key=lambda one: one.key)
+
+    def has_ipv6(self, key: Key) -> bool:
+        return key.origin in self._hosts and key.address in self._hosts[key.origin].ipv6
+
+    def keep(self, peer: PeerName, entries: Iterable[Entry], now: Instant) -> None:
+        """Resolve these entries of a host without a daemon. They replace its dormant entries."""
+        host = self._hosts.setdefault(peer, AbsentHost())
+        if not host.state.resolves:
+            host.entries = {}
+        for entry in entries:
+            if entry.live and entry.key not in self._table.entries:
+                host.entries[entry.key] = entry
+                self._directory.add(entry)
+                host.until = now.mono + RESTART
+        host.state, host.ipv6 = State.RESOLVING, self._with_ipv6(host.entries)
+        if not host.entries:
+            del self._hosts[peer]
+
+    def kernel_replied(self, peer: PeerName, now: Instant) -> None:
+        host = self._hosts.get(peer)
+        if host is not None and host.state is State.RESOLVING:
+            host.until = now.mono + RESTART
+        elif host is not None and host.state is State.DORMANT:
+            host.state = State.REPLYING
+
+    def revive(self, topology: Container[PeerName], now: Instant) -> None:
+        """Resolve the names of the hosts that reply, unless their daemons announce them."""
+        for peer, host in list(self._hosts.items()):
+            if host.state is State.REPLYING and peer not in topology:
+                self.keep(peer, host.entries.values(), now)
+
+    def announced(self, key: Key, now: Instant) -> None:
+        """The table has got this key, so its host has a daemon."""
+        if (host := self._hosts.get(key.origin)) is None:
+            return
+        host.entries.pop(key, None)
+        if not host.state.resolves:
+            host.entries = {}
+        if host.state is not State.RETURNED:
+            host.state, host.until = State.RETURNED, now.mono + RESTART
+
+    def forget(self, peer: PeerName) -> None:
+        if peer in self._hosts:
+            self._unlist(self._hosts.pop(peer))
+
+    def clear(self) -> None:
+        for peer in list(self._hosts):
+            self.forget(peer)
+
+    def tick(self, now: Instant) -> None:
+        for peer, host in [item for item in self._hosts.items() if item[1].until <= now.mono]:
+            if host.state is State.RESTORED and abs(now.wall - self._stopped.pop(peer, math.inf)) <= SILENCE:
+                self.keep(peer, host.entries.values(), now)
+            elif host.state in (State.RESTORED, State.RESOLVING):
+                self._unlist(host)
+                host.state, host.until = State.DORMANT, now.mono + SEARCH
+            else:
+                self.forget(peer)
+
+    def next_deadline(self) -> float:
+        return min(host.until for host in self._hosts.values()) if self._hosts else math.inf
+
+    def to_save(self, topology: Container[PeerName], stopped: float | None) -> dict[PeerName, SavedHost]:
+        """The names of all other hosts, which are all absent for the next daemon."""
+        saved = {}
+        for peer in {*self._hosts, *self._table.origins()} - {self._table.peer}:
+            entries = [entry for entry in self._table.of_origin(peer) if entry.live]
+            is_dormant = not entries and not self.resolves(peer)
+            if peer in self._hosts and not (is_dormant and peer in topology):
+                entries += self._hosts[peer].entries.values()
+            if entries:
+                ipv6 = self._with_ipv6(entry.key for entry in entries)
+                saved[peer] = SavedHost.of(entries, ipv6, None if is_dormant else stopped)
+        return saved
+
+    def _with_ipv6(self, keys: Iterable[Key]) -> frozenset[int]:
+        """A host advertises that apart from its names, and its advertisements end with its daemon."""
+        return frozenset(
+            key.address for key in keys if self.has_ipv6(key) or self._directory.has_ipv6(key.ip)
+        )
+
+    def _unlist(self, host: AbsentHost) -> None:
+        for key in host.entries:
+            self._directory.discard(key)
+        if host.ipv6:  # cached answers may have these AAAA records
+            self._directory.generation += 1

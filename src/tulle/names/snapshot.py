@@ -1,0 +1,77 @@
+"""The stored copy of other hosts' names. The next daemon needs it for the hosts that have no daemon then."""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Self
+
+import msgspec
+
+from tulle.events import Save
+from tulle.mesh.peername import PeerName
+from tulle.names.entry import Entry, Key
+
+KIND = "host-names"
+_OLD_AT_STOP, _OLD_SNAPSHOT, _OLD_IPV6 = "other-names", "names-snapshot", "other-names-ipv6"
+KINDS = KIND, _OLD_AT_STOP, _OLD_SNAPSHOT, _OLD_IPV6
+
+_PAUSE, _PAUSE_PER_NAME = 1.0, 0.005
+"""Minimum seconds between two updates. Each reads all names, so large clusters save less often."""
+
+
+class SavedHost(msgspec.Struct, omit_defaults=True):
+    """``stopped``: this host's wall clock when its daemon stopped cleanly, if the names resolved then."""
+
+    names: list[tuple[str, str, Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], int]]
+    ipv6: frozenset[int] = frozenset()
+    stopped: float | None = None
+
+    @classmethod
+    def of(cls, entries: Iterable[Entry], ipv6: frozenset[int], stopped: float | None) -> Self:
+        rows = ((one.key.hostname, one.key.container, one.key.address, one.version) for one in entries)
+        return cls(sorted(rows), ipv6, stopped)
+
+    def entries(self, peer: PeerName) -> dict[Key, Entry]:
+        versions = {Key(name, peer, ident, address): version for name, ident, address, version in self.names}
+        return {key: Entry(key, version, 0) for key, version in versions.items()}
+
+
+def decode(records: Iterable[tuple[str, str, bytes]]) -> dict[PeerName, SavedHost]:
+    """Raises ValueError if damaged. Each update deletes the old kinds, so any that exist are more recent."""
+    hosts, old_lists, old_ipv6 = {}, [], {}
+    for kind, key, value in records:
+        if kind == KIND:
+            hosts[PeerName(int(key))] = msgspec.json.decode(value, type=SavedHost)
+        elif kind == _OLD_IPV6:
+            old_ipv6 = dict(msgspec.json.decode(value, type=list[tuple[PeerName, frozenset[int]]]))
+        else:
+            time, rows = msgspec.json.decode(
+                value, type=tuple[float, list[tuple[str, PeerName, str, int, int]]]
+            )
+            old_lists.append((time, kind, rows))
+    if old_lists:
+        time, kind, rows = max(old_lists)
+        hosts = defaultdict(lambda: SavedHost([], stopped=time if kind == _OLD_AT_STOP else None))
+        for name, peer, container, address, version in rows:
+            hosts[peer].names.append((name, container, address, version))
+            hosts[peer].ipv6 = old_ipv6.get(peer, frozenset())
+    return hosts
+
+
+class Snapshot:
+    """Paces the updates, and writes only the hosts that have changed. ``generation`` is the directory's."""
+
+    def __init__(self, records: Iterable[tuple[str, str, bytes]]) -> None:
+        self.is_enabled = False
+        self._on_disk = {(kind, key): value for kind, key, value in records}
+        self._generation, self._paused_until = -1, -math.inf
+
+    def next_update(self, generation: int) -> float:
+        return self._paused_until if self.is_enabled and generation != self._generation else math.inf
+
+    def update(self, hosts: Mapping[PeerName, SavedHost], generation: int, now: float) -> list[Save]:
+        self._generation = generation
+        self._paused_until = now + _PAUSE + _PAUSE_PER_NAME * sum(len(host.names) for host in hosts.values())
+        new = {(KIND, str(peer)): msgspec.json.encode(host) for peer, host in hosts.items()}
+        old, self._on_disk = self._on_disk, new
+        return [Save(*key, new.get(key)) for key in old | new if old.get(key) != new.get(key)]
