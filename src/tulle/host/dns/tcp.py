@@ -5,11 +5,12 @@ there are too many, the container with the most loses one.
 """
 
 import asyncio
+import fcntl
 import logging
 import socket
 from collections.abc import AsyncIterator, Callable
 
-from tulle.host.client_limit import ClientLimit
+from tulle.host.client_limit import ClientLimit, file_limit
 from tulle.host.dns.udp import NO_PORT, Address, address_of
 from tulle.host.tasks import Tasks
 from tulle.names.resolver import Answers, Verdict
@@ -27,6 +28,7 @@ _BATCH = 8
 """Connections to accept before the event loop continues. A whole backlog would exceed ``MAX_CONNECTIONS``,
 and displace clients whose query was not read yet."""
 _RETRY_DELAY = 1.0
+_HIGH_DESCRIPTOR = 4096
 
 
 class TcpPort:
@@ -36,8 +38,8 @@ class TcpPort:
         self, bound: socket.socket, resolver: Answers, forward: ForwardOverTcp, deferred_from: int = NO_PORT
     ) -> None:
         self._deferred_from = deferred_from
-        bound.setblocking(False)
-        self._socket = bound
+        self._socket = _renumbered(bound)
+        self._socket.setblocking(False)
         self._resolver = resolver
         self._forward = forward
         self._connections = Tasks()
@@ -121,6 +123,17 @@ class TcpPort:
                 await _send(writer, message)
         finally:
             self._limit.idle(writer)
+
+
+def _renumbered(listener: socket.socket) -> socket.socket:
+    """Move a listener above its connections: Linux closes a dead process's highest descriptors first.
+
+    Otherwise a client that has lost its connection connects to the dead process again, and loses its last
+    attempt. Go's resolver then reports the other half of an A and AAAA lookup as the whole answer.
+    """
+    with listener:
+        lowest = min(_HIGH_DESCRIPTOR, file_limit() // 2)
+        return socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, lowest))
 
 
 async def _send(writer: asyncio.StreamWriter, message: bytes) -> None:
