@@ -50,6 +50,10 @@ class AbsentHosts:
         self._table, self._directory = table, table.directory
         self._hosts = {peer: AbsentHost(host.entries(peer), host.ipv6) for peer, host in saved.items()}
         self._stopped = {peer: host.stopped for peer, host in saved.items() if host.stopped is not None}
+        self._directory.set_failed(frozenset(peer for peer, host in saved.items() if host.failed))
+
+    def is_restored(self, peer: PeerName) -> bool:
+        return peer in self._hosts and self._hosts[peer].state is State.RESTORED
 
     def resolves(self, peer: PeerName) -> bool:
         return peer in self._hosts and self._hosts[peer].state.resolves
@@ -58,6 +62,10 @@ class AbsentHosts:
         """The entries that resolve, sorted by name."""
         hosts = (host for host in self._hosts.values() if host.state.resolves)
         return sorted((entry for host in hosts for entry in host.entries.values()), key=lambda one: one.key)
+
+    def hostnames(self) -> set[str]:
+        """All names, even if they do not resolve."""
+        return {key.hostname for host in self._hosts.values() for key in host.entries}
 
     def has_ipv6(self, key: Key) -> bool:
         return key.origin in self._hosts and key.address in self._hosts[key.origin].ipv6
@@ -129,8 +137,9 @@ class AbsentHosts:
             if peer in self._hosts and not (is_dormant and peer in topology):
                 entries += self._hosts[peer].entries.values()
             if entries:
-                ipv6 = self._with_ipv6(entry.key for entry in entries)
-                saved[peer] = SavedHost.of(entries, ipv6, None if is_dormant else stopped)
+                host = saved[peer] = SavedHost.of(entries, self._with_ipv6(entry.key for entry in entries))
+                if stopped is not None and not is_dormant:
+                    host.stopped, host.failed = stopped, peer in self._directory.failed
         return saved
 
     def _with_ipv6(self, keys: Iterable[Key]) -> frozenset[int]:

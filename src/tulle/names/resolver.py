@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 
 import dns.rcode
 
-from tulle.names.hostname import is_inside, reverse_address, wire_form
+from tulle.names.hostname import is_inside, parents, reverse_address, wire_form
 from tulle.names.nameserver import Nameserver
 from tulle.names.negative_answers import NegativeAnswers
 from tulle.names.question import (
@@ -196,7 +196,17 @@ class Resolver:
         if not self._nameserver.is_learning:
             return False
         full = question_name(query)[:-1] + self._domain
-        return is_single_label(query) or (self.names is not None and self.names.could_exist(full))
+        return is_single_label(query) or self._could_exist(full)
+
+    def _could_exist(self, name: bytes) -> bool:
+        return name in self._nameserver.expected or (self.names is not None and self.names.could_exist(name))
+
+    def _is_from_search_list(self, name: bytes) -> bool:
+        """Whether this looks like ``example.org`` with our domain appended: no known name ends like it."""
+        endings = parents(name, self._domain)
+        if not endings or self._could_exist(name):
+            return False
+        return endings[-1] not in self._nameserver.expected and not self._directory.is_parent(endings[-1])
 
     def is_external(self, query: bytes, _client: bytes = b"") -> bool:
         if self.answer_udp(query) is not Verdict.FORWARD or self.stays_inside() or self.may_learn(query):
@@ -241,7 +251,8 @@ class Resolver:
         if not _is_cacheable(query, question):
             return
         if isinstance(found, bytes) and is_nxdomain(found):
-            self._negative.learn(query, found)
+            if not self._nameserver.is_learning:  # a template would deny the names that have to wait
+                self._negative.learn(query, found)
             return
         if len(self._cache) >= _MAX_CACHED:
             self._cache.clear()
@@ -253,7 +264,7 @@ class Resolver:
             if len(name) == len(self._domain):
                 return self._find_domain(question)
             result = self._find_own(question, name, limit)
-            if result is None and self._nameserver.is_learning:
+            if result is None and self._nameserver.is_learning and not self._is_from_search_list(name):
                 return Verdict.WAIT
             return result or self._replies.nxdomain(question, True)
         if self.names is not None and self.names.view.starting:
@@ -275,7 +286,7 @@ class Resolver:
     ) -> bytes | AddressAnswer | Verdict | None:
         """``_find_name`` for a query that certainly means this name."""
         if (names := self.names) is not None:  # the answer must not come from the wrong network
-            if self._nameserver.is_learning and names.is_fallback(name):
+            if self._nameserver.is_learning and names.is_fallback(name, self._nameserver.expected):
                 return Verdict.WAIT
             if names.view.undecided and names.is_ambiguous(name):
                 return Verdict.WAIT

@@ -20,16 +20,19 @@ _PAUSE, _PAUSE_PER_NAME = 1.0, 0.005
 
 
 class SavedHost(msgspec.Struct, omit_defaults=True):
-    """``stopped``: this host's wall clock when its daemon stopped cleanly, if the names resolved then."""
+    """``stopped``: this host's wall clock when its daemon stopped cleanly, if the names resolved then.
+    ``failed``: other hosts' replicas were preferred then.
+    """
 
     names: list[tuple[str, str, Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], int]]
     ipv6: frozenset[int] = frozenset()
     stopped: float | None = None
+    failed: bool = False
 
     @classmethod
-    def of(cls, entries: Iterable[Entry], ipv6: frozenset[int], stopped: float | None) -> Self:
+    def of(cls, entries: Iterable[Entry], ipv6: frozenset[int]) -> Self:
         rows = ((one.key.hostname, one.key.container, one.key.address, one.version) for one in entries)
-        return cls(sorted(rows), ipv6, stopped)
+        return cls(sorted(rows), ipv6)
 
     def entries(self, peer: PeerName) -> dict[Key, Entry]:
         versions = {Key(name, peer, ident, address): version for name, ident, address, version in self.names}

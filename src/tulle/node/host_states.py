@@ -48,13 +48,13 @@ class Evidence(msgspec.Struct, frozen=True):
 
 
 class HostStates:
-    """``label`` returns a host's name for the log."""
+    """``label`` returns a host's name for the log. ``failed``: according to the previous daemon."""
 
-    def __init__(self, label: Callable[[PeerName], str]) -> None:
+    def __init__(self, label: Callable[[PeerName], str], failed: Set[PeerName] = frozenset()) -> None:
         self._label = label
         self._labels: dict[PeerName, str] = {}
         """Kept because the topology forgets the host name of a lost host."""
-        self._failed_earlier: dict[PeerName, None] = {}
+        self._failed_earlier: dict[PeerName, None] = dict.fromkeys(failed)
         """Hosts that have not returned, oldest first. A long outage outlasts all other evidence."""
         self._evidence = Evidence()
         self.states: dict[PeerName, HostState] = {}

@@ -67,7 +67,7 @@ class Routing:
         """The hops of links that have just closed, perhaps only because a daemon has exited."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
-        self.hosts = HostStates(parts.mesh.label)
+        self.hosts = HostStates(parts.mesh.label, names.directory.failed)
         self._routed: frozenset[PeerName] = frozenset()
         """The hosts with a route in the mesh when the tables were computed."""
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)

@@ -9,9 +9,10 @@ import dns.message
 import dns.rcode
 import dns.reversename
 
-from names.builders import write
+from names.builders import OTHER, Disk, entry, nameserver, write
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
+from tulle.names import weave
 from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.names.resolver import Verdict
@@ -236,10 +237,49 @@ def test_the_network_of_the_own_project_comes_first_even_if_its_container_is_not
     assert (ask(made, IN_SHOP, "proxy"), ask(made, IN_SHOP, "mail")) == ({"10.2.0.2"}, {"10.32.0.3"})
 
 
+def restarted(view: View, remote: list[str], *local: str) -> tuple[Nameserver, NetworkAnswers]:
+    """After a power cut. The host with the ``remote`` names is still off."""
+    before, disk = nameserver(), Disk()
+    for name, address in map(str.split, local):
+        before.add(address, f"{name}.tulle.internal", IPv4Address(address), NOW)
+    entries = [entry(name, OTHER, address) for name, address in map(str.split, remote)]
+    before.merge("weave", weave.encode(0, {one.key: one for one in entries}), OTHER, False, NOW)
+    before.snapshot.is_enabled = True
+    before.tick(NOW)
+    disk.keep(before)
+    server = nameserver(restored=disk.records())
+    server.learn(NOW)
+    server.tick(NOW)
+    made = NetworkAnswers(server, 1, Random(1))
+    made.set_views([SHOP, BLOG], {IN_SHOP: view})
+    return server, made
+
+
+def waits(made: NetworkAnswers, name: str) -> bool:
+    return made.answer_udp(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) is Verdict.WAIT
+
+
+def test_a_local_name_waits_only_if_the_own_project_had_it_on_an_absent_host() -> None:
+    remote = ["_unhealthy.DB.shop 10.1.0.1", "site 10.32.0.7"]
+    _, made = restarted(View(OWN_AND_OTHER), remote, "site 10.32.0.1", "db 10.32.0.2")
+    assert [waits(made, name) for name in ("site", "db", "tasks.db")] == [False, True, True]
+    assert ask(made, IN_SHOP, "site") == {"10.32.0.1"}
+
+
+def test_an_external_name_does_not_wait_in_the_search_list() -> None:
+    _, made = restarted(View(ON_SHOP), ["web.eu 10.32.0.7"], "web.us 10.32.0.1")
+    assert not waits(made, "www.example.org.tulle.internal")
+    for name in ("new", "new.shop", "tasks.new", "web.eu", "new.eu", "new.us"):
+        assert waits(made, f"{name}.tulle.internal"), name
+    for name, may_learn in (("web.eu", True), ("example.eu", False)):
+        assert made.may_learn(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) == may_learn
+
+
 def test_a_query_waits_while_it_might_get_the_answer_of_the_wrong_network() -> None:
     query = dns.message.make_query("db", "A").to_wire()
-    server, made = with_names(View(OWN_AND_OTHER), "db.blog 10.2.0.1", "cache.blog 10.2.0.2")
-    server.learn(NOW)
+    server, made = restarted(
+        View(OWN_AND_OTHER), ["db.shop 10.1.0.2"], "db.blog 10.2.0.1", "cache.blog 10.2.0.2"
+    )
     assert made.answer_udp(query, IN_SHOP.packed) is Verdict.WAIT
     assert made.may_learn(dns.message.make_query("db.shop", "A").to_wire(), IN_SHOP.packed)
     assert not made.may_learn(dns.message.make_query("www.example", "A").to_wire(), IN_SHOP.packed)
