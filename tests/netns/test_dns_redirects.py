@@ -32,13 +32,12 @@ from tulle.host.containers.veths import Veths
 from tulle.host.dns import container_probes, redirect_rules, redirects
 from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.fair_queue import MAX_PENDING
-from tulle.host.dns.reachability import Reachability
 from tulle.host.dns.redirect_rules import MARK, TABLE
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
+from tulle.host.dns.server import DnsServer
 from tulle.host.dns.upstream import Upstream
 from tulle.host.firewall import encoder
-from tulle.host.reconcile.reconciler import Reconciler
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -140,9 +139,13 @@ async def daemon(
 
 
 @asynccontextmanager
-async def probing(queries: RedirectedQueries, interval: float = 0.1) -> AsyncIterator[ContainerProbes]:
+async def probing(
+    queries: RedirectedQueries, interval: float = 0.1, domain: str | None = None
+) -> AsyncIterator[ContainerProbes]:
     """Probe the containers of this ``daemon``, more often than usual."""
-    probes = ContainerProbes(queries.redirects, [queries.udp], lambda endpoint: endpoint.container.shown)
+    probes = ContainerProbes(
+        queries.redirects, [queries.udp], lambda endpoint: endpoint.container.shown, domain
+    )
     with patch.multiple(container_probes, INTERVAL=interval, SHORT_INTERVAL=0.05):
         task = asyncio.create_task(probes.run())
         try:
@@ -682,44 +685,40 @@ def test_a_kernel_without_conntrack_zones(
     serve(work)
 
 
-def no_problem(said: str) -> bool:
-    return said == ""
-
-
 def test_what_keeps_containers_from_the_server_is_reported(
     serve: Serve, host: Namespace, container: Space, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def work(veths: Veths, _queries: RedirectedQueries) -> None:
-        box = await find_container(container.reference)
-        await veths.connect(box, [IPv4Interface("10.32.0.5/12")])
-        reachability = Reachability(DEFAULT_RESOLVER, 5354, "tulle.internal.", "tulle", lambda: [box])
-        reconciler = Reconciler([reachability])
+    async def block(hook: str, action: str) -> None:
+        host.nft(f"table ip f {{ chain c {{ type {hook} priority -100; udp dport 53 {action}; }}; }}")
+        await eventually(failures.problems, "the problem")
+        text = provoked_alone(Code.REPAIR_FAILED, failures.problems())
+        assert "no answer comes from UDP port 53 of 169.254.53.53" in text
 
-        async def until(expected: Callable[[str], bool]) -> None:
-            """Check again until this is said: an answer may take longer than the test can wait for none."""
-            async with asyncio.timeout(60):
-                while True:
-                    await reachability.check()
-                    await reconciler.check()
-                    if expected("".join(map(str, reconciler.problems()))):
-                        return
+    async def work(veths: Veths, queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        ours, foreign = server("tulle.internal", 53), server("example.org", 5300)
+        await asyncio.gather(ours.start(), foreign.start())
+        async with probing(queries, domain="tulle.internal.") as probes:
+            for rule in (
+                ("filter hook input", "drop"),
+                ("nat hook prerouting", f"dnat to {DEFAULT_RESOLVER}:5300"),
+            ):
+                await block(*rule)
+                host.nft("delete table ip f")
+                await eventually(lambda: not failures.problems(), "the end of the problem")
+            await block("filter hook input", "reject")
+            container.nft(
+                "table ip f { chain o { type filter hook output priority 0; udp dport 53 drop; }; }"
+            )
+            await eventually(lambda: not failures.problems(), "a container's own firewall is no problem")
+            assert not probes.problems()
+        await asyncio.gather(ours.stop(), foreign.stop())
 
-        await until(no_problem)
-        for rule in ("udp dport 5354 drop", "udp dport 5354 reject"):
-            host.nft(f"table inet f {{ chain i {{ type filter hook input priority 0; {rule}; }}; }}")
-            await until(lambda said: "no answer comes from UDP port 5354 of 169.254.53.53" in said)
-            host.nft("delete table inet f")
-            await until(no_problem)
-        with other_server(host, str(DEFAULT_RESOLVER), OWN):
-            redirect = "type nat hook prerouting priority -100; udp dport 5354 redirect to :53"
-            host.nft(f"table ip f {{ chain p {{ {redirect}; }}; }}")
-            await until(lambda said: "not redirect" in said)
-            host.nft("delete table ip f")
-            await until(no_problem)
-        container.nft("table inet f { chain o { type filter hook output priority 0; policy drop; }; }")
-        await until(no_problem)  # the container has a firewall of its own
+    def server(domain: str, port: int) -> DnsServer:
+        resolver = Resolver(Nameserver(PeerName(1), domain), 1, random.Random(1))
+        return DnsServer(resolver, (str(DEFAULT_RESOLVER), port), Path("/dev/null"))
 
-    monkeypatch.setattr("tulle.host.dns.reachability.TIMEOUT", 0.5)
+    monkeypatch.setattr(failures, "_failures", {})
     serve(work)
 
 

@@ -5,15 +5,14 @@ import errno
 import os
 import time
 from collections.abc import Callable
-from ipaddress import IPv4Address
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from problem_codes import provoked
 from tulle.errors import shortage
-from tulle.host import threads
-from tulle.host.dns.reachability import Reachability
-from tulle.host.reconcile.reconciler import Reconciler
+from tulle.host import failures, threads
+from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.sleeve.event_loop import DirectLoop
 from tulle.host.threads import Workers, run_in_new_thread
 from tulle.networks.endpoints import Container
@@ -47,9 +46,9 @@ def test_threads_that_cannot_be_started_are_an_error_at_once(monkeypatch: pytest
 
 def test_a_lack_of_threads_is_reported_while_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
     async def problems() -> list[Problem]:
-        await reachability.check()
-        await reconciler.check()
-        return reconciler.problems()
+        probes._all_due = 0
+        await probes._probe_due()
+        return failures.problems()
 
     async def look() -> None:
         with monkeypatch.context() as scarce:
@@ -58,8 +57,9 @@ def test_a_lack_of_threads_is_reported_while_it_lasts(monkeypatch: pytest.Monkey
         assert await problems() == []
 
     gone = Container("web", "", "/proc/0/ns/net")
-    reachability = Reachability(IPv4Address("127.0.0.1"), 53, "tulle.internal.", "tulle", lambda: [gone])
-    reconciler = Reconciler([reachability])
+    redirects = Mock(endpoints=lambda: [Mock(container=gone)], restore=AsyncMock())
+    probes = ContainerProbes(redirects, [], str)
+    monkeypatch.setattr(failures, "_failures", {})
     asyncio.run(look())
 
 

@@ -19,7 +19,6 @@ from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.dns import kept_sockets
 from tulle.host.dns.container_probes import ContainerProbes
-from tulle.host.dns.reachability import Reachability
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects, turn_off
 from tulle.host.dns.resolv_conf import MAX_FILE_SIZE, THIS_MACHINE, read_text
@@ -146,14 +145,12 @@ async def redirect_dns(
         return
     tasks = Tasks()
     cleanup.push_async_callback(tasks.stop)
-    probes = ContainerProbes(redirects, [port.udp for port in ports if port.udp is not None], views.name_of)
+    probed = [port for port in (*server.ports, *(one.udp for one in ports)) if isinstance(port, UdpPort)]
+    domain = node.names.domain if options.dns_listen_address is None else None
+    probes = ContainerProbes(redirects, probed, views.name_of, domain)
     kernel.veths.listeners.append(probes.changed)
     server.probes = probes
     tasks.spawn(probes.run())
-    if options.dns_listen_address is None:  # only some applications use port 53, so the probes do not
-        reachability = Reachability(address, 53, node.names.domain, options.bridge, probes.served)
-        kernel.reconciler.add(reachability)
-        tasks.spawn(reachability.run())
 
 
 def _hold_until_views_start(ports: Iterable[UdpPort | TcpPort], views: DnsViews) -> None:

@@ -3,6 +3,9 @@
 A firewall or a routing rule in a container can block them, as those of VPN clients do. The redirection is
 then suspended, so the container resolves what it would on a bridge, and `status` lists it. A probe takes the
 path of an application's query, even during a suspension, so the redirection resumes when that path works.
+
+Some applications ask port 53 of the server directly, which the host's firewall can block for all containers.
+So each round has one more probe, to that port, from one container after another.
 """
 
 import asyncio
@@ -13,9 +16,11 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from ipaddress import IPv4Address, IPv6Address
 
+import dns.message
 import msgspec
 
 from tulle.errors import UserError, shortage
+from tulle.host import failures
 from tulle.host.checks import Check
 from tulle.host.containers import naming
 from tulle.host.containers.bridge import RESOLVER_6
@@ -27,7 +32,7 @@ from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.udp import UdpPort
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.threads import run_in_new_thread
-from tulle.networks.endpoints import NAMESPACE, Change, Container, Endpoint
+from tulle.networks.endpoints import NAMESPACE, Change, Endpoint
 from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
@@ -48,6 +53,9 @@ _WAITS = (0.02, 0.5)
 _BATCH = 100
 """Probes at a time, each with a socket."""
 _DNS = 53
+_DIRECT_ID = b"53"
+_AUTHORITATIVE = 4
+"""In the third byte of a reply. Another server, to which a firewall redirects queries, does not set it."""
 
 Probe = socket.socket | bool
 """The socket of a probe that waits for its reply, or whether it has succeeded."""
@@ -71,13 +79,22 @@ class _Record(msgspec.Struct):
 
 
 class ContainerProbes:
-    """Probes the containers of ``redirects``. ``ports`` get the probes. ``name_of`` is for messages."""
+    """Probes the containers of ``redirects``. ``ports`` get the probes. ``name_of`` is for messages.
+
+    ``domain`` is the server's domain; None if it does not serve port 53.
+    """
 
     def __init__(
-        self, redirects: Redirects, ports: Sequence[UdpPort], name_of: Callable[[Endpoint], str]
+        self,
+        redirects: Redirects,
+        ports: Sequence[UdpPort],
+        name_of: Callable[[Endpoint], str],
+        domain: str | None = None,
     ) -> None:
         self._redirects, self._ports, self._name_of = redirects, ports, name_of
         self._records: dict[str, _Record] = {}
+        self._domain = domain
+        self._direct_probes = self._direct_failures = 0
         self._all_due = time.monotonic() + SHORT_INTERVAL
         self._check = Check("the probes of DNS in containers", self._probe_due, debounce=SHORT_INTERVAL)
 
@@ -94,14 +111,6 @@ class ContainerProbes:
         if before != after and endpoint and endpoint.container.namespace and endpoint.engine != NAMESPACE:
             self._records.setdefault(after, _Record(endpoint)).new_until = time.monotonic() + NEW_FOR
             self._check.request()
-
-    def served(self) -> list[Container]:
-        """The containers whose last probe has succeeded."""
-        return [
-            record.endpoint.container
-            for record in self._records.values()
-            if record.state is State.ACTIVE and not record.failures
-        ]
 
     def problems(self) -> list[Problem]:
         """One for each container whose redirection is suspended, or has failed."""
@@ -129,9 +138,17 @@ class ContainerProbes:
         if is_complete := now >= self._all_due - SHORT_INTERVAL:  # long pauses end up to a second early
             self._all_due = now + INTERVAL
         due = [record for record in self._records.values() if is_complete or record.is_urgent]
-        for start in range(0, len(due), _BATCH):
-            await self._probe(due[start : start + _BATCH])
-        if any(record.is_urgent for record in self._records.values()):
+        try:
+            for start in range(0, len(due), _BATCH):
+                await self._probe(due[start : start + _BATCH])
+            if self._domain is not None and (is_complete or self._direct_failures):
+                await self._probe_directly(self._domain)
+        except OSError as error:
+            effect = "new containers may not resolve names"
+            failures.report(self, Code.KERNEL_UNREADABLE, effect, shortage(error) or error)
+            return INTERVAL
+        failures.cured(self)
+        if 0 < self._direct_failures < TRIES or any(record.is_urgent for record in self._records.values()):
             return SHORT_INTERVAL
         return max(SHORT_INTERVAL, self._all_due - time.monotonic())
 
@@ -158,13 +175,35 @@ class ContainerProbes:
                 record.failures = 0 if is_answered else record.failures + 1
                 await self._reconcile(record)
 
+    async def _probe_directly(self, domain: str) -> None:
+        served = [one for one in self._records.values() if one.state is State.ACTIVE and not one.failures]
+        server, outcomes = self._redirects.resolver, []
+        if served:
+            self._direct_probes += 1
+            endpoint = served[self._direct_probes % len(served)].endpoint
+            query = _DIRECT_ID + dns.message.make_query(domain, "SOA").to_wire()[2:]
+            outcomes = await self._outcomes([(endpoint, server, False)], query)
+        if outcomes != [None]:
+            self._direct_failures = 0 if all(outcomes) else self._direct_failures + 1
+        if self._direct_failures < TRIES:
+            failures.cured((self, _DNS))
+            return
+        failures.report(
+            (self, _DNS),
+            Code.REPAIR_FAILED,
+            "the path from containers to the DNS server of this host is blocked",
+            f"no answer comes from UDP port {_DNS} of {server}",
+            f"let the firewall of this host accept traffic from {self._redirects.bridge}, and not redirect"
+            " it. Firewalls inside containers must accept the answers",
+        )
+
     async def _outcomes(
-        self, targets: Sequence[tuple[Endpoint, IPv4Address | IPv6Address, bool]]
+        self, targets: Sequence[tuple[Endpoint, IPv4Address | IPv6Address, bool]], query: bytes = PROBE
     ) -> list[bool | None]:
         """Whether each probe was answered. None: unknown, for example if this daemon may have missed it."""
         drops = [port.backlog().drops for port in self._ports]
         with ExitStack() as sockets:  # an open socket keeps an exited container's namespace alive
-            probes = await run_in_new_thread(lambda: [_send(*target, sockets) for target in targets])
+            probes = await run_in_new_thread(lambda: [_send(*target, query, sockets) for target in targets])
             is_keeping_up = True
             for wait in _WAITS:
                 if any(isinstance(probe, socket.socket) for probe in probes):
@@ -200,7 +239,7 @@ class ContainerProbes:
 
 
 def _send(
-    endpoint: Endpoint, server: IPv4Address | IPv6Address, is_new: bool, sockets: ExitStack
+    endpoint: Endpoint, server: IPv4Address | IPv6Address, is_new: bool, query: bytes, sockets: ExitStack
 ) -> Probe | None:
     """Send a probe from inside a container, in a new thread. None: that is not possible at the moment."""
     family = socket.AF_INET if server.version == 4 else socket.AF_INET6
@@ -209,13 +248,15 @@ def _send(
             if is_new and not _has_address(endpoint):
                 return None
             client = sockets.enter_context(socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
-    except (OSError, UserError):  # it has exited, or this host lacks files
-        return None
+    except (OSError, UserError) as error:
+        if shortage(error):
+            raise
+        return None  # it has exited
     try:
         client.connect((str(server), _DNS))
-        client.send(PROBE)
+        client.send(query)
     except OSError as error:  # the container's firewall refuses it, or it has no route
-        return None if shortage(error) else False
+        return None if shortage(error) else query != PROBE  # a container may block port 53 for itself
     return client
 
 
@@ -229,8 +270,11 @@ def _has_address(endpoint: Endpoint) -> bool:
 
 def _receive(client: socket.socket) -> Probe:
     try:
-        return client.recv(512) == PROBE_REPLY  # otherwise another server has got the probe
+        reply = client.recv(512)
     except BlockingIOError:
         return client
     except OSError:  # a firewall's refusal
         return False
+    if reply.startswith(_DIRECT_ID):
+        return len(reply) > 2 and bool(reply[2] & _AUTHORITATIVE)
+    return reply == PROBE_REPLY  # otherwise another server has got the probe
