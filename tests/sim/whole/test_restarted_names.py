@@ -40,10 +40,13 @@ def test_a_restart_after_a_failover_does_not_bring_back_the_dead_replica(transpo
 
 
 def test_a_new_host_learns_that_the_cluster_has_no_names() -> None:
-    world = World(Settings(2, targets=1), "no names")
+    """Digests would show that too, but they go to random neighbours, and not while further hosts join."""
+    world = World(Settings(8, targets=1), "no names")
     world.start(1)
     world.start(2)
     daemon = world.machines[2].daemon
     daemon.do(lambda: daemon.names.learn(daemon.now))
-    world.clock.run_until(world.clock.mono + REST + 1)
+    for host in range(3, 9):
+        world.start(host)
+        world.clock.run_until(world.clock.mono + REST / 5)
     assert not daemon.names.is_learning
