@@ -112,6 +112,11 @@ class ContainerProbes:
             self._records.setdefault(after, _Record(endpoint)).new_until = time.monotonic() + NEW_FOR
             self._check.request()
 
+    def served(self) -> list[Endpoint]:
+        """The containers whose last probe has succeeded."""
+        records = self._records.values()
+        return [record.endpoint for record in records if record.state is State.ACTIVE and not record.failures]
+
     def problems(self) -> list[Problem]:
         """One for each container whose redirection is suspended, or has failed."""
         return [
@@ -176,11 +181,10 @@ class ContainerProbes:
                 await self._reconcile(record)
 
     async def _probe_directly(self, domain: str) -> None:
-        served = [one for one in self._records.values() if one.state is State.ACTIVE and not one.failures]
-        server, outcomes = self._redirects.resolver, []
+        served, server, outcomes = self.served(), self._redirects.resolver, []
         if served:
             self._direct_probes += 1
-            endpoint = served[self._direct_probes % len(served)].endpoint
+            endpoint = served[self._direct_probes % len(served)]
             query = _DIRECT_ID + dns.message.make_query(domain, "SOA").to_wire()[2:]
             outcomes = await self._outcomes([(endpoint, server, False)], query)
         if outcomes != [None]:
