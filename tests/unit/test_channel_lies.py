@@ -42,6 +42,8 @@ def wrong(payload: bytes, rng: Random) -> bytes:
 
 def _wrong_name(payload: bytes, rng: Random) -> bytes:
     entries = weave.decode(payload).entries
+    if not entries:
+        return payload
     entry = rng.choice(entries)
     fields = [entry.key.origin, entry.key.address, entry.version, entry.tombstone]
     fields[rng.randrange(4)] = rng.choice(EXTREMES)

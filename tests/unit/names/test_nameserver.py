@@ -134,9 +134,9 @@ def test_unicasts_are_ignored() -> None:
     assert server.entries() == []
 
 
-def test_nothing_is_sent_of_an_empty_state_or_of_keys_that_are_gone() -> None:
+def test_an_empty_state_is_sent_but_nothing_of_keys_that_are_gone() -> None:
     server = nameserver()
-    assert server.encode_all("weave", START) == []
+    assert server.encode_all("weave", START) == [weave.encode(int(START.wall), {})]
     assert server.encode_some("weave", frozenset({entry().key, "foreign"}), START) == []
 
 

@@ -69,12 +69,12 @@ async def test_nothing_is_promised_before_it_is_on_disk(rig: Rig) -> None:
         rig.runner.pump()
     assert not any(one.done() for one in asked)
     assert rig.node.names is not None
-    assert rig.node.names.encode_all("weave", now()) == []
+    assert b"web" not in b"".join(rig.node.names.encode_all("weave", now()))
     rig.store.go.set()
     async with asyncio.timeout(20):
         address, _ = await asyncio.gather(*asked)
     assert {change.key for change in rig.store.written if change.kind == "ipam-held"} == {str(address.ip)}
-    assert len(rig.node.names.encode_all("weave", now())) == 1
+    assert b"web" in b"".join(rig.node.names.encode_all("weave", now()))
 
 
 async def test_what_a_slow_disk_refuses_in_the_end_stays_with_nobody(rig: Rig) -> None:
