@@ -2,9 +2,10 @@
 
 Run it with ``make demo``. Hosts and containers are network namespaces; daemons and commands are the real
 ones. The exit status is 0 only if all checks succeed. Everything is removed at the end, even after an
-interruption.
+interruption. Without privileges, it runs in a user namespace, or else in the simulator.
 """
 
+import asyncio
 import os
 import signal
 import socket
@@ -16,10 +17,13 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "demo")]
 
-from presentation import Demo, Stage, run_demo  # noqa: E402
+import user_namespace  # noqa: E402
+from presentation import SYSTEM, Demo, Stage, run_demo  # noqa: E402
+from simulated_demo import run_simulation  # noqa: E402
 
 from lab import Container, Host, Lab, receive_all  # noqa: E402
 from lab.machine import missing  # noqa: E402
+from tulle.host import kernel_features  # noqa: E402
 
 PROGRAMS = ROOT / "demo" / "programs"
 GROUP = "239.1.2.3"
@@ -34,6 +38,7 @@ class HostsDemo(Demo):
         super().__init__(lab, stage, [lab.host(f"host{number}") for number in (1, 2, 3)])
         self.one, self.two, self.three = self.hosts
         self.containers: dict[str, tuple[Host, Container, IPv4Address]] = {}
+        self.has_ebpf = not asyncio.run(kernel_features.missing())
 
     def steps(self) -> None:
         self.launch()
@@ -43,8 +48,11 @@ class HostsDemo(Demo):
         self.multicast()
         self.partition()
         self.heal()
-        self.kill()
-        self.publish()
+        if self.has_ebpf:
+            self.kill()
+            self.publish()
+        else:
+            self.fail_over()
 
     # --- helpers -------------------------------------------------------------------------------------------
 
@@ -73,7 +81,7 @@ class HostsDemo(Demo):
         self.stage.section(
             "Three hosts, a daemon on each",
             "The first host starts a cluster, and invites the others. No other host can join."
-            " The demo declares its underlay a trusted subnet, so container traffic uses plain kernel VXLAN.",
+            " The demo declares its underlay a trusted subnet, so container traffic is not encrypted.",
         )
         self.start_network()
         self.stage.claim("each host is connected to both others", self.all_connected, timeout=40)
@@ -241,13 +249,31 @@ class HostsDemo(Demo):
         ask = f"ask {self.two.address} 443 20"
         self.stage.type(laptop, ask)
         self.stage.type(self.two, f"tulle trace {LAPTOP} web:443")
+        self.kill_first_host()
+        self.stage.claim("host2 fails over to host3", lambda: self.answering(laptop) == {"web3"}, timeout=90)
+        printed = self.stage.type(laptop, ask)
+        self.stage.claim("every connection was answered", lambda: printed == "web3 answered 20 times")
+
+    def fail_over(self) -> None:
+        self.stage.section(
+            "Failover",
+            "A failed host's containers leave the DNS answers. With eBPF, which needs root, the demo also"
+            " shows traffic without a daemon, and a port that is published on all hosts.",
+        )
+        self.kill_first_host()
+        survivors = {str(self.address(short)) for short in ("web2", "web3")}
+        self.stage.claim(
+            "`web` fails over to host2 and host3",
+            lambda: {*self.known(self.two, "web")} == survivors,
+            timeout=90,
+        )
+        self.stage.type(self.container("bob"), "ask web 80 20")
+
+    def kill_first_host(self) -> None:
         self.stage.does("kills host1: its daemon and its link")
         for pid in self.one.pids():
             os.kill(pid, signal.SIGKILL)
         self.lab.switch.unplug(self.one.switch_port)
-        self.stage.claim("host2 fails over to host3", lambda: self.answering(laptop) == {"web3"}, timeout=90)
-        printed = self.stage.type(laptop, ask)
-        self.stage.claim("every connection was answered", lambda: printed == "web3 answered 20 times")
 
     def answering(self, client: Container) -> set[str]:
         """Who answers twenty connections to the published port of host2; nobody if one gets no answer."""
@@ -257,5 +283,16 @@ class HostsDemo(Demo):
             return set()
 
 
+def main() -> int:
+    os.environ["PATH"] += f":{SYSTEM}"  # only root has the sbin directories
+    stage = Stage()
+    if not missing():
+        return run_demo(HostsDemo, stage, "")
+    if obstacle := user_namespace.obstacle():
+        return run_simulation(stage, obstacle)
+    stage.says("Without root privileges, the demo runs real daemons in a user namespace.")
+    return user_namespace.restart_inside()
+
+
 if __name__ == "__main__":
-    sys.exit(run_demo(HostsDemo, Stage(), missing()))
+    sys.exit(main())

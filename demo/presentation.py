@@ -44,8 +44,7 @@ class Stage:
         rule = "─" * max(2, WIDTH - len(title) - len(elapsed) - 8)
         self._line()
         self._line(self._paint(f"── {self._section}. {title} {rule} {elapsed}", "1;34"))
-        for line in textwrap.wrap(explanation, WIDTH - 3):
-            self._line(f"   {line}")
+        self.says(explanation)
         self._line()
 
     def type(self, where: Host | Container, command: str, shown: int = SHOWN_LINES) -> str:
@@ -69,6 +68,10 @@ class Stage:
         if done.returncode != 0:
             raise StepFailed(f"`{command}` on {_short(where)} exited with status {done.returncode}")
         return done.stdout.strip()
+
+    def says(self, text: str) -> None:
+        for line in textwrap.wrap(text, WIDTH - 3):
+            self._line(f"   {line}")
 
     def does(self, what: str) -> None:
         """Print what the demonstration itself does, without a command."""
