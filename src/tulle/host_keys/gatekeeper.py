@@ -165,7 +165,7 @@ class Gatekeeper:
         if host is not None and host.name != name and host.name in self._passwords.peers:
             return (
                 f"{self._store.label(key)} is connected and has the same key, so one of the two is a copy of"
-                " the other: on the copy, stop the daemon, remove its state directory and join again. If"
+                " the other: on the copy, run `tulle down`, `tulle cluster leave` and `tulle join`. If"
                 " somebody else may have made the copy, revoke this host: the key stays valid until then"
             )
         known, rank = view.keys.get(name, key), self._store.seniority.rank
