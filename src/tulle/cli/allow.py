@@ -55,18 +55,35 @@ def allow(
         raise click.UsageError("--namespace only filters the list, as in: tulle policy ls -n shop")
     if rules or reset:
         body = {"container": container, "reset": reset, "remove" if remove else "add": list(rules)}
-        before = _policies(session) if as_json else {}
-        response = session.client.post("rules", body=body)
-        if as_json:
-            changed = _by_container(listed for listed in response["containers"] if listed["changed"])
-            say_result(any(before.get(key) != policy for key, policy in changed.items()), response)
-            return
+        _change_rules(session, body, as_json)
     else:
-        filters = {"namespace": namespace} if namespace else {}
-        response = session.client.get_json("rules", container=container or "", **filters)
+        _list_rules(session, container, namespace, as_json)
+
+
+def _list_rules(session: Session, container: str | None, namespace: str | None, as_json: bool) -> None:
+    filters = {"namespace": namespace} if namespace else {}
+    response = session.client.get_json("rules", container=container or "", **filters)
     if as_json:
         say_json(response)
+    else:
+        _show_response(response)
+
+
+def _change_rules(session: Session, body: dict[str, Any], as_json: bool) -> None:
+    before = _by_container(session.client.get_json("rules")["containers"]) if as_json else {}
+    response = session.client.post("rules", body=body)
+    changed = [listed for listed in response["containers"] if listed["changed"]]
+    if as_json:
+        say_result(any(before.get(key) != policy for key, policy in _by_container(changed).items()), response)
         return
+    _show_response(response)
+    if absent := sorted({name for listed in changed for name in listed["absent"]}):
+        note(f"no running container on its network is called {' or '.join(absent)}")
+    if others := sorted({listed["host"] for listed in response["containers"] if not listed["changed"]}):
+        note(f"{body['container']} also runs on {', '.join(others)}, where nothing was changed")
+
+
+def _show_response(response: Any) -> None:
     if "denied" in response:
         _show_cluster_with_pods(response)
     else:
@@ -74,17 +91,6 @@ def allow(
     for listed in response["containers"]:
         if listed["fault"]:
             note(f"the rules of {listed['name']} on {listed['host']} {listed['fault']}")
-    if absent := sorted(
-        {name for container in response["containers"] if container["changed"] for name in container["absent"]}
-    ):
-        note(f"no running container on its network is called {' or '.join(absent)}")
-    others = sorted({container["host"] for container in response["containers"] if not container["changed"]})
-    if others and (rules or reset):
-        note(f"{container} also runs on {', '.join(others)}, where nothing was changed")
-
-
-def _policies(session: Session) -> dict[object, object]:
-    return _by_container(session.client.get_json("rules")["containers"])
 
 
 def _by_container(containers: Iterable[Any]) -> dict[object, object]:
