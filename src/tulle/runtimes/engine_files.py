@@ -1,6 +1,6 @@
 """Reads and writes the files of container engines, and chooses the names of tulle networks in them.
 
-A file is replaced atomically, and only if its content differs. A failed write is logged, not raised.
+A file is replaced atomically, and only if its content differs. Failed writes are collected, not raised.
 """
 
 import json
@@ -25,7 +25,9 @@ class EngineFiles:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self._failed: set[Path] = set()
+        self._logged: set[Path] = set()
+        self.errors: dict[Path, OSError] = {}
+        """Since the owner has last cleared them."""
 
     def exists(self, place: str) -> bool:
         """Whether there is such a file or directory."""
@@ -51,11 +53,12 @@ class EngineFiles:
                 else:
                     replace_file(path, data, mode)
         except OSError as error:
-            if path not in self._failed:
-                log.info("%s could not be changed: %s", path, error.strerror)
-            self._failed.add(path)
+            if path not in self._logged:
+                log.warning("%s could not be changed: %s", path, error.strerror)
+            self._logged.add(path)
+            self.errors[path] = error
         else:
-            self._failed.discard(path)
+            self._logged.discard(path)
 
 
 def descriptions(directory: Path, *kinds: str) -> Iterator[tuple[Path, Description]]:

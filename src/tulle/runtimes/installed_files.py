@@ -38,6 +38,7 @@ class InstalledFiles:
         self._cni = CniFiles(self._files, name, cni, has_pods)
         self._podman = PodmanFiles(self._files, name)
         self.removed_by_user = self._podman.removed_by_user
+        self._unwritable: dict[Path, str | None] = {}
         self._program = compiled("plugin")
         """None: engines on this kind of machine cannot use tulle."""
 
@@ -74,8 +75,16 @@ class InstalledFiles:
 
     @property
     def problems(self) -> list[Problem]:
-        """Which networks have another name in an engine of this host."""
-        return [
+        """Which networks are outdated or have another name in an engine of this host."""
+        outdated = [
+            Problem(
+                Code.REPAIR_FAILED,
+                f"the networks in {directory} cannot be updated: {cause}",
+                "make that directory writable",
+            )
+            for directory, cause in self._unwritable.items()
+        ]
+        return outdated + [
             Problem(
                 Code.NETWORK_RENAMED,
                 f"{engine} here has a network {name} of its own, so the {name} of all hosts is called {here}",
@@ -97,8 +106,10 @@ class InstalledFiles:
         if self._program is not None:
             known = [network for network in networks if _NAME.match(network.name)]
             self.install_plugins()
+            self._files.errors.clear()  # engines need only some of the plugin's directories: see ``advice``
             self._cni.update(known)
             self._podman.update(known)
+            self._unwritable = {path.parent: error.strerror for path, error in self._files.errors.items()}
 
     def remove(self) -> None:
         """Remove everything that was installed."""

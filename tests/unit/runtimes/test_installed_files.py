@@ -261,3 +261,14 @@ def test_podman_gets_networks_if_it_calls_plugins(tmp_path: Path, version: str, 
     assert files(places) == {"own.json", *(["tulle.json"] if installed else [])}
     made.remove()
     assert files(places) == {"own.json"}
+
+
+def test_networks_that_cannot_be_written_are_a_problem_until_they_are(tmp_path: Path) -> None:
+    made = InstalledFiles("tulle", True, tmp_path)
+    (tmp_path / "etc").touch()
+    made.update([SHOP])
+    (problem,) = made.problems
+    assert "etc/cni/net.d cannot be updated: Not a directory" in str(problem)
+    (tmp_path / "etc").unlink()
+    made.update([SHOP])
+    assert made.problems == []
