@@ -59,17 +59,18 @@ class WeavePathMonitor:
         self._next_heartbeat = inf
         self._confirmed = False
         """The other end has received a heartbeat of ours."""
-        self._heard: float | None = None
-        self._passes = False
+        self._heard_at: float | None = None
+        self._heartbeats_pass = False
         """Heartbeats pass in both directions."""
-        self._works = self._ever = False
-        self._search = MtuSearch(overlay_mtu(_USUAL_SIZE, setup.encrypted))
-        self._fragments = False
+        self._is_up = self._was_up = False
+        self._mtu = MtuSearch(overlay_mtu(_USUAL_SIZE, setup.encrypted))
+        self._fragments_pass = False
         self._fragment_tries = 0
         self._next_fragment_test = self._next_discovery = inf
         self._assume_usual_at = inf
-        self._answers = TokenBucket(REPLIES_PER_SECOND, REPLIES_PER_SECOND)
-        self._count = PathCounters(0, 0, 0, 0)
+        """When to stop waiting for the kernel to refuse ``DISCOVERY``."""
+        self._reply_budget = TokenBucket(REPLIES_PER_SECOND, REPLIES_PER_SECOND)
+        self._counters = PathCounters(0, 0, 0, 0)
         self._target: UsePath | None = None
         self._events: list[PathEvent] = []
 
@@ -90,9 +91,9 @@ class WeavePathMonitor:
         if tag == CONNECTION_ESTABLISHED and not self._confirmed:
             self._confirmed = True
             self._next_heartbeat = now.mono + SLOW
-            self._test_path(now.mono)
+            self._restart_tests(now.mono)
         elif tag == FRAGMENTATION_RECEIVED:
-            self._fragments = True
+            self._fragments_pass = True
             self._fragment_tries = 0
             self._next_fragment_test = now.mono + REVIEW
         elif tag == PMTU_VERIFIED and len(payload) == 2:
@@ -114,36 +115,36 @@ class WeavePathMonitor:
 
     def check_now(self, now: Instant) -> None:
         """See ``PathMonitor``. Tests are confirmed immediately, unlike heartbeats."""
-        self._search.check_now(now.mono)
+        self._mtu.check_now(now.mono)
         self.tick(now)
 
     def stand_by(self, standing_by: bool, now: Instant) -> None:
         """See ``PathMonitor``. Weave Net's intervals do not change."""
 
     def counted(self, count: PathCounters, now: Instant) -> None:
-        self._count = count
+        self._counters = count
 
     def refused(self, mtu: int, now: Instant) -> None:
         extra = _IPV6_EXTRA if self._endpoint is not None and ":" in self._endpoint.ip else 0
         self._assume_usual_at = inf
-        self._search.limit(overlay_mtu(mtu - UDP_OVERHEAD - extra, self._setup.encrypted), now.mono)
+        self._mtu.limit(overlay_mtu(mtu - UDP_OVERHEAD - extra, self._setup.encrypted), now.mono)
         self.tick(now)
 
     def tick(self, now: Instant) -> None:
         """Do what is due."""
-        self._review(now.mono)
+        self._update_state(now.mono)
         if self._next_heartbeat <= now.mono + TIMER_SLACK:
-            self._next_heartbeat = now.mono + (SLOW if self._passes else FAST)
+            self._next_heartbeat = now.mono + (SLOW if self._heartbeats_pass else FAST)
             self._send(self._heartbeat)
-        if self._passes:
-            self._tests(now.mono)
-            self._review(now.mono)
+        if self._heartbeats_pass:
+            self._send_due_tests(now.mono)
+            self._update_state(now.mono)
         self._update_target()
 
     def next_deadline(self) -> float:
-        if not self._passes:
+        if not self._heartbeats_pass:
             return self._next_heartbeat
-        tests = (self._next_fragment_test, self._next_discovery, self._assume_usual_at, self._search.due())
+        tests = (self._next_fragment_test, self._next_discovery, self._assume_usual_at, self._mtu.due())
         return min(self._next_heartbeat, self._silent_at(), *tests)
 
     def busy_until(self) -> float:
@@ -152,14 +153,14 @@ class WeavePathMonitor:
 
     def status(self) -> TransportStatus:
         encrypted = self._setup.encrypted
-        if self._works:
-            mtu = self._search.in_use
+        if self._is_up:
+            mtu = self._mtu.in_use
             path_mtu = datagram_size(mtu, encrypted) + UDP_OVERHEAD
             return TransportStatus(
-                TransportState.ESTABLISHED, mtu, self._search.rtt, encrypted, "", path_mtu, self._loss()
+                TransportState.ESTABLISHED, mtu, self._mtu.rtt, encrypted, "", path_mtu, self._loss()
             )
-        state = TransportState.LOST if self._ever else TransportState.TRYING
-        return TransportStatus(state, None, self._search.rtt, encrypted, self._reason())
+        state = TransportState.LOST if self._was_up else TransportState.TRYING
+        return TransportStatus(state, None, self._mtu.rtt, encrypted, self._reason())
 
     def observed(self) -> UdpAddress | None:
         """None: Weave Net peers do not send it."""
@@ -172,78 +173,77 @@ class WeavePathMonitor:
     # Heartbeats
 
     def _heartbeat_received(self, source: UdpAddress, now: float) -> None:
-        first = self._heard is None or now - self._heard > SILENCE
-        self._heard = now
+        first = self._heard_at is None or now - self._heard_at > SILENCE
+        self._heard_at = now
         if source != self._endpoint:
             moved, self._endpoint = self._endpoint is not None, source
             self._next_heartbeat = now
             if moved and self._confirmed:
-                self._search = MtuSearch(overlay_mtu(_USUAL_SIZE, self._setup.encrypted))
-                self._test_path(now)
+                self._mtu = MtuSearch(overlay_mtu(_USUAL_SIZE, self._setup.encrypted))
+                self._restart_tests(now)
         if first:
             self._events.append(SendControlMessage(CONNECTION_ESTABLISHED, b""))
 
     def _silent_at(self) -> float:
-        return inf if self._heard is None else self._heard + SILENCE
+        return inf if self._heard_at is None else self._heard_at + SILENCE
 
-    def _review(self, now: float) -> None:
-        hearing = self._confirmed and self._heard is not None and now < self._silent_at()
-        if self._passes and not hearing:
+    def _update_state(self, now: float) -> None:
+        both_ways = self._confirmed and self._heard_at is not None and now < self._silent_at()
+        if self._heartbeats_pass and not both_ways:
             self._next_heartbeat = now
-        self._passes = hearing
-        works = hearing and not self._search.dead and self._short_id is not None
-        if works == self._works:
+        self._heartbeats_pass = both_ways
+        works = both_ways and not self._mtu.dead and self._short_id is not None
+        if works == self._is_up:
             return
-        self._works = works
-        self._ever = self._ever or works
-        self._events.append(PathUp(self._search.in_use) if works else PathDown(self._reason()))
+        self._is_up = works
+        self._was_up = self._was_up or works
+        self._events.append(PathUp(self._mtu.in_use) if works else PathDown(self._reason()))
 
     def _loss(self) -> float | None:
         """The share of datagrams lost inbound; only encrypted datagrams are numbered by their sender."""
-        if not self._setup.encrypted or self._count.expected < MIN_LOSS_SAMPLE:
+        if not self._setup.encrypted or self._counters.expected < MIN_LOSS_SAMPLE:
             return None
-        return max(0.0, 1 - self._count.received / self._count.expected)
+        return max(0.0, 1 - self._counters.received / self._counters.expected)
 
     def _reason(self) -> str:
         port = f"UDP port {self._setup.port}"
-        if self._count.dropped and not self._count.received:
+        if self._counters.dropped and not self._counters.received:
             return f"datagrams arrive on {port}, but none that belongs to this connection"
-        if self._heard is None:
+        if self._heard_at is None:
             return f"no heartbeat from the peer on {port}; a firewall between may block it"
         if not self._confirmed:
             return f"heartbeats from the peer arrive, ours do not: {port} is blocked on the path to it"
         if self._short_id is None:
             return "the peer has no short id, so frames cannot be addressed to it"
-        if self._passes:
+        if self._heartbeats_pass:
             return f"the peer does not acknowledge our test packets any more; {port} may be blocked"
         return f"no heartbeat from the peer on {port} for {SILENCE:.0f} seconds"
 
     # Tests
 
-    def _test_path(self, now: float) -> None:
-        """Start all tests of the path again."""
-        self._fragments = False
+    def _restart_tests(self, now: float) -> None:
+        self._fragments_pass = False
         self._fragment_tries = 0
         self._next_fragment_test = self._next_discovery = now
 
-    def _tests(self, now: float) -> None:
+    def _send_due_tests(self, now: float) -> None:
         if self._next_fragment_test <= now:
             self._test_fragmentation(now)
         if self._next_discovery <= now:
             self._next_discovery = now + REVIEW
-            self._assume_usual_at = inf if self._search.known else now + FRAGMENTATION_RETRY
+            self._assume_usual_at = inf if self._mtu.known else now + FRAGMENTATION_RETRY
             self._send(bytes(DISCOVERY))
         if self._assume_usual_at <= now:
             self._assume_usual_at = inf
-            self._search.limit(self._search.in_use, now)
-        size = self._search.due_probe(now)
+            self._mtu.limit(self._mtu.in_use, now)
+        size = self._mtu.due_probe(now)
         if size is not None:
             self._send(bytes(size + ETHERNET_HEADER))
 
     def _test_fragmentation(self, now: float) -> None:
         """Send the test; after several without a reply, fragments do not pass."""
         if self._fragment_tries == FRAGMENTATION_TRIES:
-            self._fragments = False
+            self._fragments_pass = False
             self._fragment_tries = 0
             self._next_fragment_test = now + REVIEW
             return
@@ -252,16 +252,16 @@ class WeavePathMonitor:
         self._send(bytes(FRAGMENTATION_TEST), df=False)
 
     def _verified(self, mtu: int, now: float) -> None:
-        if mtu == DISCOVERY - ETHERNET_HEADER and not self._search.known:
+        if mtu == DISCOVERY - ETHERNET_HEADER and not self._mtu.known:
             self._assume_usual_at = inf
-            self._search.limit(mtu, now)
-        self._search.passed(mtu, now)
+            self._mtu.limit(mtu, now)
+        self._mtu.passed(mtu, now)
 
     def _may_reply(self, source: UdpAddress, now: float) -> bool:
         """Whether to confirm a test; without a key only tests from the address of the heartbeats."""
         if not self._setup.encrypted and source != self._endpoint:
             return False
-        return self._answers.take(now)
+        return self._reply_budget.take(now)
 
     # Out
 
@@ -275,12 +275,12 @@ class WeavePathMonitor:
             return
         target = UsePath(
             path=self._setup.path,
-            short_id=self._short_id if self._works else None,
+            short_id=self._short_id if self._is_up else None,
             endpoint=self._endpoint,
-            size=datagram_size(self._search.in_use, self._setup.encrypted),
+            size=datagram_size(self._mtu.in_use, self._setup.encrypted),
             group=0,
-            fragments=self._fragments,
-            tentative=self._search.tentative,
+            fragments=self._fragments_pass,
+            tentative=self._mtu.tentative,
         )
         if target != self._target:
             self._target = target

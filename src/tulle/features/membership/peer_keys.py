@@ -1,7 +1,8 @@
 """Remembers the host keys of an unauthenticated cluster, so that it can be encrypted while hosts are off.
 
-A host follows the others if they encrypted the cluster while it was away: they know its key, and it knows
-theirs. So a host reveals its key only after it has saved what it needs to find the caller.
+A host that was off finds the others unreachable when it returns. It then tries the encrypted handshake with
+their stored keys. If one of them knows its key, they have encrypted the cluster, and it follows. That needs
+their addresses, so a host stores the key and address of a caller before it reveals its own key.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ UNREACHABLE_DELAY = 5.0
 """Seconds for which a host must be unreachable before this host checks whether it has encrypted the cluster.
 """
 
-_MAX_CONCURRENT, _KEY_TIMEOUT = 4, 5.0
+_MAX_CONCURRENT, _HANDSHAKE_TIMEOUT = 4, 5.0
 
 
 class PeerKeys:
@@ -54,9 +55,9 @@ class PeerKeys:
         """Where hosts were when they sent their keys. The mesh saves that only some seconds later."""
         self._runner = runner
         self._me = me
-        self._ask = ask
-        self._ask_again: dict[PeerName, float] = {}
-        self._left_at: dict[PeerName, float] = {}
+        self._request_key = ask
+        self._retry_at: dict[PeerName, float] = {}
+        self._unreachable_since: dict[PeerName, float] = {}
         self._owners: Set[PeerName] = frozenset()
         self._rng: Random = SystemRandom()
 
@@ -78,33 +79,33 @@ class PeerKeys:
             await asyncio.sleep(PAUSE)
             reachable = set(self._runner.node.hosts.others())
             self._forget_removed(reachable)
-            await self._learn(reachable)
+            await self._request_missing_keys(reachable)
             if await self._was_encrypted_meanwhile(reachable):
                 return follow(self._me, self.keys, self._rng, now())
 
     def _forget_removed(self, reachable: Set[PeerName]) -> None:
         """Forget hosts that have left, or were removed by a user: others have their addresses."""
         ipam = self._runner.node.ipam
-        owners, before = (ipam.ring.owners if ipam is not None else frozenset()), self._owners
-        self._owners = owners
-        for peer in (before - owners - reachable | self._runner.node.departed) & self.keys.keys():
+        owners = ipam.ring.owners if ipam is not None else frozenset()
+        removed, self._owners = self._owners - owners - reachable, owners
+        for peer in (removed | self._runner.node.departed) & self.keys.keys():
             del self.keys[peer], self._addresses[peer]
             self._runner.commit([Save(KEYS, format_name(peer), None)])
 
-    async def _learn(self, reachable: Set[PeerName]) -> None:
+    async def _request_missing_keys(self, reachable: Set[PeerName]) -> None:
         at = now().mono
         unknown = reachable - self.keys.keys() - {self._me.name}
-        due = [peer for peer in unknown if self._ask_again.get(peer, 0.0) <= at]
-        self._ask_again = {peer: when for peer, when in self._ask_again.items() if when > at}
+        due = [peer for peer in unknown if self._retry_at.get(peer, 0.0) <= at]
+        self._retry_at = {peer: when for peer, when in self._retry_at.items() if when > at}
         for peer, response in zip(due, await asyncio.gather(*map(self._key_of, due)), strict=True):
             if response is None:
-                self._ask_again[peer] = at + RETRY
+                self._retry_at[peer] = at + RETRY
             else:
                 await self.remember({peer: response})
 
     async def _key_of(self, peer: PeerName) -> bytes | None:
         try:
-            key = await self._ask(peer)
+            key = await self._request_key(peer)
         except UserError:
             return None
         return key if len(key) == PUBLIC_SIZE else None
@@ -112,22 +113,23 @@ class PeerKeys:
     async def _was_encrypted_meanwhile(self, reachable: Set[PeerName]) -> bool:
         """Whether an unreachable host has encrypted the cluster, and knows this host."""
         at = now().mono
-        self._left_at = {peer: self._left_at.get(peer, at) for peer in self.keys if peer not in reachable}
-        away = [peer for peer, since in self._left_at.items() if at >= since + UNREACHABLE_DELAY]
+        self._unreachable_since = {
+            peer: self._unreachable_since.get(peer, at) for peer in self.keys if peer not in reachable
+        }
+        away = [peer for peer, since in self._unreachable_since.items() if at >= since + UNREACHABLE_DELAY]
         chosen = self._rng.sample(away, min(len(away), _MAX_CONCURRENT))
         members = MembersChannel(self._me, self._rng)
         for peer in chosen:
             members.admit(peer, self.keys[peer])
-        found = map(self._address_of, chosen)
-        return any(
-            await asyncio.gather(*(self._knows_us(host, members) for host in found if host is not None))
-        )
+        addresses = filter(None, map(self._address_of, chosen))
+        handshakes = [self._has_admitted_this_host(address, members) for address in addresses]
+        return any(await asyncio.gather(*handshakes))
 
-    async def _knows_us(self, address: Address, members: MembersChannel) -> bool:
+    async def _has_admitted_this_host(self, address: Address, members: MembersChannel) -> bool:
         features: Mapping[str, str] = {"Name": format_name(self._me.name)}
         session = HostKeySession(True, features, members, secrets.token_bytes(32))
         with contextlib.suppress(OSError, TimeoutError, BadMessage):
-            async with asyncio.timeout(_KEY_TIMEOUT):
+            async with asyncio.timeout(_HANDSHAKE_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*address)
                 with contextlib.closing(writer):
                     writer.write(session.start())
