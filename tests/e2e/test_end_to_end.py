@@ -167,14 +167,23 @@ def test_everything_passes_as_without(line: Line) -> None:
     assert [host.report()["Router"]["Counters"]["sleeve_dropped"] for host in line.hosts] == before
 
 
-def test_forged_ones_are_dropped(line: Line) -> None:
-    """A container can make frames that look sealed; they are nobody's."""
-    forged = b"\x02tulle" + b"\x02tullf" + b"\x08\x00" + b"\x45" + bytes(80)
-    with line.near.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
+def test_a_container_cannot_send_frames_that_look_encrypted(line: Line) -> None:
+    def dropped() -> int:
+        return int(line.hosts[0].report()["Router"]["Counters"].get("drop_control", 0))
+
+    before, marker = dropped(), secrets.token_bytes(16)
+    with (
+        Wiretap(line.hosts[0], "tulle-tap") as to_daemon,
+        line.near.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender,
+    ):
         sender.bind(("tulle0", 0))
-        for cut in range(40):
-            sender.send(forged[: len(forged) - cut])
-    line.say(b"after the forgeries")
+        header = b"\x02tulle" + sender.getsockname()[4] + b"\x88\xb5"  # an EtherType for experiments
+        for size in range(40):
+            sender.send(header + marker + bytes(size))
+        wait_until(lambda: dropped() >= before + 40, what="all are counted as dropped")
+        line.say(b"after the forgeries")
+    assert to_daemon.heard(b"after the forgeries")
+    assert not to_daemon.heard(marker)
 
 
 def test_a_last_leg_in_tunnels_does_not_change_that(line: Line) -> None:

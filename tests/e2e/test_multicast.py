@@ -5,12 +5,10 @@ hosts trust the wire between them, so that frames pass tunnels as well as the sl
 router that translates addresses: 1 = 2 ~ 3 ~ NAT ~ 4.
 """
 
-import itertools
 import re
 import socket
 import sys
 import threading
-import time
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -174,21 +172,12 @@ def test_hosts_without_listeners_get_nothing(line: Line) -> None:
     assert all(host.report()["Router"]["Counters"]["pruned"] >= len(payloads) for host in line.hosts[:2])
 
 
-def test_who_joins_hears_within_a_second(line: Line) -> None:
-    """The fastest of many joins counts: this machine does other things as well."""
-    groups = map("239.6.6.{}".format, itertools.count(6))
-    with line.boxes[0].multicast_sender() as sender:
-
-        def joins_quickly() -> bool:
-            group = next(groups)
-            with line.boxes[3].join(group, PORT) as listener:
-                listener.settimeout(0.02)
-                joined = time.monotonic()
-                while not hears(sender, listener, group):
-                    assert time.monotonic() < joined + 20
-                return time.monotonic() < joined + 1
-
-        wait_until(joins_quickly, what="a join that is known within a second")
+@pytest.mark.parametrize("group", ["239.6.6.6", "239.6.6.7", "239.6.6.8"])
+def test_every_join_reaches_a_sender_behind_relays(line: Line, group: str) -> None:
+    """``tests/unit/node/test_multicast.py`` checks the delay, with a virtual clock."""
+    with line.boxes[0].multicast_sender() as sender, line.boxes[3].join(group, PORT) as listener:
+        listener.settimeout(0.02)
+        wait_until(lambda: hears(sender, listener, group), what="the first datagram")
 
 
 def hears(sender: socket.socket, listener: socket.socket, group: str) -> bool:
