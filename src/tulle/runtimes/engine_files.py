@@ -3,6 +3,7 @@
 A file is replaced atomically, and only if its content differs. Failed writes are collected, not raised.
 """
 
+import errno
 import json
 import logging
 from collections.abc import Container, Iterable, Iterator, Mapping
@@ -54,7 +55,8 @@ class EngineFiles:
                     replace_file(path, data, mode)
         except OSError as error:
             if path not in self._logged:
-                log.warning("%s could not be changed: %s", path, error.strerror)
+                level = logging.INFO if error.errno == errno.EROFS else logging.WARNING  # usual below /usr
+                log.log(level, "%s could not be changed: %s", path, error.strerror)
             self._logged.add(path)
             self.errors[path] = error
         else:
