@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock audit clean
 
 help: ## this text
@@ -125,6 +125,12 @@ test-faults: ## random faults on a partial mesh of seven daemons for an hour, MI
 test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
 	@scripts/setup test
 	@$(VENV_PYTHON) tests/histories.py --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) $(if $(SEED),--seed $(SEED))
+
+test-age: ## a census of what grows, the cost of full tables, and histories of old clusters, COUNT=200 SEED=1 (as root)
+	@scripts/setup systems
+	@$(VENV_PYTHON) -m pytest -q tests/census
+	@$(VENV_PYTHON) tests/histories.py --old --count $(or $(COUNT),200) $(if $(SEED),--seed $(SEED))
+	@$(VENV_PYTHON) -m bench.full_tables
 
 test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch each; BUGS=NAME JOBS=1
 	@scripts/setup test

@@ -75,6 +75,9 @@ class ApiServer(ThreadingHTTPServer):
             self.changed.notify_all()
         return changed
 
+    def delete(self, key: Key) -> None:
+        self.put(key, deleted=True)
+
 
 class _Request(BaseHTTPRequestHandler):
     server: ApiServer
@@ -125,13 +128,11 @@ class _Request(BaseHTTPRequestHandler):
             ]
 
         history, epoch = self.server.history.copy(), self.server.epoch
+        found = [stored for stored in matching(history) if "deleted" not in stored]
         if name:
-            found = matching(history)
             self._respond(*((200, found[0]) if found else (404, {"message": "not found"})))
         elif "watch" not in query:
-            self._respond(
-                200, {"metadata": {"resourceVersion": str(len(history))}, "items": matching(history)}
-            )
+            self._respond(200, {"metadata": {"resourceVersion": str(len(history))}, "items": found})
         else:
             self._respond(200)
             sent = int(query["resourceVersion"])
@@ -142,7 +143,8 @@ class _Request(BaseHTTPRequestHandler):
                     news = self.server.history[sent:]
                 sent += len(news)
                 for changed in matching(news):
-                    self.wfile.write(json.dumps({"type": "MODIFIED", "object": changed}).encode() + b"\n")
+                    event = "DELETED" if "deleted" in changed else "MODIFIED"
+                    self.wfile.write(json.dumps({"type": event, "object": changed}).encode() + b"\n")
 
 
 class SmallNode(PluginHost):
