@@ -1,4 +1,4 @@
-"""The manual's promises about several hosts, as named invariants. ``docs/limits.md`` has the same words.
+"""The manual's promises about several hosts, as named invariants. ``docs/dev/promises.md`` repeats them.
 
 ``invariants`` checks addresses and isolation in every run; ``monitor`` checks the others. Times are seconds.
 """

@@ -1,0 +1,26 @@
+"""Typical Compose files behave as on Docker's bridge, on one host and split over two."""
+
+from collections.abc import Generator
+
+import pytest
+
+from compose_files.comparison import SHAPES, Comparison
+from compose_files.document import load
+from compose_files.shape import reduce
+from lab import Lab
+
+NAMES = "dependencies", "external-network", "internal-network", "names", "own-resolver", "sidecar"
+
+
+@pytest.fixture(scope="module")
+def comparison() -> Generator[Comparison]:
+    with Lab() as lab:
+        yield Comparison(lab)
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_it_behaves_as_on_a_bridge(comparison: Comparison, name: str) -> None:
+    differences = comparison.differences(name, reduce(load(SHAPES / f"{name}.yaml")))
+    if name == "host-mode":  # a host reaches only its own containers on an isolated network
+        del differences["two hosts"]
+    assert not any(differences.values()), differences
