@@ -25,7 +25,7 @@ from tulle.runtimes.docker.plugin.plugin_messages import (
     NetworkRemoval,
     PoolRequest,
 )
-from tulle.runtimes.docker.plugin.responder import NOT_READY
+from tulle.runtimes.docker.plugin.responder import ACCEPTED, NOT_READY
 from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
 
 log = logging.getLogger(__name__)
@@ -114,7 +114,10 @@ def make_app(table: Mapping[str, Call]) -> web.Application:
         if call is None:
             return _json_response({"Err": f"tulle has no call {name[:60]!r}"}, 404)
         try:
-            return _json_response(await call[1](plugin_messages.decode(await request.read(), call[0])))
+            body = await request.read()
+            if not body and call[0] is not Ignored:
+                return _json_response(_interrupted(name))
+            return _json_response(await call[1](plugin_messages.decode(body, call[0])))
         except UserError as error:
             log.info("Docker's %s is refused: %s", name, error)
             code = f" {NOT_READY}" if error.status == HTTPStatus.SERVICE_UNAVAILABLE else ""
@@ -129,6 +132,13 @@ def make_app(table: Mapping[str, Call]) -> web.Application:
     app.router.add_post("/Plugin.Activate", activate)
     app.router.add_post("/{call}", serve)
     return app
+
+
+def _interrupted(call: str) -> Response:
+    """If a daemon dies during a call, Docker repeats it without its body. Respond like the responder."""
+    if call not in ACCEPTED:
+        raise UserError("tulle was restarted during this request; try again", 503)
+    return {}
 
 
 def _json_response(body: Response, status: int = 200) -> web.Response:

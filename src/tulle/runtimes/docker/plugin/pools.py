@@ -58,6 +58,10 @@ def choose_pool(
     subnet = plugin_messages.subnet(request.pool) if request.pool else default
     if creating is not None and creating.range == subnet:
         return Pool(subnet, subnet, creating.id)
+    if subnet.network_address.is_unspecified:
+        raise UserError(
+            f"--ipam-driver tulle cannot choose a subnet by size ({subnet}); give one inside {whole}"
+        )
     if not subnet.subnet_of(whole):
         raise UserError(
             f"{subnet} is not inside {whole}, the range that all hosts share; choose a subnet inside, or"

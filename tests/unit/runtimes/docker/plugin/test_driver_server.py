@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from tulle.errors import UserError
 from tulle.runtimes.docker.plugin import driver_server, plugin_messages
+from tulle.runtimes.docker.plugin.responder import NOT_READY
 
 from .conftest import Docker
 
@@ -60,3 +61,15 @@ def test_bodies_are_read_or_refused(docker: Docker, body: bytes, field: str) -> 
                 plugin_messages.decode(text if isinstance(text, bytes) else text.encode(), kind)
             except UserError:
                 continue
+
+
+async def test_a_call_that_docker_repeats_without_its_body_is_temporary(client: TestClient) -> None:  # type: ignore[type-arg]
+    """Containers with a restart policy are started again after such an error."""
+    for call in ("IpamDriver.RequestPool", "IpamDriver.RequestAddress", "NetworkDriver.Join"):
+        assert NOT_READY in await (await client.post(f"/{call}")).text()
+    assert (await client.post("/NetworkDriver.DeleteNetwork")).status == 200
+
+
+async def test_a_request_for_a_subnet_size_is_explained(docker: Docker) -> None:
+    with pytest.raises(UserError, match="cannot choose a subnet by size"):
+        await docker.call("IpamDriver.RequestPool", Pool="0.0.0.0/24")
