@@ -89,6 +89,8 @@ class EndpointNames:
         endpoint = self._veths.endpoints.at(interface.veth)
         if endpoint is not None and endpoint.lacks_network:  # its names must not appear on the shared network
             return
+        if endpoint is None and self._veths.endpoints.with_address(address):
+            return  # it is on a bridge with the same subnet, and the address here is another container's
         network = SHARED if endpoint is None else endpoint.network  # other drivers can use our IPAM driver
         wanted = set[str]()
         zone = zone_of(network.name) if network.isolated else ""

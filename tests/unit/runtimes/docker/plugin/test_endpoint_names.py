@@ -354,3 +354,17 @@ async def test_a_container_that_ends_meanwhile_gets_no_more_names(
     look_at(watched, "first")
     await reconciled(watched)
     assert daemon.known == {}
+
+
+async def test_a_container_on_a_bridge_does_not_name_a_container_with_its_address(
+    engine: Any, daemon: Any
+) -> None:
+    address, endpoints = IPv4Interface(ADDRESSES["first"]), Endpoints()
+    shop, veth = Network(name="shop", subnet="10.32.0.0/24"), veth_of(ENDPOINT_IDS["second"])
+    endpoints.put(
+        Endpoint(NOBODY, shop, (address,), isolated_mac(7, address.ip), "", veth, 5, DOCKER_NETWORK)
+    )
+    watched = watch(engine, daemon, endpoints)
+    look_at(watched, "first")
+    await reconciled(watched)
+    assert daemon.known == {}
