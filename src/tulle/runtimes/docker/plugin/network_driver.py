@@ -204,6 +204,9 @@ class Driver:
     async def delete_network(self, request: NetworkRemoval) -> Response:
         """Handle ``docker network rm``, and free the reserved addresses."""
         network = self.networks.find(request.network_id)
+        for endpoint in self.endpoints():
+            if endpoint.engine_network == request.network_id:  # Docker has deleted it while no daemon ran
+                await self._remove_endpoint(endpoint)
         if network is not None and self.isolated is not None:
             await self.isolated.removed(network)
         self.networks.remove(request.network_id)
@@ -262,13 +265,16 @@ class Driver:
         """
         endpoint = self.containers.endpoints.at(veth_of(request.endpoint_id))
         if endpoint is not None:
-            self._naming.forget(endpoint.veth)
-            self._shared_routes.pop(endpoint.veth, None)
-            await self.containers.disconnect(endpoint)
-            record = self.networks.find(endpoint.engine_network)
-            if record is None or not record.own_ipam:
-                await self.ipam.free(endpoint.addresses[0].ip)
+            await self._remove_endpoint(endpoint)
         return {}
+
+    async def _remove_endpoint(self, endpoint: Endpoint) -> None:
+        self._naming.forget(endpoint.veth)
+        self._shared_routes.pop(endpoint.veth, None)
+        await self.containers.disconnect(endpoint)
+        record = self.networks.find(endpoint.engine_network)
+        if record is None or not record.own_ipam:
+            await self.ipam.free(endpoint.addresses[0].ip)
 
     async def join(self, request: EndpointReference) -> Response:
         """Return the interface, gateway and routes for a container that starts or is connected."""

@@ -173,3 +173,10 @@ def test_a_network_that_docker_lists_is_the_one_that_it_asked_for() -> None:
 def test_a_network_that_cannot_be_ours_is_refused(config: object) -> None:
     with pytest.raises(UserError):
         listed(IPAM={"Driver": "tulle", "Config": config}).as_network("tulle", 1376, True)
+
+
+async def test_a_forgotten_endpoint_does_not_keep_a_removed_network_in_use(docker: Docker) -> None:
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=await docker.network("n1")))["Address"]
+    await docker.endpoint("n1", ONE, address, BOX)
+    await docker.call("NetworkDriver.DeleteNetwork", NetworkID="n1")
+    assert docker.driver.endpoints() == []
