@@ -19,7 +19,7 @@ from tulle.host_keys import records as member_records
 from tulle.ipam import stored_addresses
 from tulle.mesh.peername import UNKNOWN_PEER
 from tulle.names import snapshot, stored_names
-from tulle.networks import stored_networks
+from tulle.networks import needs, stored_networks
 from tulle.node.records import ADDRESS_BOOK, BookRow, restored_short_id
 from tulle.resources import channel as settings
 
@@ -121,6 +121,7 @@ CORE_KINDS = (
         lambda record: list(stored_networks.restored_networks([record])),
         f"{FROM_OTHERS}; without any, create the network again",
     ),
+    RecordKind(needs.KIND, json_of(needs.HostNeeds), FROM_OTHERS, of_cluster=True),
     RecordKind(
         settings.KIND,
         lambda record: settings.SettingsChannel([record]).generation,

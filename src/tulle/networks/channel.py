@@ -4,6 +4,9 @@ Creating and removing a network increase its version, and the higher version is 
 the version in which the network exists is valid. If a network was removed, for example on the other side of a
 partition, a host with containers on it creates it again, so running containers stay connected.
 
+A created network begins above all versions that its host knows (a Lamport clock). So it outranks an old
+tombstone of the same network, even if its host has joined later and lacks that tombstone.
+
 The number of a network in MAC addresses follows from its id. If two networks have the same number, the
 network with the higher id gets another number. All hosts choose the same number, and it does not change
 afterwards (``Entry.renumbered``).
@@ -26,8 +29,10 @@ from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.gossip.removed_records import RemovedRecords
 from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.host_advertisements import Fact, HostAdvertisements
+from tulle.networks.lifecycle import Removal
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import NetworkNumber
+from tulle.networks.needs import HostNeeds, NetworkNeeds
 from tulle.networks.network import MAX_BODY_SIZE, TRANSIENT, Network, check, id_of, number_of, parse_body
 from tulle.networks.subnets import choose_subnet, rivals
 
@@ -35,9 +40,10 @@ FORMAT = 1
 MAX_NETWORKS = 4096
 MAX_RECEIVED = 65_536
 """Maximum number of networks that exist on all hosts together, for example after a partition."""
-MAX_REMOVED = 32_768
-"""Maximum number of stored removals. A host that was disconnected during more of them restores its networks.
-Versions up to 0.5 have room for twice as many networks and removals."""
+MAX_REMOVED = 8192
+"""Maximum number of tombstones. A host that was disconnected during more removals restores its networks."""
+MAX_CLOCK = 1 << 31
+"""No host counts this far. Following a higher version would leave new networks no room for changes."""
 MAX_NUMBERS = 1 << 16
 """Maximum number of attempts to find a free number for a network."""
 PER_MESSAGE = 512
@@ -88,7 +94,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NetworkChannel:
-    """The channel "tulle-networks". ``entries`` are the stored entries.
+    """The channel "tulle-networks". ``entries`` and ``needs`` are the stored records.
 
     ``shared_range``: the subnets of new networks are outside of it, unless users choose them. Inside it, one
     host may own all addresses of a network.
@@ -97,7 +103,11 @@ class NetworkChannel:
     name = "tulle-networks"
 
     def __init__(
-        self, me: PeerName, entries: Iterable[Entry] = (), shared_range: IPv4Network | None = None
+        self,
+        me: PeerName,
+        entries: Iterable[Entry] = (),
+        shared_range: IPv4Network | None = None,
+        needs: Iterable[HostNeeds] = (),
     ) -> None:
         self._shared_range, self._own_name = shared_range, format_name(me)
         self.outbox: list[Outgoing] = []
@@ -108,14 +118,17 @@ class NetworkChannel:
         self._numbers: dict[NetworkNumber, str] = {}
         """The ids of the existing networks, by number."""
         self._unsaved: dict[str, Entry | None] = {}
+        self._clock = 0, ""
+        """The highest version, and the ID of its network."""
         self.hosts = HostAdvertisements(me)
+        self.needs = NetworkNeeds(me, self.hosts, needs)
         self._live: dict[str, Network] | None = None
         self._subnets: frozenset[IPv4Network] = frozenset()
         self._by_subnet: dict[IPv4Network, list[Network]] = {}
         self._by_name: dict[str, Network] = {}
         self._namesakes = False
         self._rivals: dict[str, list[Network]] | None = None
-        for entry in entries:
+        for entry in sorted(entries, key=lambda entry: entry.version):  # the oldest tombstones first
             self._put(id_of(entry.body), _counted(entry))
         self._unsaved = {ident: None for ident, entry in self._unsaved.items() if entry is None}
 
@@ -131,24 +144,29 @@ class NetworkChannel:
         if not wanted.subnet:
             wanted = msgspec.structs.replace(wanted, subnet=str(self.free_subnet(wanted)))
         check(wanted)
-        self._publish(wanted.id, wanted.body, 0)
+        has_random_id = TRANSIENT in wanted.labels
+        self._publish(wanted.id, wanted.body, 0, above=0 if has_random_id else self._clock[0])
         return wanted
 
     def remove(self, network: Network, now: Instant, pruned: bool = False) -> None:
-        """Remove a network. Raises UserError if containers use it. For ``pruned`` see ``Entry``."""
-        users = self.hosts.users(network)
+        """Remove a network. Raises UserError if a host needs it. For ``pruned`` see ``Entry``."""
+        users = self.needs.preventing(network, Removal.PRUNE if pruned else Removal.BY_NAME)
         if users:
             raise UserError(
                 f"the network {network.name} is in use on {len(users)} host(s); stop its containers", 409
             )
+        if self.owns_name(network):  # otherwise an earlier definition would take its place
+            for other in self.shadowed():
+                if other.name == network.name and other.generation < network.generation:
+                    self._publish(other.id, other.body, REMOVED)
         if network.id in self.live:
             self._publish(network.id, network.body, REMOVED, pruned)
 
     def restore(self, ident: str) -> None:
-        """Create a network again that was removed as unused."""
-        entry = self._removed.get(ident)
-        if entry is not None and entry.pruned:
-            self._publish(ident, entry.body, 0)
+        """Create a network again that was removed as unused, unless a network has its name."""
+        network = self.live_or_pruned(ident)
+        if network is not None and self.find(network.name) is None:
+            self._publish(ident, network.body, 0)
 
     def make_permanent(self, network: Network) -> None:
         """Keep a transient network when its ephemeral hosts are gone."""
@@ -170,7 +188,7 @@ class NetworkChannel:
         of ``held_elsewhere`` for networks whose addresses an engine here allocates, and the users of networks
         with one name, and with ``name_changes``."""
         hosts, watched = self.hosts, bool(self._overlapping) or self._namesakes
-        users = hosts.network_changes if watched else 0
+        users = hosts.network_changes + self.needs.changes if watched else 0
         return self._changes, hosts.route_changes, hosts.address_changes, hosts.name_changes, users
 
     # -- all networks --------------------------------------------------------------------------------------
@@ -224,6 +242,19 @@ class NetworkChannel:
         latest generation, with the lowest id."""
         return self.live.get(name) or self._by_name.get(name)
 
+    def live_or_pruned(self, ident: str) -> Network | None:
+        entry = self._latest(ident)
+        return parse_body(entry.body) if entry is not None and (entry.pruned or not entry.removed) else None
+
+    def owns_name(self, network: Network) -> bool:
+        """Whether all hosts find this network by its name, which several networks can have."""
+        return self.find(network.name) == network
+
+    def shadowed(self) -> list[Network]:
+        """The networks whose name belongs to another network, and which no host needs any more."""
+        namesakes = (network for network in self.live.values() if self._by_name[network.name] is not network)
+        return [network for network in namesakes if not self.needs.preventing(network)]
+
     def is_superseded(self, network: Network) -> bool:
         """Whether a user has changed the definition of a network, so that a newer network has its name."""
         latest = self.find(network.name)
@@ -244,8 +275,10 @@ class NetworkChannel:
 
         Docker engines choose subnets independently, so the subnets of two networks can overlap.
         """
-        others = {peer for rival in self._overlapping.get(network.id, ()) for peer in self.hosts.users(rival)}
-        return others.difference(self.hosts.users(network)) if others else others
+        others = {
+            peer for rival in self._overlapping.get(network.id, ()) for peer in self.needs.running(rival)
+        }
+        return others.difference(self.needs.running(network)) if others else others
 
     def overlaps(self) -> list[tuple[Network, Network]]:
         """Pairs of networks with overlapping subnets and different names, for example after a partition."""
@@ -321,16 +354,18 @@ class NetworkChannel:
 
     def _announced(self) -> frozenset[str]:
         """The keys of the complete state."""
-        return frozenset((*self._entries, *self._removed.latest()))
+        return frozenset(filter(None, (*self._entries, *self._removed.latest(), self._clock[1])))
 
-    def _publish(self, ident: str, body: bytes, removed: int, pruned: bool = False) -> None:
+    def _publish(self, ident: str, body: bytes, removed: int, pruned: bool = False, above: int = 0) -> None:
         old = self._latest(ident) or Entry(body, 0)
-        self._put(ident, Entry(body, next_version(old.version), removed, old.renumbered, pruned))
+        self._put(ident, Entry(body, next_version(max(old.version, above)), removed, old.renumbered, pruned))
         self.outbox.append(Broadcast(frozenset((ident,))))
 
     def _put(self, ident: str, entry: Entry) -> None:
         former = self._entries.pop(ident, None) or self._removed.drop(ident)
         self._unsaved[ident] = entry
+        if entry.version < MAX_CLOCK:
+            self._clock = max(self._clock, (entry.version, ident))
         if not entry.removed:
             self._entries[ident] = entry
         elif (oldest := self._removed.add(ident, entry)) is not None:

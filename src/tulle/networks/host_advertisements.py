@@ -47,6 +47,9 @@ network, and addresses on isolated networks."""
 _LEGACY_NAMES, _PROJECTS = 257, range(512, 768)
 """The note for networks whose interfaces are named as in version 0.7, and the notes for Compose projects."""
 
+_RUNNING, _WITH_CONTAINERS = range(_NETWORKS, _LEGACY_NAMES), range(768, 1024)
+"""The notes for networks with running containers, and with Docker containers in any state."""
+
 _BLOCK = 256
 """Number of addresses in one note."""
 
@@ -111,6 +114,11 @@ class Fact(NamedTuple):
 def uses_network(network: Network) -> Fact:
     """A container is on this isolated network."""
     return Fact(_part_of_network(network.id), network.id)
+
+
+def has_containers_on(network_id: str) -> Fact:
+    """A Docker container, running or not, is on this isolated network."""
+    return Fact(_part_of_network(network_id, _WITH_CONTAINERS), network_id)
 
 
 def has_shared_address(address: IPv4Interface) -> Fact:
@@ -181,6 +189,7 @@ class HostAdvertisements:
         self._notes_of_block = defaultdict[int, set[AdvertisementKey]](set)
         """The notes about each block of addresses, by its number."""
         self._changed_blocks: set[int] = set()
+        self._changed_needs: set[PeerName] = set()
         self._with_ipv6 = defaultdict[int, set[PeerName]](set)
         """The hosts with a note about IPv6 for each block."""
         self._is_fenced = False
@@ -262,12 +271,15 @@ class HostAdvertisements:
         name = PeerName(note.peer)
         if name not in self._notes and not self._early.admit(name, now):
             return False
+        is_first = name not in self._notes
         notes, old = self._notes.setdefault(name, {}), self._latest(note.key)
         if note.order <= old.order:
             return False
         if not note.is_empty and note.part not in notes and len(notes) >= MAX_PARTS:
             return False
         self._put(note)
+        if is_first or note.part in _RUNNING or note.part in _WITH_CONTAINERS:
+            self._changed_needs.add(name)
         self.network_changes += note.part < _LEGACY_NAMES
         is_project_here = note.part in _PROJECTS and note.part in self._contents
         self.name_changes += note.part == _LEGACY_NAMES or is_project_here
@@ -315,11 +327,35 @@ class HostAdvertisements:
     # -- results of all notes
 
     def users(self, network: Network) -> list[PeerName]:
-        """The hosts with containers on a network."""
-        ident, part = network.id, _part_of_network(network.id)
+        """The hosts with running containers on a network. ``needs`` also knows of absent hosts."""
+        return self._listing(network.id, _RUNNING)
+
+    def with_containers(self, network: Network) -> list[PeerName]:
+        """The hosts that say ``has_containers_on``."""
+        return self._listing(network.id, _WITH_CONTAINERS)
+
+    def _listing(self, ident: str, parts: range) -> list[PeerName]:
+        part = _part_of_network(ident, parts)
         return sorted(
             name for name, notes in self._notes.items() if part in notes and ident in notes[part].words
         )
+
+    def has_notes(self, peer: PeerName) -> bool:
+        return peer in self._notes
+
+    def networks_of(self, peer: PeerName) -> tuple[frozenset[str], frozenset[str]]:
+        """The IDs of the networks that have a host among their ``users``, and in ``with_containers``."""
+        notes = self._notes.get(peer, {}).values()
+        running, with_containers = (
+            frozenset(word for note in notes if note.part in parts for word in note.words)
+            for parts in (_RUNNING, _WITH_CONTAINERS)
+        )
+        return running, with_containers
+
+    def changed_needs(self) -> set[PeerName]:
+        """The other hosts with news for ``networks_of`` since the last call."""
+        changed, self._changed_needs = self._changed_needs, set()
+        return changed
 
     def uses(self, ident: str) -> bool:
         """Whether this host has containers on the network with this id."""
@@ -514,8 +550,8 @@ def _is_shared(part: int) -> bool:
     return _ADDRESSES <= part < _ISOLATED
 
 
-def _part_of_network(ident: str) -> int:
-    return _NETWORKS + int(ident[:2], 16)
+def _part_of_network(ident: str, parts: range = _RUNNING) -> int:
+    return parts[int(ident[:2], 16)]
 
 
 def _part_of_project(project: str) -> int:

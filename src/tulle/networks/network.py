@@ -14,8 +14,8 @@ from tulle.errors import BadMessage, UserError
 from tulle.networks import options as chosen_options
 from tulle.networks.mac_address import MIN_PREFIX_LENGTH, NetworkNumber
 
-MAX_PREFIX_LENGTH = 28
-"""The longest prefix length of a subnet."""
+MAX_PREFIX_LENGTH = 29
+"""The longest prefix length of a subnet. Versions up to 0.10 ignore a network with this length."""
 
 MAX_BODY_SIZE = 16_384
 """Maximum bytes of all properties of a network."""

@@ -46,7 +46,7 @@ class SharedState:
             for channel in (parts.names, parts.advertisements, parts.members, self._pods, *self._values)
             if channel
         ]
-        self._timed = [channel for channel in (parts.ipam, *by_peer) if channel]
+        self._timed = [channel for channel in (parts.ipam, self.networks.needs, *by_peer) if channel]
         self.write_ahead = WriteAhead(write, parts.ipam, parts.names, parts.settings)
         self._events = events
         self._networks_seen = () if parts.networks else self.networks.generation
@@ -83,6 +83,9 @@ class SharedState:
             self._update_ipam_peers(now)
         for ident, entry in self.networks.collect().items():
             self.write_ahead.keep(network_record(ident, entry))
+        if self._ipam is not None:
+            for record in self.networks.needs.update(self._reachable, self._ipam.ring.owners, now):
+                self.write_ahead.keep(record)
         for record in self._settings.collect():
             self.write_ahead.keep(record)
         self._events += self.write_ahead.save(now)

@@ -20,6 +20,7 @@ class Capability(Enum):
     PUBLISHED_PORTS = auto()
     POLICY = auto()
     CONFIRMS_NAMES = auto()
+    SMALLEST_SUBNETS = auto()
     LEASES = auto()
     """Published with the host's key, because it depends on its options too."""
 
@@ -30,6 +31,7 @@ _FIRST_VERSION = {
     Capability.PUBLISHED_PORTS: (0, 6),
     Capability.POLICY: (0, 6),
     Capability.CONFIRMS_NAMES: (0, 10),
+    Capability.SMALLEST_SUBNETS: (0, 11),
 }
 _NEED_EBPF = {Capability.EGRESS_GATEWAYS, Capability.PUBLISHED_PORTS, Capability.POLICY}
 

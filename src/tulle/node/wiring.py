@@ -17,6 +17,7 @@ from tulle.mesh.mesh import Mesh, MeshConfig
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 from tulle.names.nameserver import Nameserver
 from tulle.networks.channel import NetworkChannel
+from tulle.networks.needs import restored_needs
 from tulle.networks.stored_networks import restored_networks
 from tulle.node.announced_addresses import AnnouncedAddresses
 from tulle.node.closed_ports import ClosedPorts
@@ -90,7 +91,9 @@ def create_parts(
         sleeve=sleeve,
         direct_paths=direct_paths,
         keys=PublicKeys(name, uid, password, config.mtu, rng, members) if password else None,
-        networks=None if subnet is None else NetworkChannel(name, restored_networks(records), subnet),
+        networks=None
+        if subnet is None
+        else NetworkChannel(name, restored_networks(records), subnet, restored_needs(records)),
         versions=PeerVersions(name, uid, config.version + (WITHOUT_EBPF if config.no_ebpf else "")),
         members=members,
         settings=SettingsChannel(records),

@@ -57,6 +57,11 @@ class Code(Enum):
         "A label, driver option or setting is not in effect.",
         "Correct it as the message says. To change a label, recreate the container.",
     )
+    SETTING_IGNORED = (
+        Severity.INFO,
+        "A network has an option for Docker's bridge device, which makes no difference to containers.",
+        "None, unless firewall rules on the host refer to that device.",
+    )
     HOST_DRAINED = (
         Severity.INFO,
         "A host is drained: other backends and egress gateways get the new connections.",
@@ -269,7 +274,7 @@ class Code(Enum):
     )
     NETWORKS_OVERLAP = (
         Severity.WARNING,
-        "Two networks have overlapping subnets.",
+        "The subnet of a network overlaps another network, or a route of this host.",
         "Remove one, and create it with another `--subnet`.",
     )
     DEFAULT_GATEWAY_MISSING = (

@@ -383,7 +383,7 @@ class Machine:
     def _remove_networks(self, daemon: Daemon) -> None:
         """Remove networks that no container uses, like the last ``docker compose down`` of a project."""
         for network in list(daemon.networks.live.values()):
-            if not daemon.networks.hosts.users(network):
+            if not daemon.networks.needs.preventing(network):
                 daemon.networks.remove(network, daemon.now)
 
     def _release(self, ident: str) -> None:

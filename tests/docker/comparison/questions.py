@@ -310,7 +310,9 @@ def bridge_options(site: Site) -> Iterator[Question]:
     """Docker's ``driver_opts`` for bridges."""
     if site.is_docker:
         option = "--opt", "com.docker.network.bridge.enable_icc=false"
-        yield "`com.docker.network.bridge.*`", _fixed(outcome(lambda: site.network("apart", *option)))
+        yield "Bridge options that restrict traffic", _fixed(outcome(lambda: site.network("apart", *option)))
+        named = "--opt", f"com.docker.network.bridge.name=br-named{site.number}"
+        yield "The name of the bridge", _fixed(outcome(lambda: site.network("named", *named)))
     if site.is_current_docker:
         only_ipv6 = "--ipv4=false", "--ipv6"
         yield "`enable_ipv4: false`", _fixed(outcome(lambda: site.network("without", *only_ipv6)))

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from problem_codes import provoked
 from tulle.core.containers.inventory import ContainerInfo, Inventory, RunState, Runtime
 from tulle.errors import UserError
 from tulle.events import Save
@@ -21,11 +22,13 @@ from tulle.host.store import Record
 from tulle.networks import options
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED, Network
+from tulle.problems import Code
 from tulle.resources.labels import Labels, nearest
 from tulle.resources.policy import ALLOW_ALL, parse_rules
 from tulle.runtimes.docker.plugin import unapplied_options
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_definitions import definition
+from tulle.runtimes.docker.plugin.network_problems import ignored_options
 from tulle.runtimes.docker.plugin.network_records import SWARM, check_options
 from tulle.runtimes.docker.plugin.plugin_messages import GENERIC, NetworkCreation
 
@@ -168,6 +171,9 @@ def test_each_network_option_is_in_effect_refused_or_reported(
         ICC: True,
     }
     for name, value in chosen.items():
+        if name == "com.docker.network.bridge.name":
+            assert name in provoked(Code.SETTING_IGNORED, ignored_options([listed]))
+            continue
         if any(name in names[1:] and len(chosen.keys() & names) > 1 for names in (options.MTU, options.IPV6)):
             continue  # Docker may set these itself, so one that is overridden gives no cause for a report
         if (name, value) == ("com.docker.network.driver.mtu", "1500"):  # stands for the default

@@ -442,3 +442,18 @@ def test_a_use_on_a_permanent_host_outranks_the_removal_of_a_transient_network()
     exchange(first, second)
     assert job.id in first.live
     assert not first.is_transient(job)
+
+
+@pytest.mark.parametrize("removals_before", [1, 3])
+def test_a_new_host_creates_a_network_again_whose_tombstone_it_lacks(removals_before: int) -> None:
+    again = shop(subnet="10.8.0.0/24")
+    others = [Entry(Network(name=f"n{number}", subnet="10.9.0.0/24").body, 2, 1) for number in range(LATEST)]
+    old, new = hosts()
+    for entry in (Entry(again.body, 2 * removals_before, 1), *others):
+        old.merge("weave", pack(FORMAT, ([entry.sent],)), TWO, True, NOW)
+    for payload in old.encode_all("weave", NOW):
+        new.merge("weave", payload, ONE, False, NOW)
+    new.create(again, NOW)
+    for payload in new.encode_all("weave", NOW):
+        assert not old.merge("weave", payload, TWO, True, NOW).outdated
+    assert list(old.live) == [again.id]

@@ -14,6 +14,7 @@ from msgspec import structs
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks.addresses import NetworkAddresses
 from tulle.core.networks.anti_spoofing import AntiSpoofing
+from tulle.core.networks.problems import NetworkProblems, without_smallest_subnets
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import NetworkReport, NetworkRequest
 from tulle.errors import UserError
@@ -22,16 +23,18 @@ from tulle.host.containers.veth import random_mac
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import format_name
+from tulle.names.short_names import some_of
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
-from tulle.networks.host_advertisements import has_legacy_names
+from tulle.networks.host_advertisements import has_containers_on, has_legacy_names
+from tulle.networks.lifecycle import Need
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
-from tulle.networks.network import SHARED, TRANSIENT, Network, check_size
+from tulle.networks.network import MAX_PREFIX_LENGTH, SHARED, TRANSIENT, Network, check_size
 from tulle.networks.subnets import check_apart
 from tulle.networks.zones import zone_of
 from tulle.node.node_events import AddressesGiven, NetworksChanged
-from tulle.problems import Code, Problem
+from tulle.problems import Problem
 
 log = logging.getLogger(__name__)
 
@@ -109,6 +112,15 @@ class IsolatedNetworks:
             raise UserError(f"the network {ident} was removed", 404)
         return found
 
+    def behind_copy(self, ident: str) -> Network:
+        """The network for a container that starts on an engine's copy of it. Raises UserError.
+
+        The error is temporary: a network may be restored, or another may take its name.
+        """
+        if ident not in self.channel.live:
+            raise UserError("this network has just been removed or replaced on another host; try again", 503)
+        return self.channel.live[ident]
+
     def create(self, wanted: Network) -> Network:
         """Create a network on all hosts. Raises UserError."""
         if self._is_transient(wanted):
@@ -130,12 +142,25 @@ class IsolatedNetworks:
 
         ``pruned``: only as long as no host needs it for stopped containers.
         """
+        needs = self.channel.needs.preventing(network)
+        if set(needs.values()) == {Need.ABSENT}:
+            host = self._runner.node.hosts[min(needs)].display_name
+            raise UserError(
+                f"the network {network.name} is in use on {host}, which is unreachable; try again when it is"
+                f" back, or run `tulle host rm {host}` if it is gone for good",
+                409,
+            )
         self.channel.remove(network, now(), pruned)
         self._runner.pump()
 
     def restore(self, ident: str) -> None:
         """Create a network again that another host has pruned, but is needed here."""
         self.channel.restore(ident)
+        self._runner.pump()
+
+    def advertise_needed(self, idents: Iterable[str]) -> None:
+        """Tell other hosts which networks have Docker containers here, running or not."""
+        self.channel.tell("needed", None, map(has_containers_on, idents))
         self._runner.pump()
 
     def advertise_legacy_names(self, idents: Iterable[str]) -> None:
@@ -159,6 +184,13 @@ class IsolatedNetworks:
     async def check_subnet(self, subnet: IPv4Network) -> None:
         """Raise UserError if a network cannot have this subnet, or this host uses it itself."""
         check_size(subnet)
+        hosts = self._runner.node.hosts
+        if subnet.prefixlen == MAX_PREFIX_LENGTH and (older := without_smallest_subnets(hosts)):
+            raise UserError(
+                f"the subnet {subnet} needs tulle 0.11 on all hosts; upgrade {some_of(older)}, or choose a"
+                f" /{MAX_PREFIX_LENGTH - 1}",
+                409,
+            )
         await route_conflicts.check_subnet(subnet, self._bridge)
 
     async def make(self, wanted: NetworkRequest) -> Network:
@@ -188,6 +220,7 @@ class IsolatedNetworks:
         for endpoint in self._endpoints.on(network):
             container = (ids or {}).get(endpoint.mac) or endpoint.container.id or endpoint.veth
             containers[container] = " ".join(str(address.ip) for address in endpoint.addresses)
+        hosts = self._runner.node.hosts
         return NetworkReport(
             name=network.name,
             id=network.id,
@@ -199,7 +232,7 @@ class IsolatedNetworks:
             shared_addresses=list(network.shared),
             options=network.options,
             labels=network.labels,
-            hosts=[self._runner.node.mesh.label(peer) for peer in self.channel.hosts.users(network)],
+            hosts=[hosts[peer].label for peer in sorted(self.channel.needs.preventing(network))],
             containers=containers,
         )
 
@@ -271,81 +304,10 @@ class IsolatedNetworks:
         return ident in self._just_ended or self._endpoints.is_used(ident)
 
     def problems(self) -> list[Problem]:
-        """What keeps containers here and on other hosts from reaching each other, a line for each problem."""
-        overlaps = self.channel.overlaps() if self._runner.node.networks is not None else ()
-        return [
-            *self._used_twice(),
-            *self._created_twice(),
-            *self._changed_on_some_hosts(),
-            *(
-                Problem(
-                    Code.NETWORKS_OVERLAP,
-                    f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet})"
-                    " overlap, so a host may be unable to start containers of both",
-                    "remove one, and create it with another --subnet",
-                )
-                for network, other in overlaps
-            ),
-        ]
-
-    def _used_twice(self) -> list[Problem]:
-        """Chosen addresses of isolated networks that a container on another host has, too."""
-        chosen = {
-            (network.name, address.ip): self.channel.hosts.holder(network, address.ip)
-            for network in self._endpoints.networks()
-            for endpoint in self._endpoints.on(network)
-            for address in endpoint.addresses
-            if address.ip not in network.shared_addresses
-        }
-        return [
-            Problem(
-                Code.ADDRESS_CONFLICT,
-                f"{address} on the network {name} belongs to a container here and to one on"
-                f" {self._runner.node.mesh.label(holder)}",
-                "remove one of them, and create it with another address",
-            )
-            for (name, address), holder in sorted(chosen.items())
-            if holder is not None
-        ]
-
-    def _created_twice(self) -> list[Problem]:
-        """A line if containers here are on other networks than the containers of other hosts, but with the
-        same network names.
-        """
-        joined = {
-            network.id: network.name
-            for network in self._endpoints.networks()
-            if not self.channel.is_superseded(network)
-        }
-        apart = []
-        for name in sorted(set(joined.values())):
-            preferred = self.channel.find(name)
-            if preferred is not None and preferred.id not in joined and self.channel.hosts.users(preferred):
-                apart.append(name)
-        if not apart:
-            return []
-        return [
-            Problem(
-                Code.NETWORK_SPLIT,
-                f"containers here do not reach other hosts' containers on the network {', '.join(apart)},"
-                " which was created twice, for example during a partition.",
-                "Stop all its containers on this host for 10 seconds, and start them again",
-            )
-        ]
-
-    def _changed_on_some_hosts(self) -> list[Problem]:
-        """A line for each changed network whose earlier definition still has containers, on any host."""
-        label = self._runner.node.mesh.label
-        return [
-            Problem(
-                Code.NETWORK_SPLIT,
-                f"the network {network.name} was changed, but containers on {', '.join(map(label, users))}"
-                " still use its earlier definition and do not reach the others",
-                "run `docker compose up -d --force-recreate` with the changed file there",
-            )
-            for network in self.all()
-            if self.channel.is_superseded(network) and (users := self.channel.hosts.users(network))
-        ]
+        node = self._runner.node
+        return (
+            NetworkProblems(node, node.networks, self._endpoints).all() if node.networks is not None else []
+        )
 
     def _changed(self) -> None:
         self.addresses.networks_changed()

@@ -248,13 +248,20 @@ class Summary(msgspec.Struct, frozen=True, rename="pascal"):
         return self.state in ("running", "paused")
 
 
+class AddressPool(msgspec.Struct, frozen=True, rename="pascal"):
+    """The engine chooses subnets with the prefix length ``size`` from ``base``."""
+
+    base: str = ""
+    size: int = 0
+
+
 class Info(msgspec.Struct, frozen=True, rename="pascal"):
     """The engine itself."""
 
     security_options: list[str] | None = None
     server_version: str = ""
     docker_root_dir: str = ""
-    default_address_pools: list[object] | None = None
+    default_address_pools: list[AddressPool] | None = None
 
 
 class Actor(msgspec.Struct, frozen=True):
@@ -285,6 +292,7 @@ class DockerClient:
     def __init__(self, socket: str = DEFAULT_SOCKET) -> None:
         self.socket = socket
         self._activation = SocketActivation(socket)
+        self._probing = asyncio.Lock()
         self._session: aiohttp.ClientSession | None = None
         self._podman_socket: tuple[int, int] | None = None
         """The socket file on which Podman has responded. Further requests would keep its service running."""
@@ -329,7 +337,8 @@ class DockerClient:
         """
         filters = json.dumps({"label": ["tulle.none"], "until": ["never"]})
         try:
-            await self.request("POST", "/networks/prune", query={"filters": filters})
+            async with self._probing:  # two probes would take each other for a prune
+                await self.request("POST", "/networks/prune", query={"filters": filters})
         except EngineRefused as error:
             return error.status == 409
         return False

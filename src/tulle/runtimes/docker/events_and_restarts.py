@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 ACTIONS = (
     *("start", "kill", "die", "pause", "unpause", "health_status"),
-    *("create", "destroy", "prune", "rename", "connect"),
+    *("create", "destroy", "prune", "rename", "connect", "disconnect"),
 )
 """The actions on containers and networks that are requested from the engine."""
 

@@ -27,7 +27,7 @@ from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.problems import Code
 
-SMALLEST = IPv4Network("198.18.0.0/28")
+SMALL = IPv4Network("198.18.0.0/28")
 
 
 class Path:
@@ -55,13 +55,13 @@ def join(networks: IsolatedNetworks, network: Network, *addresses: str) -> None:
 
 @pytest.fixture
 def small(networks: IsolatedNetworks) -> Network:
-    return networks.create(Network(name="small", subnet=str(SMALLEST)))
+    return networks.create(Network(name="small", subnet=str(SMALL)))
 
 
 async def test_when_all_addresses_are_in_use_the_error_names_the_subnet(
     networks: IsolatedNetworks, small: Network
 ) -> None:
-    free = [*SMALLEST][4:8] + [*SMALLEST][9:15]
+    free = [*SMALL][4:8] + [*SMALL][9:15]
     assert {
         (await networks.addresses.allocate(small, f"c{number}")).ip for number in range(len(free))
     } == set(free)
@@ -72,24 +72,24 @@ async def test_when_all_addresses_are_in_use_the_error_names_the_subnet(
 async def test_a_container_has_neither_the_first_nor_the_last_address(
     networks: IsolatedNetworks, small: Network
 ) -> None:
-    for address in (SMALLEST.network_address, SMALLEST.broadcast_address):
+    for address in (SMALL.network_address, SMALL.broadcast_address):
         with pytest.raises(UserError, match="first or last address"):
             await networks.addresses.claim(small, "web", address)
-    await networks.addresses.claim(small, "web", SMALLEST[14])
+    await networks.addresses.claim(small, "web", SMALL[14])
     with pytest.raises(UserError, match=r"^unable to claim 198\.18\.0\.14/28: web on this host"):
-        await networks.addresses.claim(small, "other", SMALLEST[14])
+        await networks.addresses.claim(small, "other", SMALL[14])
 
 
-@pytest.mark.parametrize("subnet", ["198.18.0.0/15", "198.18.0.0/29"])
+@pytest.mark.parametrize("subnet", ["198.18.0.0/15", "198.18.0.0/30"])
 async def test_a_subnet_of_another_size_is_refused(networks: IsolatedNetworks, subnet: str) -> None:
-    with pytest.raises(UserError, match="choose a /16 to /28"):
+    with pytest.raises(UserError, match="choose a /16 to /29"):
         await networks.make(NetworkRequest("small", IPv4Network(subnet)))
-    with pytest.raises(UserError, match="choose a /16 to /28"):
+    with pytest.raises(UserError, match="choose a /16 to /29"):
         await networks.check_subnet(IPv4Network(subnet))  # as for `docker network create`
 
 
 async def test_containers_on_two_networks_of_one_name_are_a_problem(networks: IsolatedNetworks) -> None:
-    made = (networks.create(Network(name="shop", subnet=str(SMALLEST), engine=engine)) for engine in "ab")
+    made = (networks.create(Network(name="shop", subnet=str(SMALL), engine=engine)) for engine in "ab")
     preferred, other = sorted(made, key=lambda network: network.id)
     join(networks, other, "198.18.0.5/28")
     assert networks.problems() == []
@@ -177,3 +177,17 @@ async def test_overlapping_subnets_are_a_problem(networks: IsolatedNetworks) -> 
     networks.create(Network(name="shop", subnet="10.9.0.0/24"))
     networks.create(Network(name="blog", subnet="10.9.0.0/25"))
     assert "10.9.0.0/25" in provoked_alone(Code.NETWORKS_OVERLAP, networks.problems())
+
+
+async def test_a_29_has_addresses_but_needs_current_hosts(
+    networks: IsolatedNetworks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tiny = await networks.make(NetworkRequest("tiny", IPv4Network("198.18.0.0/29")))
+    allocated = {(await networks.addresses.allocate(tiny, f"c{number}")).ip for number in range(4)}
+    assert allocated == {tiny.range[offset] for offset in (2, 3, 5, 6)}
+    assert networks.problems() == []
+    older = Mock(display_name="h2", version="0.10.0")
+    monkeypatch.setattr(networks._runner.node.hosts, "lacking", lambda capability: [older])
+    assert "tiny is missing on h2" in provoked_alone(Code.SETTING_UNAPPLIED, networks.problems())
+    with pytest.raises(UserError, match="upgrade h2, or choose a /28"):
+        await networks.check_subnet(IPv4Network("198.18.1.0/29"))

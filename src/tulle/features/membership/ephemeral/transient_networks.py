@@ -56,7 +56,7 @@ class TransientNetworks(Feature):
         abandoned = [
             network
             for network in transient
-            if network.engine not in creators and not networks.channel.hosts.users(network)
+            if network.engine not in creators and not networks.channel.needs.of(network)
         ]
         self._abandoned_since = {
             network.id: self._abandoned_since.get(network.id, now) for network in abandoned

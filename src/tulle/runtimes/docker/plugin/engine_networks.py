@@ -6,14 +6,18 @@ from typing import Any
 
 import msgspec
 
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.networks.docker_subnets import DOCKER
+from tulle.networks.network import HOST_ADDRESS
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info
 from tulle.runtimes.docker.plugin import plugin_messages
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord, make_network
 from tulle.runtimes.docker.plugin.plugin_messages import IpamData, NetworkCreation
 from tulle.runtimes.docker.plugin.pools import SPACE
 
 
-class _Config(msgspec.Struct, frozen=True, rename="pascal"):
+class IpamConfig(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """One subnet of a network."""
+
     subnet: str = ""
     gateway: str = ""
     ip_range: str = msgspec.field(name="IPRange", default="")
@@ -22,7 +26,7 @@ class _Config(msgspec.Struct, frozen=True, rename="pascal"):
 
 class _Ipam(msgspec.Struct, frozen=True, rename="pascal"):
     driver: str = ""
-    config: list[_Config] | None = None
+    config: list[IpamConfig] | None = None
     options: dict[str, str] | None = None
 
 
@@ -33,48 +37,46 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
     name: str
     driver: str = ""
     internal: bool = False
+    attachable: bool = False
     enable_ipv6: bool = msgspec.field(name="EnableIPv6", default=False)
     ipam: _Ipam = msgspec.field(name="IPAM", default=_Ipam())
     options: dict[str, str] | None = None
     labels: dict[str, str] | None = None
 
-    def _subnets(self) -> Sequence[_Config]:
-        """Its IPv4 subnets."""
+    def ipv4_configs(self) -> Sequence[IpamConfig]:
         return [config for config in self.ipam.config or () if config.subnet and ":" not in config.subnet]
 
     @property
-    def ipv6_subnet(self) -> str:
-        """Its first IPv6 subnet; empty without one."""
-        return next((config.subnet for config in self.ipam.config or () if ":" in config.subnet), "")
-
-    @property
-    def subnet_is_chosen(self) -> bool:
-        """Whether a user is known to have chosen its subnet: Docker lists its own choice with a gateway."""
-        return any(not config.gateway or config.ip_range or config.auxiliary for config in self._subnets())
+    def ipv6_config(self) -> IpamConfig | None:
+        """Its first IPv6 subnet."""
+        return next((config for config in self.ipam.config or () if ":" in config.subnet), None)
 
     def ip_ranges(self) -> Sequence[IPv4Network]:
         """The parts of its subnets from which Docker chooses addresses, if a user has limited them."""
-        given = (config.ip_range for config in self._subnets())
+        given = (config.ip_range for config in self.ipv4_configs())
         return [IPv4Network(text, strict=False) for text in given if text]
 
     def overlaps(self, other: "ListedNetwork") -> bool:
         """Whether they have addresses in common."""
-        mine, theirs = ([IPv4Network(config.subnet) for config in each._subnets()] for each in (self, other))
+        mine, theirs = (
+            [IPv4Network(config.subnet) for config in each.ipv4_configs()] for each in (self, other)
+        )
         return any(subnet.overlaps(another) for subnet in mine for another in theirs)
 
     def as_network(self, driver: str, largest_mtu: int, multicast: bool, ipv6: bool = True) -> NetworkRecord:
         """The same record as if the engine had just created the network. Raises UserError."""
+        host_address = (self.labels or {}).get(HOST_ADDRESS)  # a copy shows it as its gateway
         data = [
             IpamData(
                 SPACE if self.ipam.driver == driver else "",
                 config.subnet,
-                _with_length(config.gateway, config.subnet),
+                "" if config.gateway == host_address else _with_length(config.gateway, config.subnet),
                 {
                     name: _with_length(address, config.subnet)
                     for name, address in (config.auxiliary or {}).items()
                 },
             )
-            for config in self._subnets()
+            for config in self.ipv4_configs()
         ]
         options: dict[str, Any] = {
             plugin_messages.GENERIC: self.options or {},
@@ -98,6 +100,23 @@ async def inspect_network(engine: DockerClient, ident: str) -> ListedNetwork | N
         if error.status == 404:
             return None
         raise
+
+
+async def is_subnet_chosen(engine: DockerClient, network: ListedNetwork) -> bool:
+    """Whether a user is known to have chosen the subnet of a network. Raises as ``list_networks``.
+
+    Docker lists its own choice with a gateway, but from version 29 on also a user's choice. Then only a
+    subnet that is not in the engine's pools tells.
+    """
+    config = network.ipv4_configs()[0]
+    if not config.gateway or config.ip_range or config.auxiliary:
+        return True
+    subnet = IPv4Network(config.subnet, strict=False)
+    if subnet in DOCKER:  # the usual case must be quick, because the first container is about to start
+        return False
+    pools = (await engine.get("/info", Info)).default_address_pools or ()
+    bases = (pool.base for pool in pools if pool.size == subnet.prefixlen and "." in pool.base)
+    return not any(subnet.subnet_of(IPv4Network(base, strict=False)) for base in bases)
 
 
 def _with_length(address: str, subnet: str) -> str:

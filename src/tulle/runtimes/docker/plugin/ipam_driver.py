@@ -125,12 +125,15 @@ class Ipam:
         options = request.options or {}
         if options.get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return _address(await self._gateway(wanted, pool), pool)
+        copy = self.creating
+        if wanted and copy is not None and copy.id == pool.isolated and wanted in copy.shared_addresses:
+            return _address(wanted, pool)  # no host allocates it
         address = await self._allocate(pool, wanted, options.get(plugin_messages.ENDPOINT_NAME, ""))
         self.ipv6.starts(pool, address)
         return _address(address, pool)
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None, container_name: str) -> IPv4Address:
-        network = self._networks.get(pool.isolated) if pool.isolated else SHARED
+        network = self._networks.behind_copy(pool.isolated) if pool.isolated else SHARED
         if (
             wanted is None
             and (former := await self._allocate_former(network, pool, container_name)) is not None

@@ -9,13 +9,7 @@ again. So if other hosts use low addresses, the network is created again in the 
 container there uses it. Then tulle allocates everywhere. The same happens immediately if the network
 cannot keep the subnet that Docker chose (``networks.docker_subnets``).
 
-`docker network rm` removes a network on all hosts. Docker does not know whether containers of other hosts use
-it. If they do, only this engine loses it, until a user creates a network of this name here. `docker network
-prune` removes it only as long as no host has stopped containers that need it. After `docker compose down`,
-the network returns immediately, so that the next `up` does not have to create it.
-
-A network that a user creates with the name of an existing network is that network, if its settings agree. If
-a Compose file has changed, it becomes the next generation of the network; other differences are refused.
+``network_publisher`` handles a user's new networks, and ``network_lifecycle`` a user's removals.
 
 An engine can have a local network with the name of a cluster-wide network. There the cluster-wide network has
 another name (``name_here``), so containers can join either.
@@ -23,32 +17,30 @@ another name (``name_here``), so containers can join either.
 
 import asyncio
 import logging
-import time
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 
 import msgspec
 
-from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
+from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
-from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free, is_left_to_hosts
-from tulle.networks.network import IPV6_LABEL, SHARED, SWARM_ENGINE, Network
+from tulle.networks.network import SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
-from tulle.problems import Code, Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info
+from tulle.problems import Problem
+from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin import network_plan
+from tulle.runtimes.docker.plugin.copy_settings import creation_request
+from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
+from tulle.runtimes.docker.plugin.grace_period import GracePeriod
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
-from tulle.runtimes.docker.plugin.network_definitions import (
-    compose_project,
-    definition,
-    differences,
-    is_redefinition,
-    with_subnet,
-)
+from tulle.runtimes.docker.plugin.network_lifecycle import NetworkLifecycle
+from tulle.runtimes.docker.plugin.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.network_plan import Action, Copy, Create, Remove, State
+from tulle.runtimes.docker.plugin.network_problems import Refusals, renamed_network, subnet_shortage
+from tulle.runtimes.docker.plugin.network_publisher import PAUSE, NetworkPublisher
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords, Scope
 
 log = logging.getLogger(__name__)
@@ -56,8 +48,8 @@ log = logging.getLogger(__name__)
 TIMEOUT = 10.0
 """Seconds until the engine must return the name of a new network."""
 
-CREATION_TIMEOUT, PAUSE = 15.0, 0.02
-"""Seconds to wait for a network that the engine is still creating, and between two requests."""
+UNLISTED_TIMEOUT = 60.0
+"""Seconds for which a network that the engine does not list may still be in its creation or removal."""
 
 MAX_REPLACING = 4
 """Networks that wait for another subnet, before the creation of a further one waits for them."""
@@ -69,7 +61,13 @@ class IsolatedNetworkSync:
     """
 
     def __init__(
-        self, engine: DockerClient, networks: IsolatedNetworks, known: NetworkRecords, ipam: Ipam, driver: str
+        self,
+        engine: DockerClient,
+        networks: IsolatedNetworks,
+        known: NetworkRecords,
+        ipam: Ipam,
+        driver: str,
+        needs: EngineNeeds,
     ) -> None:
         self.networks = networks
         self._engine = engine
@@ -80,20 +78,19 @@ class IsolatedNetworkSync:
         """The names of the engine's local networks."""
         self._orphans: set[str] = set()
         """The engine's networks whose cluster-wide network was already removed at the previous plan."""
-        self._published: dict[str, asyncio.Task[Network]] = {}
         self._ipam = ipam
-        self._refused: dict[str, str] = {}
-        """Why containers cannot use a network, by its name."""
+        self._links = NetworkLinks(networks, known, self._suffix)
+        self.link_listed = self._links.recovered
+        self.publish = NetworkPublisher(engine, networks, known, self._links, ipam).publish
+        self.lifecycle = NetworkLifecycle(engine, networks, known, needs, self.name_here)
+        self._refusals = Refusals()
+        self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
         self._removing: set[str] = set()
         """Networks that are being removed from the engine here, not by a user."""
-        self._pruned: set[str] = set()
-        """Networks of the engine that it has pruned, and that are not isolated."""
+        self._pruned_parts: dict[str, ListedNetwork] = {}
+        """Parts of the shared network that the engine has pruned. No other host knows their settings."""
         self._listed: Mapping[str, ListedNetwork] = {}
         """The networks of the engine when it was last synchronized."""
-        self._unused_since: dict[str, float] = {}
-        """Earlier definitions of changed networks that no host uses, by id."""
-        self._legacy: set[str] = set()
-        """The ids of the networks whose interfaces are named as in version 0.7."""
         self._subnet_shortage: list[Problem] = []
         self._synchronizing = asyncio.Lock()
 
@@ -102,7 +99,7 @@ class IsolatedNetworkSync:
         if record.scope is Scope.SHARED:
             return SHARED
         if record.scope is Scope.ISOLATED:
-            network = self.networks.get(record.network_id)
+            network = self.networks.behind_copy(record.network_id)
             if network.range != record.subnet:
                 raise UserError(
                     f"other hosts have a network {network.name}, which is being created here; try again", 503
@@ -141,37 +138,8 @@ class IsolatedNetworkSync:
         """
         making = self._ipam.creating
         if record.own_ipam and making is not None and making.range == record.subnet:
-            return self._linked(record, making.id)
+            return self._links.linked(record, making)
         return record
-
-    def _linked(self, record: NetworkRecord, ident: str) -> NetworkRecord:
-        """A network of version 0.7 keeps its interface names when the engine gets it again."""
-        is_legacy = ident in self._legacy or ident in self.networks.channel.hosts.legacy_networks()
-        return msgspec.structs.replace(record, isolated=ident, eth_names=record.eth_names and not is_legacy)
-
-    def _share_interface_names(self) -> None:
-        """Only the engines that had a network in version 0.7 know its age, so they tell the others."""
-        records, channel = self._records.all(), self.networks.channel
-        self._legacy |= {
-            record.network_id for record in records if record.network_id and not record.eth_names
-        }
-        self._legacy = (self._legacy | channel.hosts.legacy_networks()) & channel.live.keys()
-        for record in records:
-            if record.eth_names and record.network_id in self._legacy:
-                self._records.add(msgspec.structs.replace(record, eth_names=False))
-        self.networks.advertise_legacy_names(self._legacy)
-
-    def link_listed(self, listed: ListedNetwork, record: NetworkRecord) -> NetworkRecord:
-        """The same for an existing network of the engine, after our state was lost."""
-        own, live = self.networks.own_name, self.networks.channel.live.values()
-        name = listed.name.removesuffix(self._suffix)
-        alike = (
-            network
-            for network in live
-            if network.name in (name, listed.name) and network.range == record.subnet
-        )
-        ident = next((network.id for network in alike if record.own_ipam or network.engine == own), None)
-        return msgspec.structs.replace(record, isolated=ident)
 
     def name_here(self, network: Network) -> str:
         """The name of a network in this engine, which may have a local network with the same name."""
@@ -189,99 +157,8 @@ class IsolatedNetworkSync:
     def problems(self) -> list[Problem]:
         """Which cluster-wide networks containers here cannot join, or not by their name, and whether they
         leave Docker too few subnets."""
-        names = self._local_names.union(network.name for network in self.networks.all())
-        renamed = [
-            Problem(
-                Code.NETWORK_RENAMED,
-                f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}.",
-                f"To join that, run {self._leave_first(name, here)}`docker network connect {here} CONTAINER`",
-            )
-            for name, here in self.renamed().items()
-        ]
-        refused = [
-            Problem(
-                Code.DOCKER_NETWORK_REFUSED,
-                f"Docker containers here cannot use tulle's network {name}: {reason}",
-            )
-            for name, reason in self._refused.items()
-            if name in names
-        ]
-        return renamed + refused + self._subnet_shortage
-
-    async def _check_subnets(self) -> list[Problem]:
-        """The problem, if the cluster's networks leave this engine too few subnets for new networks."""
-        held = len(DOCKER) - count_free(self.networks.channel.subnets)
-        if held <= MAX_HELD or (await self._engine.get("/info", Info)).default_address_pools:
-            return []
-        facts = f"tulle networks hold {held} of Docker's {len(DOCKER)} subnets, so new networks may fail."
-        remedy = (
-            f"Remove {held - MAX_HELD} of those in 192.168.0.0/16 (`tulle network ls`) on all hosts and"
-            " create them again, or set default-address-pools in Docker's daemon.json"
-        )
-        return [Problem(Code.DOCKER_SUBNETS_EXHAUSTED, facts, remedy)]
-
-    def _leave_first(self, name: str, here: str) -> str:
-        """What a container on the engine's own network of this name has to do first."""
-        named = {listed_network.name: listed_network for listed_network in self._listed.values()}
-        if here not in named or not named[name].overlaps(named[here]):
-            return ""
-        return (
-            f"`docker network disconnect {name} CONTAINER`, because they have the same addresses, and then "
-        )
-
-    async def publish(self, ident: str) -> Network:
-        """Publish a network that was created in this engine to all hosts, or wait while that is done."""
-        if ident not in self._published:
-            task = self._published[ident] = asyncio.create_task(self._announce(ident))
-            task.add_done_callback(lambda _: self._published.pop(ident))
-        return await asyncio.shield(self._published[ident])
-
-    async def _announce(self, ident: str) -> Network:
-        listed = await self._find(ident)
-        record = self._records.get(ident)
-        wanted = definition(listed, record, self.networks.own_name, self._ipam.covers(record.subnet))
-        wanted = wanted.with_ipv6_default(self.networks.ipv6_by_default)
-        existing = self.networks.channel.find(listed.name)
-        if existing is None:
-            network = self._create_new(wanted, listed)
-        else:
-            network = self._join_or_change(wanted, listed, existing)
-        self._records.set_removed_here(network.id, removed=False)
-        self._records.add(
-            msgspec.structs.replace(self._linked(record, network.id), gateway=wanted.gateway or None)
-        )
-        self.networks.end_reuse(record.subnet)
-        return network
-
-    def _create_new(self, wanted: Network, listed: ListedNetwork) -> Network:
-        """Create a network on all hosts, with another subnet if Docker chose one that is needed otherwise."""
-        channel = self.networks.channel
-        was_left_for_another = wanted.range in self.networks.reusable and not wanted.generation
-        is_needed = was_left_for_another or is_left_to_hosts(wanted.range, channel.taken())
-        if is_needed and not listed.subnet_is_chosen and not wanted.gateway:
-            wanted = with_subnet(wanted, channel.free_subnet(wanted))
-        network = self.networks.create(wanted)
-        log.info("Docker's network %s (%s) is available on all hosts", network.name, network.subnet)
-        return network
-
-    def _join_or_change(self, wanted: Network, listed: ListedNetwork, existing: Network) -> Network:
-        """The network for a definition whose name exists already. Raises UserError."""
-        changed = differences(wanted, existing, listed.subnet_is_chosen)
-        if not changed:
-            return existing
-        if is_redefinition(wanted, existing):
-            log.info("the network %s was changed: %s", wanted.name, ", ".join(changed))
-            return self._create_new(
-                msgspec.structs.replace(wanted, generation=existing.generation + 1), listed
-            )
-        conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
-        if wanted.closed and not existing.closed:
-            conflict = "is not default-deny on other hosts, and cannot change"
-        raise UserError(
-            f"the network {existing.name} {conflict}; remove it with its containers on all hosts and create"
-            " it again, or choose another name",
-            409,
-        )
+        renamed = [renamed_network(*names, self._listed.values()) for names in self.renamed().items()]
+        return renamed + self._refusals.problems() + self._subnet_shortage
 
     async def replace_if_outdated(self, ident: str) -> None:
         """Call this when a user's network is published: its first container starts a moment later, and must
@@ -294,69 +171,30 @@ class IsolatedNetworkSync:
         """Whether the engine is about to get this network again, with addresses from tulle."""
         return record.scope is Scope.ISOLATED and self._is_outdated(record, ())
 
-    async def _find(self, ident: str) -> ListedNetwork:
-        """The engine's description of a network that it is still creating."""
-        found = await wait_until(lambda: inspect_network(self._engine, ident), CREATION_TIMEOUT, PAUSE)
-        if found is not None:
-            return found
-        raise UserError(f"Docker does not know the network {ident[:12]} that it has just created", 503)
-
     async def removed(self, record: NetworkRecord) -> None:
-        """A network was removed from this engine. If a user did that, remove it on all hosts.
-
-        Docker ignores errors of this, so there are none.
-        """
+        """A network was removed from this engine. Docker ignores errors of this, so there are none."""
         if record.ident in self._removing:
             return
-        if record.ident in self._listed:
-            self._refused.pop(self._listed[record.ident].name, None)
-        pruned = await self._engine.is_pruning()
-        network = self.networks.channel.live.get(record.network_id)
-        if network is None:
-            if pruned:
-                self._pruned.add(record.ident)
-            return
-        if pruned and record.ident in await self._with_containers():
-            return  # it is created again
+        listed = self._listed.get(record.ident)
+        if listed is not None:
+            self._refusals.discard(listed.name)
         try:
-            self.networks.remove(network, pruned)
+            is_pruned = await self._engine.is_pruning()
+            if record.scope is Scope.ISOLATED:
+                await self.lifecycle.copy_removed(record.network_id, is_pruned)
+            elif is_pruned and listed is not None and listed.name != self._driver:
+                self._pruned_parts[record.ident] = listed
         except UserError as error:
-            log.info("Docker here has removed the network %s, other hosts keep it: %s", network.name, error)
-            if not pruned and not await self._is_compose_down(record, network):
-                self._records.set_removed_here(network.id)
-                if network.engine == self.networks.own_name:
-                    # If a script creates it again and Docker chooses the same subnet, it need not be
-                    # replaced.
-                    self.networks.allow_reuse(network.range)
+            log.warning(
+                "Docker has removed the network %s, but other hosts keep it: %s", record.ident[:12], error
+            )
 
-    async def _is_compose_down(self, record: NetworkRecord, network: Network) -> bool:
-        """Whether a project has removed its containers, and now its network.
-
-        When ``up`` replaces a changed network, the containers still exist, or this network never had any.
-        """
-        project = compose_project(network.labels)
-        if not project or record.ident not in self._records.joined:
-            return False
-        return all(compose_project(summary.labels) != project for summary in await self._engine.containers())
-
-    async def restore_needed(self) -> None:
-        """Restore networks that have stopped containers here, but were pruned on any host."""
-        pruned = [self._listed[network_id] for network_id in self._pruned & self._listed.keys()]
-        needed = await self._with_containers() if pruned else set()
-        for network in pruned:
-            if network.id in needed and network.name != self._driver:
-                await self._request(network.name, msgspec.to_builtins(network) | {"CheckDuplicate": True})
-        self._pruned.clear()
-        live = self.networks.channel.live
-        removed = [
-            record for record in self._records.all() if record.network_id and record.network_id not in live
-        ]
-        containers = await self._engine.containers() if removed else []
-        stopped = [summary for summary in containers if summary.state in ("created", "exited", "restarting")]
-        needed = {place.network_id for summary in stopped for place in summary.networks.values()}
-        for record in removed:
-            if record.ident in needed:
-                self.networks.restore(record.network_id)
+    async def _restore_parts(self) -> None:
+        """Create the pruned parts of the shared network again that have stopped containers."""
+        for listed in list(self._pruned_parts.values()):
+            if listed.id in await self._with_containers():
+                await self._request(listed.name, msgspec.to_builtins(listed) | {"CheckDuplicate": True})
+            del self._pruned_parts[listed.id]
 
     async def synchronize(self) -> bool:
         """Create and remove networks in the engine to match the cluster's networks.
@@ -365,19 +203,29 @@ class IsolatedNetworkSync:
         because a user may be replacing it.
         """
         async with self._synchronizing:
+            await self._restore_parts()
             records = await self._read_engine()
+            copied = {record.network_id for record in records.values()}
+            if (copied | self.lifecycle.needs.needed) - self.networks.channel.live.keys():
+                await self.lifecycle.read_needs()
             should_retry = False
             for action in await self._plan(records):
                 should_retry |= await self._apply(action, records)
-            self._remove_replaced()
-            self._subnet_shortage = await self._check_subnets()
-            return self._remove_superseded() or should_retry
+            self._refusals.keep_only(self._local_names.union(network.name for network in self.networks.all()))
+            self._subnet_shortage = await subnet_shortage(self._engine, self.networks.channel.subnets)
+            return self.lifecycle.remove_shadowed() or should_retry
 
     async def _read_engine(self) -> dict[str, NetworkRecord]:
         """Update the records from the engine's list. Returns its isolated networks, by Docker ID."""
-        self._listed = {network.id: network for network in await list_networks(self._engine)}
-        await self._link()
-        self._share_interface_names()
+        known = self._records.idents()
+        listed = {network.id: network for network in await list_networks(self._engine)}
+        for ident in self._unlisted.expired(known - listed.keys()):
+            self._records.remove(ident)
+        known |= self._records.idents()
+        await self._link(listed)
+        self._links.share_interface_names()
+        removed_meanwhile = known - self._records.idents()
+        self._listed = {ident: network for ident, network in listed.items() if ident not in removed_meanwhile}
         records = {
             record.ident: record
             for record in self._records.all()
@@ -395,7 +243,7 @@ class IsolatedNetworkSync:
         with_containers = (
             await self._with_containers() if network_plan.depends_on_containers(copies) else set()
         )
-        cluster = {network.name: network for network in self.networks.all() if self._owns_name(network)}
+        cluster = {network.name: network for network in self.networks.all() if channel.owns_name(network)}
         return network_plan.plan(copies, cluster, with_containers, self._records.removed_here)
 
     def _compare(self, record: NetworkRecord) -> Copy:
@@ -414,15 +262,20 @@ class IsolatedNetworkSync:
         match action:
             case Remove(docker_id):
                 return await self._remove(records[docker_id], self._listed[docker_id].name)
-            case Create(network) if self._owns_name(network):
+            case Create(network) if self._may_create(network):
                 await self._create(network)
                 return False
-            case _:  # Wait, or the network was removed or replaced during an earlier action
+            case _:  # Wait, or the plan is out of date
                 return True
 
-    def _owns_name(self, network: Network) -> bool:
-        """Whether all hosts find this network by its name, which several networks can have."""
-        return self.networks.channel.find(network.name) == network
+    def _may_create(self, network: Network) -> bool:
+        """Docker stops listing a copy before it tells the driver, so that removal may still be undecided."""
+        copies = (record for record in self._records.all() if record.network_id == network.id)
+        return (
+            self.networks.channel.owns_name(network)
+            and network.id not in self._records.removed_here
+            and all(copy.ident in self._listed for copy in copies)
+        )
 
     async def _with_containers(self) -> set[str]:
         """The ids of the engine's networks that have containers, running or not."""
@@ -432,49 +285,19 @@ class IsolatedNetworkSync:
             for place in summary.networks.values()
         }
 
-    async def _link(self) -> None:
+    async def _link(self, networks: Mapping[str, ListedNetwork]) -> None:
         """Find the cluster-wide networks behind the engine's networks."""
         for record in self._records.all():
-            listed = self._listed.get(record.ident)
+            listed = networks.get(record.ident)
             if listed is not None and record.scope is Scope.UNPUBLISHED:
                 try:  # the daemon may have stopped before it published the network
                     await self.publish(record.ident)
                 except UserError as error:
-                    self._refuse(listed.name, error)
+                    self._refusals.add(listed.name, error)
             elif listed is not None and record.scope is Scope.SHARED:
                 found = self.link_listed(listed, record)
                 if found.network_id:  # our state was lost, and other hosts have told us of this network since
                     self._records.add(found)
-
-    def _remove_replaced(self) -> None:
-        """Remove networks that were created here at the same time as others of the same name elsewhere.
-
-        This engine has the other network now. Without this, our network would return when a user removes the
-        other network.
-        """
-        here = {record.network_id for record in self._records.all()}
-        channel = self.networks.channel
-        for network in self.networks.all():
-            ours = network.engine == self.networks.own_name and network.id not in here
-            is_second = not self._owns_name(network) and not channel.is_superseded(network)
-            if ours and is_second and not channel.hosts.users(network):
-                self.networks.remove(network)
-
-    def _remove_superseded(self) -> bool:
-        """Remove unused earlier definitions of changed networks. Returns whether one has to wait, because
-        its last container may be restarting."""
-        channel, now = self.networks.channel, time.monotonic()
-        unused = [
-            network
-            for network in self.networks.all()
-            if channel.is_superseded(network) and not channel.hosts.users(network)
-        ]
-        self._unused_since = {network.id: self._unused_since.get(network.id, now) for network in unused}
-        for network in unused:
-            if now - self._unused_since[network.id] >= RESTART_TIME:
-                self.networks.remove(network)
-                del self._unused_since[network.id]
-        return bool(self._unused_since)
 
     def _is_outdated(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> bool:
         return network_plan.is_outdated(
@@ -487,19 +310,7 @@ class IsolatedNetworkSync:
         )
 
     async def _create(self, network: Network) -> None:
-        name = self.name_here(network)
-        config = {"Subnet": network.subnet} | ({"Gateway": network.gateway} if network.gateway else {})
-        wanted = {
-            "Name": name,
-            "CheckDuplicate": True,
-            "Driver": self._driver,
-            "Internal": network.internal,
-            "EnableIPv6": network.labels.get(IPV6_LABEL) == "true" and uses_ipv6(),
-            "Attachable": False,
-            "Labels": network.labels,
-            "Options": network.options,
-            "IPAM": {"Driver": self._driver, "Config": [config]},
-        }
+        wanted = creation_request(network, self.name_here(network), self._driver, uses_ipv6())
         self._ipam.creating = network
         try:
             await self._request(network.name, wanted)
@@ -513,23 +324,17 @@ class IsolatedNetworkSync:
             await self._engine.request("POST", "/networks/create", body=wanted)
         except EngineRefused as error:
             if await inspect_network(self._engine, here) is None:
-                self._refuse(name, error)
+                self._refusals.add(name, error)
             # Otherwise it was created concurrently, which causes the next call of ``synchronize``.
         else:
             if name not in self._unpublished():
-                self._refused.pop(name, None)
+                self._refusals.discard(name)
             log.info("created the network %s in Docker", here)
 
     def _unpublished(self) -> set[str]:
         """The names of networks that users created here, and that other hosts do not have."""
         waiting = (record.ident for record in self._records.all() if record.scope is Scope.UNPUBLISHED)
         return {self._listed[ident].name for ident in waiting if ident in self._listed}
-
-    def _refuse(self, name: str, error: Exception) -> None:
-        """Remember why containers cannot use a network, and log it once."""
-        if self._refused.get(name) != str(error):
-            log.warning("Docker containers here cannot use tulle's network %s: %s", name, error)
-        self._refused[name] = str(error)
 
     async def _remove(self, record: NetworkRecord, name: str) -> bool:
         """Remove a network from the engine, which refuses while containers use it.

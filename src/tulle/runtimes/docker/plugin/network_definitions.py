@@ -12,6 +12,7 @@ import msgspec
 
 from tulle.networks.network import ENGINE_IPV6_SUBNET, HOST_ADDRESS, IP_RANGE, IPV6_LABEL, OWN_LABELS, Network
 from tulle.networks.options import specifies_ipv6
+from tulle.runtimes.docker.plugin.copy_settings import with_declared
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord
 
@@ -37,13 +38,13 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     labels = dict(listed.labels or {})
     if listed.enable_ipv6:
         labels[IPV6_LABEL] = "true"
-    if listed.enable_ipv6 and listed.ipv6_subnet:
-        labels[ENGINE_IPV6_SUBNET] = listed.ipv6_subnet
+    if listed.enable_ipv6 and listed.ipv6_config:
+        labels[ENGINE_IPV6_SUBNET] = listed.ipv6_config.subnet
     if ip_ranges := listed.ip_ranges():
         labels[IP_RANGE] = str(ip_ranges[0])
     if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
         labels[HOST_ADDRESS] = str(gateway)
-    return Network(
+    network = Network(
         name=listed.name,
         subnet=record.subnet_text,
         engine=engine,
@@ -53,6 +54,7 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
         options=listed.options or {},
         labels=labels,
     )
+    return with_declared(network, listed)
 
 
 def with_subnet(network: Network, subnet: IPv4Network) -> Network:

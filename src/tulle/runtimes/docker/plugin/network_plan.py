@@ -125,8 +125,10 @@ def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: Ne
 
     It chooses from the ``ip_ranges``, or else the lowest addresses. Other hosts allocate from the upper half.
     """
-    lower_half, lowest_quarter = next(network.range.subnets()), next(network.range.subnets(2))
+    lower_half, lowest = next(network.range.subnets()), next(network.range.subnets(2))
+    if network.range[2] not in lowest:  # in a /29, Docker's first address is in the second quarter
+        lowest = lower_half
     reaches_upper_half = not all(subnet.subnet_of(lower_half) for subnet in ip_ranges)
     if reaches_upper_half and channel.hosts.users(network):
         return True
-    return any(address in lowest_quarter for address in channel.hosts.held_elsewhere(network))
+    return any(address in lowest for address in channel.hosts.held_elsewhere(network))

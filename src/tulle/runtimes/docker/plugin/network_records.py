@@ -34,10 +34,15 @@ _FIXED = {
     f"{_OF_BRIDGES}enable_ip_masquerade": ("true", "outside, containers always have the host's address"),
     f"{_OF_BRIDGES}host_binding_ipv4": ("0.0.0.0", "publish ports with an address: -p 127.0.0.1:80:80"),
     f"{_OF_BRIDGES}gateway_mode_ipv4": ("nat", "outside, containers always have the host's address"),
+    f"{_OF_BRIDGES}gateway_mode_ipv6": ("nat", "outside, containers always have the host's address"),
+    f"{_OF_BRIDGES}inhibit_ipv4": ("false", "use --internal for a network without a gateway"),
     "com.docker.network.container_iface_prefix": ("", "use interface_name, or `tulle set --interface`"),
     "com.docker.network.enable_ipv4": ("true", "containers always have IPv4 addresses"),
 }
 """Options of Docker's own networks that have one value here, Docker's default, and what to do instead."""
+
+IGNORED = (f"{_OF_BRIDGES}name", f"{_OF_BRIDGES}default_bridge")
+"""Options that only concern the host's bridge device, and mean nothing to containers."""
 
 
 class Scope(Enum):
@@ -132,6 +137,9 @@ class NetworkRecords:
     def all(self) -> list[NetworkRecord]:
         """All networks, oldest first."""
         return list(self._known.values())
+
+    def idents(self) -> set[str]:
+        return set(self._known)
 
     def reserved(self) -> set[IPv4Address]:
         """Addresses that are not allocated automatically."""
@@ -233,7 +241,7 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
     if request.ipv6 and not network_options.ipv6(given):
         raise UserError(f"--ipv6 (enable_ipv6: true) contradicts {IPV6[0]}=false; leave one of them out")
     for name, value in given.items():
-        if name in (*network_options.ALL, SWARM):
+        if name in (*network_options.ALL, *IGNORED, SWARM):
             continue
         default, advice = _FIXED.get(name, ("", "leave it out"))
         if value.lower() != default and (default, value) != ("true", "1"):

@@ -1,9 +1,10 @@
 """The Docker plugin as a service of the daemon.
 
-Docker's requests make most changes (``network_driver``). Three checks correct what they miss; events only say
+Docker's requests make most changes (``network_driver``). Four checks correct what they miss; events only say
 which one is due:
 
 - ``_reconcile``: the engine has the cluster's networks, and its containers have their connections.
+- ``_read_needs``: other hosts know which networks have containers here.
 - ``_free_idle``: a chosen address stays allocated only for a container that exists.
 - ``_remove_leftovers``: each endpoint and address belongs to a container. This works without the engine.
 """
@@ -33,12 +34,14 @@ from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
+from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, list_networks
 from tulle.runtimes.docker.plugin.former_addresses import FormerAddresses
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
+from tulle.runtimes.docker.plugin.network_problems import ignored_options
 from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore, Scope
 from tulle.runtimes.docker.plugin.removal import remove_all_networks, remove_network
 from tulle.runtimes.docker.plugin.requester import Requester
@@ -52,6 +55,9 @@ SOCKETS = Path("/run/docker/plugins")
 NETWORK_TIMEOUT = 1.0
 """Seconds for which the start of the daemon waits for its network in Docker. At boot, Docker may wait for the
 daemon."""
+
+LIST_PAUSE = 0.005
+"""Seconds for each container between two lists, which limits the load on an engine with many containers."""
 
 
 class PluginOptions(msgspec.Struct, frozen=True):
@@ -89,7 +95,7 @@ class Plugin:
         self._is_leaving = is_leaving
         self._options = options
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
-        self._former = self._known()
+        self._former = self._networks.idents()
         """Ids of networks that the engine may have deleted while no events were received."""
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
@@ -102,7 +108,10 @@ class Plugin:
         )
         self._isolated = None
         if containers.addresses.default_subnet is not None:
-            self._isolated = IsolatedNetworkSync(engine, isolated, self._networks, self._ipam, options.name)
+            needs = EngineNeeds(isolated, self._networks, records, keep)
+            self._isolated = IsolatedNetworkSync(
+                engine, isolated, self._networks, self._ipam, options.name, needs
+            )
             isolated.listeners.append(self._networks_changed)
         self._driver = Driver(
             self._networks, self._ipam, options.wire, containers, routed=routed, isolated=self._isolated
@@ -131,6 +140,8 @@ class Plugin:
         """Open the socket immediately if Docker runs or has tulle networks; otherwise when Docker
         responds.
         """
+        if self._isolated is not None:
+            self._isolated.lifecycle.needs.advertise()
         await self._driver.start()
         await self._leftovers.take_over()
         engine_runs = await asyncio.to_thread(os.path.exists, self._engine.socket)
@@ -161,6 +172,8 @@ class Plugin:
     def on_event(self, event: Event) -> None:
         """See Listener. Our default network is created again if it was deleted."""
         self._repair.on_event(event)
+        if event.action in ("create", "destroy", "connect", "disconnect"):
+            self._rechecks.request(self._read_needs)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._rechecks.request(self._reconcile)
         elif event.action == "destroy":
@@ -168,7 +181,7 @@ class Plugin:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """See Listener. Docker does not report networks that were deleted while it was disconnected."""
-        self._former = self._known()
+        self._former = self._networks.idents()
         self._rechecks.request(self._reconcile)
         self._rechecks.request(self._driver.mapped_addresses.check_engine, self._engine)
 
@@ -220,6 +233,7 @@ class Plugin:
         remains = await self._reconcile_networks()
         await self._driver.route()  # slow, and users may wait for a network
         self._has_networks.set()
+        self._rechecks.request(self._read_needs)
         remains |= await self._repair.reconcile(
             {listed_network.name: listed_network.id for listed_network in await self._list()}
         )
@@ -230,13 +244,15 @@ class Plugin:
         """Reconcile our records with the engine, and the engine with the cluster. Returns whether something
         remains.
         """
+        known = self._networks.idents()
         self._listed = listed = await self._list()
         for ident in self._former - {docker_network.id for docker_network in listed}:
             self._networks.remove(ident)
         self._former.clear()
         self._unusable.clear()
         for listed_network in listed:
-            self._adopt(listed_network)
+            if listed_network.id not in known:  # otherwise it may have been removed since the list was made
+                self._adopt(listed_network)
         subnet = self._containers.addresses.default_subnet
         ours = [docker_network for docker_network in listed if docker_network.name == self._options.name]
         if not ours and subnet is not None:
@@ -246,8 +262,17 @@ class Plugin:
             await remove_network(self._engine, ours.pop())
         if self._isolated is None or self._is_leaving():
             return False
-        await self._isolated.restore_needed()
         return await self._isolated.synchronize()
+
+    async def _read_needs(self) -> None:
+        """Only after ``_reconcile``, which finds the names of the engine's local networks."""
+        if (
+            self._isolated is not None
+            and self._isolated.networks.channel.live
+            and self._has_networks.is_set()
+        ):
+            containers = await self._isolated.lifecycle.read_needs()
+            await asyncio.sleep(len(containers) * LIST_PAUSE)
 
     async def _free_idle(self) -> None:
         """Free chosen addresses of containers that no longer exist."""
@@ -276,6 +301,8 @@ class Plugin:
         before, after = change.before, change.after
         if after is None or after.engine != DOCKER_NETWORK:
             return
+        if before is None and after.network.isolated and self._isolated is not None:
+            self._isolated.lifecycle.needs.add(after.network.id)
         if not after.index:  # Docker does not notice that an interface was removed
             self._rechecks.request(self._reconcile)
         elif before is not None and before.lacks_network and not after.lacks_network:
@@ -284,7 +311,7 @@ class Plugin:
     def problems(self) -> list[Problem]:
         """What keeps Docker containers from joining networks."""
         problems = self._isolated.problems() if self._isolated is not None else []
-        problems = [*problems, *self._unusable, *self._repair.problems()]
+        problems = [*problems, *self._unusable, *self._repair.problems(), *ignored_options(self._listed)]
         if self._refusal:
             facts = f"Docker refuses to create the network {self._options.name}: {self._refusal}"
             remedy = f"remove a Docker network that conflicts with it, or let Docker connect to {self.path}"
@@ -327,9 +354,6 @@ class Plugin:
         return [
             network for network in await list_networks(self._engine) if network.driver == self._options.name
         ]
-
-    def _known(self) -> set[str]:
-        return {network.ident for network in self._networks.all()}
 
     def _adopt(self, listed: ListedNetwork) -> None:
         if self._networks.find(listed.id) is not None:

@@ -64,7 +64,7 @@ class SwarmNetworks:
     async def removed(self, record: NetworkRecord) -> None:
         """The last task of this node that used a network has exited. The last node removes it everywhere."""
         network = self.networks.channel.live.get(record.network_id)
-        if network is not None and not self.networks.channel.hosts.users(network):
+        if network is not None and not self.networks.channel.needs.preventing(network):
             self.networks.remove(network)
 
     def _network(self, record: NetworkRecord) -> Network:

@@ -1,6 +1,7 @@
 """An engine has the isolated networks of all hosts, and they have those that were made in it."""
 
 import json
+import time
 from ipaddress import IPv4Network
 from types import SimpleNamespace
 from typing import Any, cast
@@ -10,16 +11,18 @@ import pytest
 from announcements import describe
 
 from problem_codes import provoked, provoked_alone
+from tulle.core.networks.isolated import RESTART_TIME
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.docker_subnets import DOCKER
-from tulle.networks.host_advertisements import has_legacy_names
+from tulle.networks.host_advertisements import has_containers_on, has_legacy_names
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
-from tulle.runtimes.docker.plugin import isolated_network_sync
+from tulle.runtimes.docker.plugin import grace_period, isolated_network_sync
+from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords
@@ -51,10 +54,13 @@ class Here:
     def advertise_legacy_names(self, idents: set[str]) -> None:
         self.channel.tell("legacy names", None, map(has_legacy_names, idents))
 
+    def advertise_needed(self, idents: set[str]) -> None:
+        self.channel.tell("needed", None, map(has_containers_on, idents))
+
     def restore(self, ident: str) -> None:
         self.channel.restore(ident)
 
-    def get(self, ident: str) -> Network:
+    def behind_copy(self, ident: str) -> Network:
         return self.channel.live[ident]
 
     def all(self) -> list[Network]:
@@ -104,7 +110,9 @@ class FakeEngine(DockerClient):
         if path == "/info":
             return json.dumps({"DefaultAddressPools": self.address_pools}).encode()
         if path == "/containers/json":
-            places = [{"NetworkSettings": {"Networks": {"": {"NetworkID": one}}}} for one in self.stopped]
+            places = [
+                {"NetworkSettings": {"Networks": {one[1:]: {"NetworkID": one}}}} for one in self.stopped
+            ]
             return json.dumps([{"Id": "", "State": "exited", **place} for place in places]).encode()
         if method == "POST":
             more = {key: body[key] for key in ("IPAM", "EnableIPv6")}
@@ -127,7 +135,9 @@ def engine() -> FakeEngine:
     made = FakeEngine()
     made.known = NetworkRecords(cast(Any, Records()), (), IPv4Network("10.32.0.0/12"))
     ipam = cast(Any, SimpleNamespace(creating=None, covers=lambda subnet: False))
-    made.ours = IsolatedNetworkSync(cast(Any, made), cast(Any, Here()), made.known, ipam, "tulle")
+    here = cast(Any, Here())
+    needs = EngineNeeds(here, made.known, (), lambda record: None)
+    made.ours = IsolatedNetworkSync(cast(Any, made), here, made.known, ipam, "tulle", needs)
     return made
 
 
@@ -366,7 +376,7 @@ async def test_prune_removes_no_part_of_the_shared_network_that_a_stopped_contai
     engine.pruning = True
     engine.stopped = [ident] if needed else []
     await engine.request("DELETE", f"/networks/{ident}")
-    await engine.ours.restore_needed()
+    await engine.ours.synchronize()
     assert names(engine) == (["part"] if needed else [])
 
 
@@ -427,7 +437,9 @@ async def test_only_a_compose_file_takes_a_setting_back(
     assert network.internal != by_compose
     assert await engine.ours.synchronize() == by_compose
     assert len(here.all()) == 1 + by_compose, "a container of the earlier definition may be restarting"
-    monkeypatch.setattr(isolated_network_sync, "RESTART_TIME", 0)
+    monkeypatch.setattr(
+        grace_period, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + RESTART_TIME)
+    )
     await engine.ours.synchronize()
     assert here.all() == [network], "the earlier definition is removed when no host uses it"
 
@@ -443,7 +455,7 @@ async def test_a_network_that_others_use_returns_after_compose_down(
     await engine.ours.synchronize()
     (ident,) = engine.there
     if had_containers:
-        engine.known.joined.add(ident)
+        engine.ours.lifecycle.needs.add(engine.known.get(ident).network_id)
     await engine.request("DELETE", f"/networks/{ident}")
     await engine.ours.synchronize()
     assert names(engine) == (["shop"] if had_containers else [])
@@ -531,3 +543,41 @@ async def test_old_networks_that_use_up_dockers_subnets_are_reported(engine: Fak
         engine.address_pools = [{"Base": "10.200.0.0/16", "Size": 24}]
     await engine.ours.synchronize()
     assert engine.ours.problems() == []
+
+
+@pytest.mark.parametrize("other_host_is_first", [False, True])
+async def test_prunes_on_two_hosts_spare_a_needed_network(
+    engine: FakeEngine, other_host_is_first: bool
+) -> None:
+    """The other host has not heard of the container, or runs version 0.10."""
+    ident = engine.make("shop", "172.18.0.0/16")
+    network, other = await engine.ours.publish(ident), NetworkChannel(TWO)
+    other.remove(other.create(network, NOW), NOW, pruned=True)
+    (removal,) = other.encode_all("weave", NOW)
+    engine.stopped, engine.pruning = [ident], True
+    if other_host_is_first:
+        engine.ours.networks.channel.merge("weave", removal, TWO, True, NOW)
+    await engine.request("DELETE", f"/networks/{ident}")
+    engine.ours.networks.channel.merge("weave", removal, TWO, True, NOW)
+    await engine.ours.synchronize()
+    assert (names(engine), engine.ours.networks.all()) == (["shop"], [network])
+
+
+async def test_a_network_is_not_created_again_while_docker_is_removing_it(engine: FakeEngine) -> None:
+    ident = engine.make("shop", "172.18.0.0/16")
+    await engine.ours.publish(ident)
+    del engine.there[ident]
+    assert await engine.ours.synchronize()
+    assert names(engine) == []
+
+
+@pytest.mark.parametrize(("pool_size", "is_chosen"), [(None, True), (20, True), (24, False)])
+async def test_a_subnet_outside_of_dockers_pools_is_chosen_even_with_a_gateway(
+    engine: FakeEngine, pool_size: int | None, is_chosen: bool
+) -> None:
+    """Docker 29 lists a gateway for every subnet."""
+    engine.address_pools = [{"Base": "10.78.0.0/16", "Size": pool_size}] if pool_size else None
+    engine.ours.networks.create(Network(name="shop", subnet="10.78.1.0/24"))
+    engine.make("shop", "10.78.2.0/24")
+    await engine.ours.synchronize()
+    assert any("other settings (--subnet)" in str(problem) for problem in engine.ours.problems()) == is_chosen

@@ -1,0 +1,106 @@
+"""The problems of isolated networks, for ``status``."""
+
+from tulle.names.short_names import some_of
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.endpoints import Endpoints
+from tulle.networks.network import MAX_PREFIX_LENGTH
+from tulle.node.hosts import Hosts
+from tulle.node.node import Node
+from tulle.node.versions import Capability
+from tulle.problems import Code, Problem
+
+
+def without_smallest_subnets(hosts: Hosts) -> list[str]:
+    """The names of the hosts whose tulle is too old for ``MAX_PREFIX_LENGTH``."""
+    return [host.display_name for host in hosts.lacking(Capability.SMALLEST_SUBNETS) if host.version]
+
+
+class NetworkProblems:
+    def __init__(self, node: Node, channel: NetworkChannel, endpoints: Endpoints) -> None:
+        self._node, self._channel, self._endpoints = node, channel, endpoints
+
+    def all(self) -> list[Problem]:
+        """What keeps containers here and on other hosts from reaching each other, a line for each problem."""
+        return [
+            *self._used_twice(),
+            *self._created_twice(),
+            *self._changed_on_some_hosts(),
+            *self._too_small(),
+            *(
+                Problem(
+                    Code.NETWORKS_OVERLAP,
+                    f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet})"
+                    " overlap, so a host may be unable to start containers of both",
+                    "remove one, and create it with another --subnet",
+                )
+                for network, other in self._channel.overlaps()
+            ),
+        ]
+
+    def _used_twice(self) -> list[Problem]:
+        """Chosen addresses of isolated networks that a container on another host has, too."""
+        chosen = {
+            (network.name, address.ip): self._channel.hosts.holder(network, address.ip)
+            for network in self._endpoints.networks()
+            for endpoint in self._endpoints.on(network)
+            for address in endpoint.addresses
+            if address.ip not in network.shared_addresses
+        }
+        return [
+            Problem(
+                Code.ADDRESS_CONFLICT,
+                f"{address} on the network {name} belongs to a container here and to one on"
+                f" {self._node.mesh.label(holder)}",
+                "remove one of them, and create it with another address",
+            )
+            for (name, address), holder in sorted(chosen.items())
+            if holder is not None
+        ]
+
+    def _created_twice(self) -> list[Problem]:
+        """A line if containers here are on other networks than the containers of other hosts, but with the
+        same network names.
+        """
+        joined = {
+            network.id: network.name
+            for network in self._endpoints.networks()
+            if not self._channel.is_superseded(network)
+        }
+        apart = []
+        for name in sorted(set(joined.values())):
+            preferred = self._channel.find(name)
+            if preferred is not None and preferred.id not in joined and self._channel.hosts.users(preferred):
+                apart.append(name)
+        if not apart:
+            return []
+        return [
+            Problem(
+                Code.NETWORK_SPLIT,
+                f"containers here do not reach other hosts' containers on the network {', '.join(apart)},"
+                " which was created twice, for example during a partition.",
+                "Stop all its containers on this host for 10 seconds, and start them again",
+            )
+        ]
+
+    def _changed_on_some_hosts(self) -> list[Problem]:
+        """A line for each changed network whose earlier definition still has containers, on any host."""
+        label = self._node.mesh.label
+        return [
+            Problem(
+                Code.NETWORK_SPLIT,
+                f"the network {network.name} was changed, but containers on {', '.join(map(label, users))}"
+                " still use its earlier definition and do not reach the others",
+                "run `docker compose up -d --force-recreate` with the changed file there",
+            )
+            for network in self._channel.live.values()
+            if self._channel.is_superseded(network) and (users := self._channel.hosts.users(network))
+        ]
+
+    def _too_small(self) -> list[Problem]:
+        """An older host may have joined or returned after the network was created."""
+        networks = self._channel.live.values()
+        small = sorted(network.name for network in networks if network.range.prefixlen == MAX_PREFIX_LENGTH)
+        if not small or not (older := without_smallest_subnets(self._node.hosts)):
+            return []
+        facts = f"the /{MAX_PREFIX_LENGTH} network {some_of(small)} is missing on {some_of(older)}"
+        return [Problem(Code.SETTING_UNAPPLIED, facts, "upgrade tulle there, or use a larger subnet")]

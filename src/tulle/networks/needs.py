@@ -1,0 +1,114 @@
+"""Which hosts need each network, for running and for stopped containers.
+
+Each host advertises its needs (``host_advertisements``), but its notes disappear with its daemon while its
+containers keep running. So all hosts store the last needs of the others. These apply until the host returns,
+or no longer owns addresses: then it has left or was removed.
+"""
+
+import math
+from collections.abc import Iterable, Set
+
+import msgspec
+
+from tulle.events import Save
+from tulle.instant import Instant
+from tulle.mesh.peername import PeerName
+from tulle.networks.host_advertisements import HostAdvertisements
+from tulle.networks.lifecycle import Need, Removal, prevents
+from tulle.networks.network import Network
+
+KIND = "network-needs"
+
+NOTES_TIMEOUT = 5.0
+"""Seconds after which a host that has returned without notes is known to have none."""
+
+
+class HostNeeds(msgspec.Struct, frozen=True):
+    """The IDs of the networks on which a host has running containers, and only stopped containers."""
+
+    peer: PeerName
+    running: frozenset[str] = frozenset()
+    stopped: frozenset[str] = frozenset()
+
+
+def restored_needs(records: Iterable[tuple[str, str, bytes]]) -> list[HostNeeds]:
+    return [msgspec.json.decode(value, type=HostNeeds) for kind, _, value in records if kind == KIND]
+
+
+class NetworkNeeds:
+    """The needs of all hosts, including this one."""
+
+    def __init__(self, me: PeerName, hosts: HostAdvertisements, stored: Iterable[HostNeeds] = ()) -> None:
+        self._me, self._hosts = me, hosts
+        self._last = {needs.peer: needs for needs in stored}
+        self._connected: Set[PeerName] = frozenset()
+        self._owners: Set[PeerName] | None = None
+        self._awaited: dict[PeerName, float] = {}
+        """The deadlines for the notes of hosts that have returned."""
+        self._unsaved: list[Save] = []
+        self.changes = 0
+        """Increases whenever the stored needs change."""
+
+    def of(self, network: Network) -> dict[PeerName, Need]:
+        needs = dict.fromkeys(self._hosts.with_containers(network), Need.STOPPED)
+        needs |= dict.fromkeys(self._hosts.users(network), Need.RUNNING)
+        for peer, last in self._last.items():
+            is_absent = peer not in self._connected or peer in self._awaited
+            if is_absent and (network.id in last.running or network.id in last.stopped):
+                needs[peer] = Need.ABSENT
+        return needs
+
+    def preventing(self, network: Network, removal: Removal = Removal.BY_NAME) -> dict[PeerName, Need]:
+        """The needs because of which a network outlasts a removal."""
+        return {peer: need for peer, need in self.of(network).items() if prevents(need, removal)}
+
+    def running(self, network: Network) -> set[PeerName]:
+        """The hosts with running containers on a network, now or when they were last connected."""
+        remembered = (peer for peer, last in self._last.items() if network.id in last.running)
+        return {*self._hosts.users(network), *remembered}
+
+    # -- calls of the node
+
+    def update(self, connected: Set[PeerName], owners: Set[PeerName], now: Instant) -> list[Save]:
+        """Follow the notes and the hosts, and return the changed records. ``owners``: of the IPAM ring.
+
+        Both sets must be the same objects until they change.
+        """
+        changed = self._hosts.changed_needs()
+        if connected is not self._connected or owners is not self._owners:
+            changed |= connected - self._connected
+            self._connected, self._owners = connected, owners
+            for peer in self._last.keys() - connected - owners:
+                self._remember(HostNeeds(peer))
+            self._awaited = {peer: deadline for peer, deadline in self._awaited.items() if peer in connected}
+        for peer in sorted((changed & connected) - {self._me}):
+            if self._hosts.has_notes(peer):
+                self._read_notes(peer)
+            elif peer in self._last:
+                self._awaited[peer] = now.mono + NOTES_TIMEOUT
+        unsaved, self._unsaved = self._unsaved, []
+        return unsaved
+
+    def tick(self, now: Instant) -> None:
+        for peer in [peer for peer, deadline in self._awaited.items() if deadline <= now.mono]:
+            self._read_notes(peer)
+
+    def next_deadline(self) -> float:
+        return min(self._awaited.values(), default=math.inf)
+
+    def _read_notes(self, peer: PeerName) -> None:
+        self.changes += self._awaited.pop(peer, None) is not None
+        running, with_containers = self._hosts.networks_of(peer)
+        self._remember(HostNeeds(peer, running, with_containers - running))
+
+    def _remember(self, needs: HostNeeds) -> None:
+        nothing = HostNeeds(needs.peer)
+        if needs == self._last.get(needs.peer, nothing):
+            return
+        self.changes += 1
+        if needs == nothing:
+            del self._last[needs.peer]
+            self._unsaved.append(Save(KIND, str(needs.peer), None))
+        else:
+            self._last[needs.peer] = needs
+            self._unsaved.append(Save(KIND, str(needs.peer), msgspec.json.encode(needs, order="sorted")))

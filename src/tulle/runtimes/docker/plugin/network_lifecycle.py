@@ -1,0 +1,97 @@
+"""Applies ``networks.lifecycle`` to a Docker engine: removes and restores networks on all hosts.
+
+Hosts decide without asking each other, so a removal can cross a new need. The host with that need then
+restores the network: ``NetworkChannel`` for running containers, and this module for stopped containers.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+
+from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
+from tulle.networks.lifecycle import Outcome, Removal, outcome
+from tulle.networks.network import Network
+from tulle.runtimes.docker.client import DockerClient, Summary
+from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
+from tulle.runtimes.docker.plugin.grace_period import GracePeriod
+from tulle.runtimes.docker.plugin.network_definitions import compose_project
+from tulle.runtimes.docker.plugin.network_records import NetworkRecords
+
+log = logging.getLogger(__name__)
+
+
+class NetworkLifecycle:
+    """``name_here`` returns the name of a network in this engine."""
+
+    def __init__(
+        self,
+        engine: DockerClient,
+        networks: IsolatedNetworks,
+        records: NetworkRecords,
+        needs: EngineNeeds,
+        name_here: Callable[[Network], str],
+    ) -> None:
+        self._engine, self._networks, self._records = engine, networks, records
+        self.needs = needs
+        self._name_here = name_here
+        self._listing = asyncio.Lock()
+        self._unneeded = GracePeriod(RESTART_TIME)
+
+    async def read_needs(self) -> Sequence[Summary]:
+        """Update this host's needs, and restore the pruned networks among them. Returns all containers."""
+        async with self._listing:  # an older list must not replace a newer one
+            containers = await self._engine.containers()
+        channel = self._networks.channel
+        needed_before = filter(None, map(channel.live_or_pruned, self.needs.needed))
+        candidates = *needed_before, *filter(channel.owns_name, channel.live.values())
+        self.needs.update(containers, {self._name_here(network): network.id for network in candidates})
+        for network_id in self.needs.needed - channel.live.keys():
+            self._networks.restore(network_id)
+        return containers
+
+    async def copy_removed(self, network_id: str, is_pruned: bool) -> None:
+        """A user has removed the engine's copy of a network. Raises UserError if the engine fails."""
+        containers, channel = await self.read_needs(), self._networks.channel
+        network = channel.live.get(network_id)
+        if network is None:
+            return
+        removal = Removal.PRUNE if is_pruned else self._removal_by_name(network, containers)
+        if not is_pruned:
+            self.needs.forget_if_vacated(network_id)
+        match outcome(removal, channel.needs.of(network).values()):
+            case Outcome.REMOVED:
+                self._networks.remove(network, is_pruned)
+            case Outcome.KEPT:
+                log.info("Docker here has removed the network %s, which is needed and returns", network.name)
+            case Outcome.REMOVED_HERE:
+                log.info("Docker here has removed the network %s, which other hosts keep", network.name)
+                self._records.set_removed_here(network.id)
+                if network.engine == self._networks.own_name:
+                    # If a script creates it again with the same subnet, it need not be replaced.
+                    self._networks.allow_reuse(network.range)
+
+    def _removal_by_name(self, network: Network, containers: Sequence[Summary]) -> Removal:
+        """``down`` has removed the project's containers before its network.
+
+        When ``up`` replaces a changed network, the containers still exist, or this host has had none.
+        """
+        project = compose_project(network.labels)
+        is_down = all(compose_project(container.labels) != project for container in containers)
+        if project and is_down and self.needs.had_containers(network.id):
+            return Removal.COMPOSE_DOWN
+        return Removal.BY_NAME
+
+    def remove_shadowed(self) -> bool:
+        """Remove the networks that have lost their name to another, once no host needs them.
+
+        Returns whether one has to wait, because its last container may be restarting.
+        """
+        channel, here = self._networks.channel, {record.network_id for record in self._records.all()}
+        shadowed = channel.shadowed()
+        superseded = {network.id for network in shadowed if channel.is_superseded(network)}
+        expired = self._unneeded.expired(superseded)
+        for network in shadowed:
+            is_replaced_here = network.engine == self._networks.own_name and network.id not in here
+            if network.id in expired or (is_replaced_here and network.id not in superseded):
+                self._networks.remove(network)
+        return superseded != expired

@@ -1,0 +1,93 @@
+"""A network outlasts its removal while a host needs it, even an absent host."""
+
+import pytest
+
+from tulle.errors import UserError
+from tulle.instant import Instant
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.host_advertisements import Fact, has_containers_on, has_route, uses_network
+from tulle.networks.lifecycle import Need, Outcome, Removal, outcome
+from tulle.networks.needs import NOTES_TIMEOUT, restored_needs
+from tulle.networks.network import Network
+
+from .test_channel import NOW, ONE, TWO, exchange, hosts
+
+SHOP = Network(name="shop", subnet="10.9.0.0/24")
+RUNNING, STOPPED = uses_network(SHOP), has_containers_on(SHOP.id)
+ALONE, BOTH = frozenset({ONE}), frozenset({ONE, TWO})
+
+
+def with_absent_host(fact: Fact, restarts: bool = False) -> NetworkChannel:
+    """The first host, after the second has told this and stopped."""
+    one, two = hosts()
+    one.create(SHOP, NOW)
+    two.tell("db", None, [fact])
+    exchange(one, two)
+    records = [(save.kind, save.key, save.value or b"") for save in one.needs.update(BOTH, BOTH, NOW)]
+    one.hosts.peers_gone([TWO])
+    if restarts:
+        one = NetworkChannel(ONE, filter(None, one.collect().values()), needs=restored_needs(records))
+    assert one.needs.update(ALONE, BOTH, NOW) == []
+    return one
+
+
+@pytest.mark.parametrize(
+    ("needs", "by_name", "down", "prune"),
+    [
+        ([], "REMOVED", "REMOVED", "REMOVED"),
+        ([Need.STOPPED], "REMOVED", "REMOVED", "KEPT"),
+        ([Need.STOPPED, Need.RUNNING], "REMOVED_HERE", "KEPT", "KEPT"),
+        ([Need.ABSENT], "REMOVED_HERE", "KEPT", "KEPT"),
+    ],
+)
+def test_the_documented_effects(needs: list[Need], by_name: str, down: str, prune: str) -> None:
+    assert [outcome(removal, needs) for removal in Removal] == [
+        Outcome[name] for name in (by_name, down, prune)
+    ]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("fact", [RUNNING, STOPPED])
+def test_an_absent_host_needs_its_networks_until_it_is_removed(fact: Fact, restarts: bool) -> None:
+    one = with_absent_host(fact, restarts)
+    with pytest.raises(UserError, match="in use on 1 host"):
+        one.remove(SHOP, NOW)
+    assert [save.value for save in one.needs.update(ALONE, ALONE, NOW)] == [None]
+    one.remove(SHOP, NOW)
+    assert not one.live
+
+
+@pytest.mark.parametrize("has_notes", [False, True])
+def test_a_host_that_returns_without_containers_needs_nothing(has_notes: bool) -> None:
+    one, (_, two) = with_absent_host(RUNNING), hosts()
+    one.needs.update(BOTH, BOTH, NOW)
+    assert one.needs.of(SHOP) == {TWO: Need.ABSENT}, "its notes follow the connection"
+    if has_notes:
+        two.tell("routes", None, [has_route(SHOP.range)])
+        exchange(one, two)
+    else:
+        one.needs.tick(Instant(NOW.mono + NOTES_TIMEOUT, NOW.wall))
+    assert [save.value for save in one.needs.update(BOTH, BOTH, NOW)] == [None]
+    assert one.needs.of(SHOP) == {}
+
+
+def test_an_absent_host_stays_on_its_own_definition_of_a_changed_network() -> None:
+    one = with_absent_host(RUNNING)
+    changed = one.create(Network(name="shop", subnet=SHOP.subnet, engine="1", generation=1), NOW)
+    assert one.foreign_hosts(changed) == {TWO}
+    assert one.shadowed() == []
+
+
+def test_an_unused_earlier_definition_is_removed_with_its_successor() -> None:
+    (one,) = hosts(1)
+    one.create(SHOP, NOW)
+    one.remove(one.create(Network(name="shop", subnet=SHOP.subnet, engine="1", generation=1), NOW), NOW)
+    assert not one.live
+
+
+def test_a_pruned_network_is_not_restored_beside_a_new_one_of_its_name() -> None:
+    (one,) = hosts(1)
+    one.remove(one.create(SHOP, NOW), NOW, pruned=True)
+    new = one.create(Network(name="shop", subnet="10.8.0.0/24"), NOW)
+    one.restore(SHOP.id)
+    assert list(one.live) == [new.id]
