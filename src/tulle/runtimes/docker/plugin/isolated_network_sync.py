@@ -273,7 +273,7 @@ class IsolatedNetworkSync:
         copies = (record for record in self._records.all() if record.network_id == network.id)
         return (
             self.networks.channel.owns_name(network)
-            and network.id not in self._records.removed_here
+            and network.id not in self.lifecycle.withheld()
             and all(copy.ident in self._listed for copy in copies)
         )
 
@@ -311,6 +311,7 @@ class IsolatedNetworkSync:
 
     async def _create(self, network: Network) -> None:
         wanted = creation_request(network, self.name_here(network), self._driver, uses_ipv6())
+        self.networks.end_reuse(network.range)
         self._ipam.creating = network
         try:
             await self._request(network.name, wanted)

@@ -6,6 +6,7 @@ restores the network: ``NetworkChannel`` for running containers, and this module
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 
 from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
@@ -18,6 +19,9 @@ from tulle.runtimes.docker.plugin.network_definitions import compose_project
 from tulle.runtimes.docker.plugin.network_records import NetworkRecords
 
 log = logging.getLogger(__name__)
+
+REPLACEMENT_TIME = 3.0
+"""Seconds in which `docker compose up` creates a changed network, after it has removed the earlier one."""
 
 
 class NetworkLifecycle:
@@ -36,6 +40,7 @@ class NetworkLifecycle:
         self._name_here = name_here
         self._listing = asyncio.Lock()
         self._unneeded = GracePeriod(RESTART_TIME)
+        self._returns_at: dict[str, float] = {}
 
     async def read_needs(self) -> Sequence[Summary]:
         """Update this host's needs, and restore the pruned networks among them. Returns all containers."""
@@ -55,7 +60,8 @@ class NetworkLifecycle:
         network = channel.live.get(network_id)
         if network is None:
             return
-        removal = Removal.PRUNE if is_pruned else self._removal_by_name(network, containers)
+        removal = Removal.PRUNE if is_pruned else _removal_by_name(network, containers)
+        had_containers = self.needs.had_containers(network_id)
         if not is_pruned:
             self.needs.forget_if_vacated(network_id)
         match outcome(removal, channel.needs.of(network).values()):
@@ -63,23 +69,24 @@ class NetworkLifecycle:
                 self._networks.remove(network, is_pruned)
             case Outcome.KEPT:
                 log.info("Docker here has removed the network %s, which is needed and returns", network.name)
+                if removal is Removal.COMPOSE_DOWN and not had_containers:  # `up` looks the same then
+                    self._returns_at[network_id] = time.monotonic() + REPLACEMENT_TIME
+                    self._expect_creation(network)
             case Outcome.REMOVED_HERE:
                 log.info("Docker here has removed the network %s, which other hosts keep", network.name)
                 self._records.set_removed_here(network.id)
-                if network.engine == self._networks.own_name:
-                    # If a script creates it again with the same subnet, it need not be replaced.
-                    self._networks.allow_reuse(network.range)
+                self._expect_creation(network)
 
-    def _removal_by_name(self, network: Network, containers: Sequence[Summary]) -> Removal:
-        """``down`` has removed the project's containers before its network.
+    def _expect_creation(self, network: Network) -> None:
+        """If the first engine creates the network again with the same subnet, it need not be replaced."""
+        if network.engine == self._networks.own_name:
+            self._networks.allow_reuse(network.range)
 
-        When ``up`` replaces a changed network, the containers still exist, or this host has had none.
-        """
-        project = compose_project(network.labels)
-        is_down = all(compose_project(container.labels) != project for container in containers)
-        if project and is_down and self.needs.had_containers(network.id):
-            return Removal.COMPOSE_DOWN
-        return Removal.BY_NAME
+    def withheld(self) -> set[str]:
+        """The IDs of existing networks that the engine must not get now."""
+        now = time.monotonic()
+        self._returns_at = {network_id: due for network_id, due in self._returns_at.items() if due > now}
+        return self._records.removed_here.union(self._returns_at)
 
     def remove_shadowed(self) -> bool:
         """Remove the networks that have lost their name to another, once no host needs them.
@@ -95,3 +102,11 @@ class NetworkLifecycle:
             if network.id in expired or (is_replaced_here and network.id not in superseded):
                 self._networks.remove(network)
         return superseded != expired
+
+
+def _removal_by_name(network: Network, containers: Sequence[Summary]) -> Removal:
+    """``down`` removes a project's containers before its networks. ``up`` keeps them to replace a network."""
+    project = compose_project(network.labels)
+    if project and all(compose_project(container.labels) != project for container in containers):
+        return Removal.COMPOSE_DOWN
+    return Removal.BY_NAME

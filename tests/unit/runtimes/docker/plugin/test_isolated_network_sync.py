@@ -21,7 +21,7 @@ from tulle.networks.host_advertisements import has_containers_on, has_legacy_nam
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
-from tulle.runtimes.docker.plugin import grace_period, isolated_network_sync
+from tulle.runtimes.docker.plugin import grace_period, isolated_network_sync, network_lifecycle
 from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
@@ -446,9 +446,9 @@ async def test_only_a_compose_file_takes_a_setting_back(
 
 @pytest.mark.parametrize("had_containers", [False, True])
 async def test_a_network_that_others_use_returns_after_compose_down(
-    engine: FakeEngine, had_containers: bool
+    engine: FakeEngine, had_containers: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without containers, it is ``up`` that removes the network, to create it with other settings."""
+    """Without containers, it may be ``up`` that removes the network, to create it with other settings."""
     use_elsewhere(
         engine, engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
     )
@@ -459,6 +459,9 @@ async def test_a_network_that_others_use_returns_after_compose_down(
     await engine.request("DELETE", f"/networks/{ident}")
     await engine.ours.synchronize()
     assert names(engine) == (["shop"] if had_containers else [])
+    monkeypatch.setattr(network_lifecycle, "time", SimpleNamespace(monotonic=lambda: float("inf")))
+    await engine.ours.synchronize()
+    assert names(engine) == ["shop"]
 
 
 async def test_a_new_network_is_replaced_even_if_the_one_before_had_containers(engine: FakeEngine) -> None:
