@@ -54,7 +54,8 @@ class PublishedPortsController:
         if not isinstance(client, IPv4Address) or self._published.is_gateway_of(client):
             return ""
         zones = {target.zone for target in service.targets}
-        subnets = (network.range for zone, network in self._planner.isolated().items() if zone in zones)
+        networks = self._planner.isolated()
+        subnets = (network.range for zone in sorted(zones) for network in networks.get(zone, ()))
         return next((str(subnet) for subnet in subnets if client in subnet), "")
 
     def changed(self) -> None:

@@ -50,6 +50,9 @@ class PublishedPorts(Feature):
         self._core.runner.spawn(self._older_hosts.check.run())
         self._core.runner.spawn(self._unowned.check.run())
 
+    def networks_changed(self) -> None:
+        self.controller.changed()
+
     def shared_state_changed(self) -> None:
         self._projects.follow_settings()
         self._labels.follow_replicas()

@@ -18,6 +18,7 @@ from tulle.features.published_ports.port_status import (
 )
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.mesh.peername import PeerName
+from tulle.names.directory import Directory
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node
@@ -83,7 +84,9 @@ class PortPlanner:
         }
         networks = self.isolated() if found or index.running else {}
         numbering = [
-            (network.range, self._networks.mac(network, network.range[0])) for network in networks.values()
+            (network.id, self._networks.mac(network, network.range[0]), self._users(network, namesakes))
+            for namesakes in networks.values()
+            for network in namesakes
         ]
         context = taken, rivals, numbering, self.waits(), self._shares_gateways()
         if context != self._planned_for:
@@ -105,7 +108,7 @@ class PortPlanner:
             is_lost = status is not None and bool(status.problem and status.service.targets)
             keeps_connections = not is_lost and parts_outside(port, closed)
             draining = frozenset(running - open_parts.get(port, frozenset()) if keeps_connections else ())
-            neighbours = self._neighbours(draining.union(*open_parts.values()), networks)
+            neighbours = self._neighbours(draining.union(*open_parts.values()), networks, index.directory)
             self._plans[port] = Plan(status, open_parts, draining, neighbours)
         return self._plans
 
@@ -124,17 +127,19 @@ class PortPlanner:
         self.served -= addresses
         self._ipv4_only -= addresses
 
-    def isolated(self) -> dict[str, Network]:
-        """The isolated networks, by their label in DNS."""
-        networks = self._node.networks
-        return {
-            zone_of(network.name): network
-            for network in (networks.live.values() if networks is not None else ())
-        }
+    def isolated(self) -> dict[str, list[Network]]:
+        """The isolated networks, by their label in DNS. The definitions of a changed network share one."""
+        by_zone: dict[str, list[Network]] = {}
+        for network in self._node.networks.live.values() if self._node.networks is not None else ():
+            by_zone.setdefault(zone_of(network.name), []).append(network)
+        return by_zone
 
     def zones(self) -> dict[str, bool]:
-        """Whether each isolated network is internal, by its label in DNS."""
-        return {zone: network.internal for zone, network in self.isolated().items()}
+        """Whether any network with each label in DNS is internal."""
+        return {
+            zone: any(network.internal for network in namesakes)
+            for zone, namesakes in self.isolated().items()
+        }
 
     def _current_index(self) -> BackendIndex | None:
         """None without DNS. Discards the plans that are outdated."""
@@ -184,14 +189,21 @@ class PortPlanner:
         return self._able.get(host, host not in mesh.peers())
 
     def _neighbours(
-        self, targets: Collection[Backend], networks: Mapping[str, Network]
+        self, targets: Collection[Backend], networks: Mapping[str, list[Network]], directory: Directory
     ) -> dict[IPv4Address, str]:
         """The MAC addresses of the containers on isolated networks, which answer only their own network."""
-        return {
-            address: self._networks.mac(networks[zone], address)
-            for address, _, zone, _ in sorted(targets)
-            if zone in networks and address in networks[zone].range
-        }
+        neighbours = {}
+        for address, _, zone, _ in sorted(targets):
+            possible = [network for network in networks.get(zone, ()) if address in network.range]
+            hosts = {key.origin for key in directory.at(int(address))}
+            used = [network for network in possible if hosts & self._users(network, possible)]
+            if possible:
+                neighbours[address] = self._networks.mac((used or possible)[0], address)
+        return neighbours
+
+    def _users(self, network: Network, namesakes: Collection[Network]) -> set[PeerName]:
+        """DNS records have no network ID, so among several networks of one name, the host tells."""
+        return self._networks.channel.needs.running(network) if len(namesakes) > 1 else set()
 
     def _unserved(self, port: Port, service: Service) -> Cause | None:
         if self.waits() and not self._published.has_adopted(port):

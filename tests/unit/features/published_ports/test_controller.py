@@ -1,7 +1,7 @@
 """What a host makes of the ports that all hosts publish."""
 
 from collections.abc import Mapping
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,6 +17,10 @@ from tulle.host.firewall.published_ports import BackendsByPort
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
+from tulle.networks.channel import Entry as NetworkEntry
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.host_advertisements import uses_network
+from tulle.networks.network import Network
 from tulle.problems import Code
 from tulle.resources.channel import SettingsChannel
 from tulle.resources.published_ports import MAX_BACKENDS, Backend, Port
@@ -31,7 +35,7 @@ class Host:
         directory = Directory(DOMAIN)
         for name in names:
             directory.add(Entry(Key(f"{name}.{DOMAIN}", HERE, "web", int(ADDRESS)), 0, 0))
-        shop = SimpleNamespace(name="shop", internal=False, range=IPv4Network("10.5.0.0/24"))
+        shop = Network(name="shop", subnet="10.5.0.0/24")
         self.node = SimpleNamespace(
             names=SimpleNamespace(
                 directory=directory, domain=DOMAIN, is_learning=False, generation=0, has_ipv6=lambda _: True
@@ -118,3 +122,18 @@ async def test_backends_beyond_the_limit_are_reported() -> None:
         host.node.names.directory.add(Entry(key, 0, 0))
     await host.publishing.update()
     assert "(1001, limit 1000)" in provoked(Code.LIMIT_REACHED, host.listing.problems())
+
+
+@pytest.mark.parametrize("subnet", ["10.5.0.0/24", "10.5.0.0/16"])
+async def test_a_backend_is_on_the_definition_of_a_changed_network_that_its_host_uses(subnet: str) -> None:
+    host: Any = Host("_8080-80._tcp.web.shop")
+    definitions = (
+        Network(name="shop", subnet="10.5.0.0/24"),
+        Network(name="shop", subnet=subnet, generation=1),
+    )
+    host.channel = NetworkChannel(HERE, [NetworkEntry(network.body, 1) for network in definitions])
+    host.node.networks, host.mac = host.channel, lambda network, address: network.id
+    for network in definitions:
+        host.channel.tell("web", network, [uses_network(network)])
+        await host.publishing.update()
+        assert host.neighbours == {ADDRESS: network.id}
