@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-operations test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock audit clean
 
 help: ## this text
@@ -121,6 +121,13 @@ test-faults: ## random faults on a partial mesh of seven daemons for an hour, MI
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
 	  $(if $(MESH),--mesh $(MESH)) $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)')
+
+test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1; or HISTORY=FILE; or BUGS=all (as root)
+	@scripts/setup test
+	@scripts/docker-compose >/dev/null
+	@engine=$$(scripts/docker-engine sid); PATH="$$engine:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m \
+	  $(if $(BUGS),operations.planted_bugs $(BUGS),operations --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
+	  $(if $(SEED),--seed $(SEED)) $(if $(HISTORY),--replay '$(HISTORY)'))
 
 test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
 	@scripts/setup test

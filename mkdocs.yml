@@ -92,6 +92,7 @@ nav:
       - Formats: dev/formats.md
       - Promises and invariants: dev/promises.md
       - Simulate a cluster: dev/simulate.md
+      - Random operations: dev/operations.md
       - Kernel tests: dev/kernels.md
       - Releasing: dev/releasing.md
 hooks:

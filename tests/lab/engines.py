@@ -107,7 +107,7 @@ class EngineHost(Host):
         lines += [line for directory in shadowed for line in self._shadow(directory)]
         for place in self.places:
             private = self.private(place)
-            private.mkdir(parents=True)
+            private.mkdir(parents=True, exist_ok=True)
             lines.append(f"mount --bind -o X-mount.mkdir {private} {place}")
         lines += [f"mount --bind {other} {place}" for place, other in self.mounts().items()]
         script = "\n".join(["set -e", *lines, f"hostname {self.short}", "echo made", "exec sleep infinity"])

@@ -1,0 +1,104 @@
+"""What Docker has reported so far, and what the operators have removed. Nothing here comes from tulle."""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator
+
+from operations.cluster import Cluster
+from operations.containers import Container, Endpoint, Network, split_networks
+from operations.workloads import HOSTS
+
+Checks = Iterator[tuple[str, Callable[[], Awaitable[str]]]]
+"""By title, which begins with the kind. A check returns what is wrong now, and is then repeated. It raises
+a ``Finding`` for what must never happen."""
+
+
+class Model:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.containers: list[Container] = []
+        self.by_id: dict[str, Container] = {}
+        self.past_names: defaultdict[str, set[str]] = defaultdict(set)
+        """By container ID."""
+        self.past_endpoints: set[tuple[Network, Endpoint]] = set()
+        self.removed_networks: set[tuple[str, str]] = set()
+        """Hosts, and the networks that ``network rm`` has taken from them."""
+        self.orphans: set[str] = set()
+        """The IDs of stopped containers whose network an operator has removed."""
+        self.created_apart: set[str] = set()
+        """The networks that hosts may have created without knowing of each other."""
+        self._established_networks: set[str] = set()
+
+    @property
+    def connected(self) -> list[Container]:
+        return [container for container in self.containers if container.endpoints]
+
+    def refresh(self) -> bool:
+        """Whether Docker reports any change."""
+        before, self.containers = self.containers, self.cluster.containers()
+        for container in self.containers:
+            self.by_id[container.id] = container
+            self.past_names[container.id].update(
+                {container.service}, *map(container.names_on, container.endpoints)
+            )
+            self.past_endpoints.update(container.endpoints.items())
+        if self.cluster.has_fault:
+            self.created_apart |= set().union(*map(self.cluster.networks, HOSTS)) - self._established_networks
+        return before != self.containers
+
+    def note_command(self, command: str) -> None:
+        match command.split():
+            case [host, "docker" | "tulle", "network", "rm", network]:
+                self.removed_networks.add((host, network))
+                self._established_networks.discard(network)
+                self._note_orphans({network}, HOSTS)
+            case [host, "compose", project, _, "down"]:
+                self._note_orphans({f"{project}_default", f"{project}_back"}, (host,))
+
+    def _note_orphans(self, networks: set[str], hosts: tuple[str, ...]) -> None:
+        for container in self.containers:
+            if (
+                not container.pid
+                and container.host in hosts
+                and networks & set(container.configured_networks)
+            ):
+                self.orphans.add(container.id)
+
+    def note_agreement(self) -> None:
+        """All checks have passed, so the exceptions for past faults and removals end."""
+        if self.cluster.has_fault:
+            return
+        self._established_networks = {network.name for user in self.connected for network in user.endpoints}
+        self.created_apart &= {network for user in self.containers for network in user.configured_networks}
+        self.removed_networks = {
+            (host, network)
+            for host, network in self.removed_networks
+            if network not in self.cluster.networks(host)
+        }
+
+    def changing_networks(self) -> set[str]:
+        """The networks of Compose files that some hosts have not applied yet."""
+        revisions = defaultdict(set)
+        for container in self.containers:
+            revisions[container.project].add(container.network_revision)
+        return {f"{project}_default" for project, found in revisions.items() if len(found) > 1}
+
+    def unexplained_splits(self) -> set[str]:
+        return split_networks(self.containers) - self.created_apart - self.changing_networks()
+
+    def visible_from(self, host: str) -> list[Container]:
+        return [other for other in self.connected if self.cluster.are_connected(host, other.host)]
+
+    def absent_from(self, host: str) -> list[Container]:
+        """The present and former containers about which a host may have outdated records."""
+        return [other for other in self.by_id.values() if not self.cluster.are_connected(host, other.host)]
+
+    def serving(self, replicas: list[Container]) -> list[list[Container]]:
+        """The replicas that get new clients. There are alternatives only where the manual leaves it open."""
+        undrained = [replica for replica in replicas if replica.host not in self.cluster.drained]
+        if best := [replica for replica in undrained if replica.is_ready]:
+            return [best]
+        ready = [replica for replica in replicas if replica.is_ready]
+        return [ready] if ready else [replicas, undrained or replicas]
+
+    def describe(self, container_id: str) -> str:
+        return str(self.by_id.get(container_id, container_id or "nobody"))

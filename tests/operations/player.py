@@ -1,0 +1,148 @@
+"""Plays the steps of a history, and checks everything after each."""
+
+import asyncio
+import itertools
+import re
+import subprocess
+import time
+from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+from lab import CommandFailed, Lab
+from lab.wait import SLOWNESS
+from operations import host_checks, name_checks, traffic_checks
+from operations.cluster import Cluster
+from operations.history import CONCURRENTLY, THEN, Finding
+from operations.leaks import Leaks
+from operations.model import Checks, Model
+from operations.open_connections import OpenConnections
+from operations.workloads import HOSTS, SHARED_NETWORK
+
+_PATIENCE, _PATIENCE_AFTER_FAULT = 20 * SLOWNESS, 60 * SLOWNESS
+_MAX_ATTEMPTS, _MAX_CONCURRENT_CHECKS, _MAX_LISTED = 4, 100, 8
+
+_FAULT = re.compile(r"(h\d) (daemon|engine|reboot|partition|heal)\b")
+_OPERATOR_ERROR = re.compile(
+    r"network with name \S+ already exists|is already in use by container|has active endpoints"
+    r"|is (already |not )?paused|paused container|[Cc]ontainer \S+ is not running|No such container"
+    r"|is not connected to|no container (found|to start)"
+)
+"""Docker says the same about a bridge."""
+_REPEAT = re.compile(r"network (\S+ )?not found|[Nn]o such network|try again")
+"""The manual says to repeat a command that meets a network which is being replaced."""
+
+
+class Player:
+    def __init__(self, lab: Lab, variants: Collection[str]) -> None:
+        self.cluster = Cluster(lab, variants)
+        self.model = Model(self.cluster)
+        self.played: list[str] = []
+        self._leaks = Leaks(self.model)
+        self._connections = OpenConnections(self.model)
+        lab.at_end(self._connections.close)
+
+    def play(self, steps: Iterable[str]) -> None:
+        """Raises the first Finding, because later ones would be its consequences."""
+        for step in steps:
+            self.played.append(step)
+            self._play_step(step)
+        for step in self.cluster.repairs():
+            self._play_step(step)
+        self._remove_everything()
+        asyncio.run(self._converge(self._leaks.checks, _PATIENCE))
+        self._check_logs()
+
+    def _play_step(self, step: str) -> None:
+        print(time.strftime("%T"), step, flush=True)
+        faults = _FAULT.findall(step)
+        for host, fault in faults:
+            if self.cluster.has_fault and step not in self.cluster.repairs():
+                self._connections.close()  # a kernel path is not restored without both daemons
+            elif fault == "reboot":
+                self._connections.close(host)
+        impaired = self.cluster.without_daemon | {host for host, _ in faults}
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(partial(self._execute, impaired), step.split(CONCURRENTLY)))
+        asyncio.run(self._converge(self._checks, _PATIENCE_AFTER_FAULT if faults else _PATIENCE))
+        self._check_logs()
+        self.model.note_agreement()
+        if not self.cluster.has_fault:
+            self.cluster.lab.wait_connected(self.cluster.lab.hosts)
+            asyncio.run(self._connections.open_missing())
+
+    def _execute(self, impaired: set[str], sequence: str) -> None:
+        for command in sequence.split(THEN):
+            self.model.note_command(command)
+            if error := self._error_of(command):
+                print(f"    {command}: {error}", flush=True)
+                if command.split()[0] not in impaired and not self._is_expected(command, error):
+                    raise Finding("command", f"{command}: {error}")
+
+    def _error_of(self, command: str, attempt: int = 1) -> str:
+        try:
+            self.cluster.execute(command)
+        except subprocess.TimeoutExpired:
+            raise Finding("hang", command) from None
+        except CommandFailed as failure:
+            error = " ".join(failure.stderr.split()) or f"exit status {failure.returncode}"
+            if attempt == _MAX_ATTEMPTS or not _REPEAT.search(error):
+                return error
+            print(f"    repeating after: {error}", flush=True)
+            time.sleep(attempt)
+            if created := re.match(r"(h\d) docker run .*--name (\S+)", command):
+                self.cluster.engines[created[1]].docker("rm", created[2], check=False)
+            return self._error_of(command, attempt + 1)
+        return ""
+
+    def _is_expected(self, command: str, error: str) -> bool:
+        host, *words = command.split()
+        missing = re.search(r"network (\S+) not found", error)
+        if missing and missing[1] in words:  # whether the host should have it is a check of its own
+            return missing[1] not in self.cluster.networks(host)
+        if "--ip" in words and self.cluster.has_fault:  # an absent host may own the address
+            return True
+        return bool(_OPERATOR_ERROR.search(error))
+
+    def _checks(self) -> Checks:
+        yield from self._connections.checks()
+        for module in (host_checks, name_checks, traffic_checks):
+            yield from module.checks(self.model)
+
+    async def _converge(self, list_checks: Callable[[], Checks], seconds: float) -> None:
+        """Repeat the failed checks, and all of them whenever Docker reports a change."""
+        deadline, slots = time.monotonic() + seconds, asyncio.Semaphore(_MAX_CONCURRENT_CHECKS)
+
+        async def run(title: str) -> str:
+            async with slots:
+                return await checks[title]()
+
+        self.model.refresh()
+        checks = dict(list_checks())
+        while checks:
+            is_last_round = time.monotonic() > deadline
+            results = await asyncio.gather(*map(run, checks))
+            failures = {title: result for title, result in zip(checks, results, strict=True) if result}
+            if failures and is_last_round:
+                lines = (f"\n  {title}: {result}" for title, result in failures.items())
+                listed = "".join(itertools.islice(lines, _MAX_LISTED))
+                raise Finding(next(iter(failures)).split()[0], f"{len(failures)} checks fail{listed}")
+            if failures:
+                await asyncio.sleep(0.3)
+            checks = (
+                dict(list_checks()) if self.model.refresh() else {title: checks[title] for title in failures}
+            )
+
+    def _check_logs(self) -> None:
+        for host in self.cluster.lab.hosts:
+            if error := re.search(r".*(Traceback|internal error).*(\n.*){0,30}", host.log.read_text()):
+                raise Finding("log", f"{host.short}: {error[0]}")
+
+    def _remove_everything(self) -> None:
+        removals = [f"{container.host} docker rm -f {container.name}" for container in self.model.containers]
+        if removals:
+            self._play_step(CONCURRENTLY.join(removals))
+        for host in HOSTS:
+            networks = sorted(self.cluster.networks(host) - {SHARED_NETWORK})
+            if networks:
+                self._play_step(THEN.join(f"{host} docker network rm {network}" for network in networks))
