@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-operations test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-compose-files test-nomad test-install test-lowest test-kernels test-faults test-operations test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock audit clean
 
 help: ## this text
@@ -77,6 +77,11 @@ test-compose: ## a project on two hosts with the current Docker Compose and engi
 	@scripts/setup test
 	@scripts/docker-compose >/dev/null
 	@PYTEST_ADDOPTS="-m 'not long'" TESTS=tests/compose scripts/test-docker sid
+
+test-compose-files: ## compare the Compose files below DIR= with Docker's bridge, on one host and on two; LIMIT=150 RESULTS=file.json (as root)
+	@scripts/setup test
+	@engine=$$(scripts/docker-engine sid); PATH="$$engine:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m compose_files \
+	  '$(or $(DIR),$(error specify a directory of Compose files with DIR=))' $(if $(LIMIT),--limit $(LIMIT)) $(if $(RESULTS),--results '$(RESULTS)')
 
 test-nomad: ## jobs of a real Nomad on its bridge and on tulle; needs Nomad or micromamba (as root)
 	@scripts/setup test
