@@ -2,8 +2,9 @@
 
 A message is a version byte, a byte for its kind, and the number of the attempt (8 bytes). Offers and answers
 also have a public key (32 bytes) and up to 16 candidates: a byte for the origin, 16 for the address, two for
-the port. Version 1 messages have up to eight candidates with IPv4 addresses (4 bytes). All numbers are
-big-endian. Unknown versions and kinds are ignored, because they come from newer peers.
+the port. Version 1 messages have up to eight candidates with IPv4 addresses (4 bytes). Version 3 is version 2
+with a signature (64 bytes) at the end. All numbers are big-endian. Unknown versions and kinds are ignored,
+because they come from newer peers.
 """
 
 import struct
@@ -15,15 +16,20 @@ import msgspec
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import BadMessage
+from tulle.host_keys.host_key import SIGNATURE_SIZE
 from tulle.mesh.peer_addresses import is_ipv6
 
-IPV4_ONLY, BOTH_FAMILIES = 1, 2
+IPV4_ONLY, BOTH_FAMILIES, SIGNED = 1, 2, 3
 """The versions of offers and answers. The other messages have version 1."""
 KEY_SIZE = 32
 MAX_CANDIDATES = 16
 
 _HEAD = struct.Struct(">BBQ")
-_CANDIDATES = {IPV4_ONLY: (struct.Struct(">B4sH"), 8), BOTH_FAMILIES: (struct.Struct(">B16sH"), 16)}
+_CANDIDATES = {
+    IPV4_ONLY: (struct.Struct(">B4sH"), 8),
+    BOTH_FAMILIES: (struct.Struct(">B16sH"), 16),
+    SIGNED: (struct.Struct(">B16sH"), 16),
+}
 """The layout and the number of candidates, by version."""
 
 
@@ -48,6 +54,7 @@ class Offer(msgspec.Struct, frozen=True):
     key: bytes
     candidates: tuple[Candidate, ...]
     version: int = IPV4_ONLY
+    signature: bytes = b""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -57,6 +64,7 @@ class Answer(msgspec.Struct, frozen=True):
     key: bytes
     candidates: tuple[Candidate, ...]
     version: int = IPV4_ONLY
+    signature: bytes = b""
 
 
 class Go(msgspec.Struct, frozen=True):
@@ -78,10 +86,12 @@ _OFFER, _ANSWER, _GO, _NUDGE = 1, 2, 3, 4
 def encode(message: Message) -> bytes:
     """The message as bytes; version 1 has only the candidates with IPv4 addresses."""
     match message:
-        case Offer(attempt, key, candidates, version):
-            return _HEAD.pack(version, _OFFER, attempt) + key + _encode_candidates(candidates, version)
-        case Answer(attempt, key, candidates, version):
-            return _HEAD.pack(version, _ANSWER, attempt) + key + _encode_candidates(candidates, version)
+        case Offer() | Answer():
+            head = _HEAD.pack(
+                message.version, _OFFER if isinstance(message, Offer) else _ANSWER, message.attempt
+            )
+            candidates = _encode_candidates(message.candidates, message.version)
+            return head + message.key + candidates + message.signature
         case Go(attempt):
             return _HEAD.pack(IPV4_ONLY, _GO, attempt)
         case Nudge():
@@ -96,7 +106,8 @@ def decode(data: bytes) -> Message | None:
     rest = data[_HEAD.size :]
     if kind in (_OFFER, _ANSWER) and version in _CANDIDATES:
         made = Offer if kind == _OFFER else Answer
-        return made(attempt, rest[:KEY_SIZE], _decode_candidates(rest, version), version)
+        end = -SIGNATURE_SIZE if version == SIGNED else len(rest)
+        return made(attempt, rest[:KEY_SIZE], _decode_candidates(rest[:end], version), version, rest[end:])
     if version != IPV4_ONLY or kind not in (_GO, _NUDGE):
         return None
     if rest:
@@ -107,12 +118,10 @@ def decode(data: bytes) -> Message | None:
 def _encode_candidates(candidates: tuple[Candidate, ...], version: int) -> bytes:
     layout, limit = _CANDIDATES[version]
     usable = [
-        candidate
-        for candidate in candidates
-        if version == BOTH_FAMILIES or not is_ipv6(candidate.endpoint.ip)
+        candidate for candidate in candidates if version != IPV4_ONLY or not is_ipv6(candidate.endpoint.ip)
     ]
     return b"".join(
-        layout.pack(origin, ip_address(_mapped(ip) if version == BOTH_FAMILIES else ip).packed, port)
+        layout.pack(origin, ip_address(_mapped(ip) if version != IPV4_ONLY else ip).packed, port)
         for origin, (ip, port) in usable[:limit]
     )
 

@@ -40,7 +40,9 @@ from tulle.node.nat_traversal.path_offers import (
     BOTH_FAMILIES,
     IPV4_ONLY,
     KEY_SIZE,
+    SIGNED,
     Answer,
+    Candidate,
     Go,
     Message,
     Nudge,
@@ -49,6 +51,7 @@ from tulle.node.nat_traversal.path_offers import (
     decode,
     encode,
 )
+from tulle.node.nat_traversal.signatures import OfferSignatures
 
 CHANNEL = "tulle-rendezvous"
 MAX_DIRECT_PATHS = 128
@@ -112,6 +115,7 @@ class Rendezvous(OnlyUnicasts):
         self._me = me
         self._password = password
         self._members = members
+        self._signatures = OfferSignatures(me, members)
         self._local_addresses = local_addresses
         self._rng = rng
         self._encounters: dict[PeerName, Encounter] = {}
@@ -297,11 +301,17 @@ class Rendezvous(OnlyUnicasts):
             encounter.private = self._rng.randbytes(KEY_SIZE)
             encounter.tries += 1
             own = self._local_addresses.candidates()
-            # The peer takes the first offer that it understands, and ignores one that follows immediately.
-            has_ipv6 = any(is_ipv6(candidate.endpoint.ip) for candidate in own)
-            for version in (BOTH_FAMILIES, IPV4_ONLY) if has_ipv6 else (IPV4_ONLY,):
+            for version in self._offer_versions(encounter.peer, own):
                 offer = Offer(encounter.attempt, public_key(encounter.private), own, version)
-                self._send(encounter, offer, mono)
+                self._send(encounter, self._signatures.sign(offer, encounter.peer), mono)
+
+    def _offer_versions(self, peer: PeerName, own: tuple[Candidate, ...]) -> tuple[int, ...]:
+        """The peer takes the first offer that it understands, and ignores one that follows immediately."""
+        if self._signatures.are_required(peer):
+            return (SIGNED,)
+        has_ipv6 = any(is_ipv6(candidate.endpoint.ip) for candidate in own)
+        unsigned = (BOTH_FAMILIES, IPV4_ONLY) if has_ipv6 else (IPV4_ONLY,)
+        return unsigned if self._members is None else (SIGNED, *unsigned)
 
     # -- messages ------------------------------------------------------------------------------------------
 
@@ -311,6 +321,7 @@ class Rendezvous(OnlyUnicasts):
             encounter.is_initiator
             or hasty
             or not self._rate_limit.take(mono)
+            or not self._signatures.accepts(offer, encounter.peer)
             or not self._has_room(encounter, mono)
         ):
             return
@@ -323,10 +334,12 @@ class Rendezvous(OnlyUnicasts):
         encounter.tries += 1
         own = self._local_addresses.candidates()
         answer = Answer(offer.attempt, public_key(encounter.private), own, offer.version)
-        self._send(encounter, answer, mono)
+        self._send(encounter, self._signatures.sign(answer, encounter.peer, offer.key), mono)
 
     def _answered(self, encounter: Encounter, answer: Answer, mono: float) -> None:
         if encounter.step is not RendezvousStep.OFFERED or encounter.attempt != answer.attempt:
+            return
+        if not self._signatures.accepts(answer, encounter.peer, public_key(encounter.private)):
             return
         self._agree(encounter, answer)
         delay = min((mono - encounter.said_at) / 2, MAX_START_DELAY)

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 from host_keys.members_lab import Lab as MembersLab
+from msgspec.structs import replace
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import BadMessage
@@ -18,6 +19,7 @@ from tulle.node.nat_traversal.candidates import LocalAddresses
 from tulle.node.nat_traversal.encounter import IDLE_SECONDS, PAUSE_SECONDS, EncounterView, Path
 from tulle.node.nat_traversal.path_offers import (
     BOTH_FAMILIES,
+    SIGNED,
     Answer,
     Candidate,
     Go,
@@ -38,6 +40,7 @@ from tulle.node.nat_traversal.rendezvous import (
     OpenDirectPath,
     Rendezvous,
 )
+from tulle.node.nat_traversal.signatures import NEXT_RELAY_KEY, OfferSignatures
 from tulle.node.reach import outside
 
 LOW, HIGH = PeerName(1), PeerName(2)
@@ -607,3 +610,44 @@ def test_hosts_without_a_common_family_do_not_try(world: World, low: Side, high:
     assert not low.introductions
     assert not high.introductions
     assert [side.rendezvous.views()[0].reason for side in (low, high)] == [NO_COMMON_FAMILY] * 2
+
+
+def members_world(*signing: PeerName) -> tuple[World, MembersLab]:
+    lab = MembersLab(2)
+    for name in signing:
+        lab.hosts[name].publish(NEXT_RELAY_KEY, KEY)
+    lab.introduce()
+    world = World(*(Side(name, members=lab.hosts[name]) for name in (LOW, HIGH)))
+    for name, side in world.sides.items():
+        side.rendezvous.set_peers({LOW, HIGH} - {name}, set(), set(), world.now)
+    return world, lab
+
+
+@pytest.mark.parametrize("signing", [(), (LOW, HIGH)])
+def test_offers_are_signed_unless_a_host_is_too_old(signing: tuple[PeerName, ...]) -> None:
+    world, _ = members_world(*signing)
+    world.loses = lambda message: (
+        isinstance(message, Offer | Answer) and (message.version == SIGNED) != bool(signing)
+    )
+    world.run(3)
+    assert all(side.introductions for side in world.sides.values())
+
+
+@pytest.mark.parametrize(("kind", "sender", "receiver"), [(Offer, LOW, HIGH), (Answer, HIGH, LOW)])
+def test_only_the_senders_own_signature_is_accepted(
+    kind: type[Message], sender: PeerName, receiver: PeerName
+) -> None:
+    world, lab = members_world(LOW, HIGH)
+    world.loses = lambda message: isinstance(message, kind)
+    world.run(3)
+    genuine, rendezvous = world.said[-1][2], world.sides[receiver].rendezvous
+    offered_key = world.said[0][2].key if kind is Answer else b""
+    for message in (
+        replace(genuine, version=BOTH_FAMILIES, signature=b""),
+        replace(genuine, key=KEY),
+        replace(genuine, candidates=PLACE),
+        OfferSignatures(sender, lab.hosts[receiver]).sign(genuine, receiver, offered_key),
+        genuine,
+    ):
+        rendezvous.receive("weave", encode(message), sender, world.now)
+        assert bool(rendezvous.outbox) == (message is genuine)

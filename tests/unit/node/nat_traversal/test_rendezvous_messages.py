@@ -96,5 +96,5 @@ def test_what_cannot_be_is_refused(data: bytes, complaint: str) -> None:
 
 
 def test_unknown_messages_are_ignored() -> None:
-    assert decode(b"\x03" + encode(OFFER)[1:]) is None
+    assert decode(b"\x04" + encode(OFFER)[1:]) is None
     assert decode(b"\x01\x09" + bytes(8)) is None
