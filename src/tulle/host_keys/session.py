@@ -17,7 +17,7 @@ from tulle.host_keys.handshake import Handshake, Refused
 from tulle.host_keys.handshake_interface import Membership
 from tulle.mesh.links.handshake import QUERY
 from tulle.mesh.peername import PeerName, format_name, parse_name
-from tulle.mesh.wire_protocol import CloseReason, Features, Message
+from tulle.mesh.wire_protocol import CloseReason, Features, Message, RenewableKeys
 from tulle.mesh.wire_protocol.weave import session as weave
 from tulle.mesh.wire_protocol.weave.message_stream import (
     LENGTH_SIZE,
@@ -94,7 +94,11 @@ class HostKeySession:
 
     def forget_session_key(self) -> None:
         if self._handshake is not None:
-            self._handshake.path_secret = b""
+            self._handshake.key = self._handshake.path_secret = b""
+
+    @property
+    def renewable_keys(self) -> RenewableKeys | None:
+        return self._rest if isinstance(self._rest, MessageStream) else None
 
     @property
     def peer_key(self) -> bytes | None:

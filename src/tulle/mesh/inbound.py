@@ -28,6 +28,7 @@ from tulle.mesh.wire_protocol import (
     GossipMessage,
     Heartbeat,
     HeartbeatRequest,
+    KeyExchange,
     Message,
     UnicastMessage,
 )
@@ -133,6 +134,8 @@ class Inbound:
                 self._handle_control(link, item)
             case HeartbeatRequest():
                 link.queue.add_message(Heartbeat())
+            case KeyExchange(payload) if link.key_renewal is not None:
+                link.key_renewal.receive(payload, now.mono)
             case CloseReason(reason):
                 self._lifecycle.closed_by_peer(link, shown(reason, MAX_REASON), now)
 

@@ -29,6 +29,7 @@ from tulle.mesh.links.handshake import (
     features,
     read_features,
 )
+from tulle.mesh.links.key_renewal import KeyRenewal, renewal_time
 from tulle.mesh.links.peer_timeouts import PeerTimeouts
 from tulle.mesh.links.problems import RENAME, ProblemKind, Problems
 from tulle.mesh.links.repeated_failures import Failure, RepeatedFailures
@@ -399,6 +400,8 @@ class LinkLifecycle:
             )
         )
         link.session.forget_session_key()
+        if (keys := link.session.renewable_keys) is not None:
+            link.key_renewal = KeyRenewal(keys, self._rng, renewal_time(now.mono, link.conn_uid))
         is_retry = self._failures.expects_refusal(link.remote[0], now.mono)
         self._emit(Log("debug" if is_retry else "info", f"{describe(link)}: connected"))
         self._connector.connected(link, now)

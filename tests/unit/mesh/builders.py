@@ -55,6 +55,7 @@ class FakeSession:
         private_key: bytes = b"",
     ) -> None:
         self.session_key: bytes | None = None
+        self.renewable_keys = None
         self.features = features or {}
         self.sent: list[Message] = []
         self.arriving: list[Features | Message] = []

@@ -21,12 +21,13 @@ import math
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.links.handshake import PeerHello
+from tulle.mesh.links.key_renewal import KeyRenewal
 from tulle.mesh.links.send_queue import SendQueue
 from tulle.mesh.mesh_events import Address, LinkId
 from tulle.mesh.peer_addresses import source, without_zone
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, LinkView
-from tulle.mesh.wire_protocol import Features, Heartbeat, HeartbeatRequest, Message, Session
+from tulle.mesh.wire_protocol import Features, Heartbeat, HeartbeatRequest, KeyExchange, Message, Session
 
 HANDSHAKE_SECONDS = 10.0
 HEARTBEAT_SECONDS = 30.0
@@ -91,6 +92,7 @@ class Link:
         """The unanswered ``probe`` asks whether a router or firewall has forgotten this connection."""
         self.replaces: PeerHello | None = None
         """The handshake of the link that this link has replaced, and on which updates may have been lost."""
+        self.key_renewal: KeyRenewal | None = None
         self._silent_at = math.inf
         self._deferred: list[Message] = []
         self._deferred_bytes = 0
@@ -213,6 +215,8 @@ class Link:
         if now.mono >= self._heartbeat:
             self._heartbeat = now.mono + HEARTBEAT_SECONDS
             self.queue.add_message(Heartbeat())
+            for payload in self.key_renewal.messages(now.mono) if self.key_renewal else ():
+                self.queue.add_message(KeyExchange(payload))
 
     def timed_out(self, now: Instant) -> bool:
         """Whether the time limit of the current state has passed."""

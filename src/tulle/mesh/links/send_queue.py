@@ -13,7 +13,7 @@ import msgspec
 
 from tulle.mesh.channel import Keys
 from tulle.mesh.peername import PeerName
-from tulle.mesh.wire_protocol import Control, Heartbeat, Message, UnicastMessage
+from tulle.mesh.wire_protocol import Control, Heartbeat, KeyExchange, Message, UnicastMessage
 
 MAX_UNICAST_BYTES = 4 * 1024 * 1024
 """Further unicasts are dropped; their senders repeat them."""
@@ -56,7 +56,7 @@ class SendQueue:
 
     def add_message(self, message: Message) -> bool:
         """Queue a single message; False if the queue is full."""
-        if isinstance(message, Heartbeat) and Heartbeat() in self._messages:
+        if isinstance(message, Heartbeat | KeyExchange) and message in self._messages:
             return True
         if isinstance(message, Control):
             if self._controls >= MAX_CONTROLS:

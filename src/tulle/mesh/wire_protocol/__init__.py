@@ -60,8 +60,21 @@ class CloseReason(msgspec.Struct, frozen=True):
     reason: str
 
 
+class KeyExchange(msgspec.Struct, frozen=True):
+    """A message of ``links.key_renewal``."""
+
+    payload: bytes
+
+
 Message = (
-    Heartbeat | Control | GossipMessage | BroadcastMessage | UnicastMessage | HeartbeatRequest | CloseReason
+    Heartbeat
+    | Control
+    | GossipMessage
+    | BroadcastMessage
+    | UnicastMessage
+    | HeartbeatRequest
+    | CloseReason
+    | KeyExchange
 )
 
 
@@ -69,6 +82,16 @@ class Features(msgspec.Struct, frozen=True):
     """The properties that the other end sent in the handshake."""
 
     values: Mapping[str, str]
+
+
+class RenewableKeys(Protocol):
+    """The keys of both directions of a connection or path. Secrets have 32 bytes."""
+
+    def accept_secret(self, secret: bytes) -> None:
+        """Also decrypt with this secret. It replaces the current secret when the other end uses it."""
+
+    def send_with_secret(self, secret: bytes) -> None:
+        """Encrypt with this secret from now on."""
 
 
 class Session(Protocol):
@@ -90,6 +113,10 @@ class Session(Protocol):
     @property
     def peer_key(self) -> bytes | None:
         """The authenticated host key of the other end; None if it only proved the password."""
+
+    @property
+    def renewable_keys(self) -> RenewableKeys | None:
+        """None before the handshake is over, and in Weave Net's protocol."""
 
     def start(self) -> bytes:
         """The first bytes to send, without waiting for the other end."""

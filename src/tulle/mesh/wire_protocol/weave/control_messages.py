@@ -12,6 +12,7 @@ from tulle.mesh.wire_protocol import (
     GossipMessage,
     Heartbeat,
     HeartbeatRequest,
+    KeyExchange,
     Message,
     UnicastMessage,
 )
@@ -21,7 +22,7 @@ HEARTBEAT, GOSSIP, UNICAST, BROADCAST, CONTROL = 0, 4, 5, 6, 7
 BARE_CONTROL = (1, 2, 3)
 """Tags of control messages of old peers, which have only one transport, and do not send its index."""
 
-ENQUIRY, CLOSE_REASON = 0x65, 0x66
+ENQUIRY, CLOSE_REASON, KEY_EXCHANGE = 0x65, 0x66, 0x67
 """Tags that only tulle uses. Weave Net ignores unknown tags."""
 
 MAX_CHANNEL_NAME = 128
@@ -56,6 +57,8 @@ def encode_message(message: Message) -> bytes:
             return bytes((ENQUIRY,))
         case CloseReason(reason):
             return bytes((CLOSE_REASON,)) + reason.encode()[:MAX_REASON]
+        case KeyExchange(payload):
+            return bytes((KEY_EXCHANGE,)) + payload
         case Control(transport, tag, payload):
             return bytes((CONTROL, transport, tag)) + payload
         case GossipMessage(channel, src, payload):
@@ -92,6 +95,8 @@ def decode_message(body: bytes) -> Message | None:
         return Control(0, tag, rest)
     if tag == ENQUIRY:
         return HeartbeatRequest()
+    if tag == KEY_EXCHANGE:
+        return KeyExchange(rest)
     if tag == CLOSE_REASON:
         return CloseReason(rest[:MAX_REASON].decode(errors="replace"))
     return None

@@ -87,6 +87,16 @@ class MessageStream:
         body = encode_message(message)
         return self._frame(self._packer.pack(body) if self._packer else body)
 
+    def accept_secret(self, secret: bytes) -> None:
+        """See ``RenewableKeys``."""
+        assert self._opener is not None
+        self._opener.accept_key(secret)
+
+    def send_with_secret(self, secret: bytes) -> None:
+        """See ``RenewableKeys``."""
+        assert self._sealer is not None
+        self._sealer.use_key(secret)
+
     def _frame(self, body: bytes) -> bytes:
         if len(body) > MAX_BODY:
             raise ValueError(f"a message of {len(body)} bytes is larger than the protocol allows")

@@ -55,6 +55,9 @@ class Sealer:
         self._first = ON_CONNECTION | (FROM_DIALLER if from_dialler else 0)
         self._number = 0
 
+    def use_key(self, key: bytes) -> None:
+        self._key = key
+
     def seal(self, plain: bytes) -> bytes:
         """Encrypt the next message. It must be sent, because both ends count."""
         sealed = crypto_secretbox(plain, nonce(self._first, self._number), self._key)
@@ -69,6 +72,11 @@ class Opener:
         self._key = key
         self._first = ON_CONNECTION | (FROM_DIALLER if from_dialler else 0)
         self._number = 0
+        self._next_key = b""
+
+    def accept_key(self, key: bytes) -> None:
+        """Change to this key with the first message that uses it."""
+        self._next_key = key
 
     def open(self, sealed: bytes) -> bytes:
         """Decrypt the next message. Raises BadMessage if it has another key or number."""
@@ -77,6 +85,9 @@ class Opener:
         try:
             plain = crypto_secretbox_open(sealed, nonce(self._first, self._number), self._key)
         except CryptoError:
-            raise BadMessage("an encrypted message cannot be opened") from None
+            if not self._next_key:
+                raise BadMessage("an encrypted message cannot be opened") from None
+            self._key, self._next_key = self._next_key, b""  # another failure closes the connection
+            return self.open(sealed)
         self._number += 1
         return plain

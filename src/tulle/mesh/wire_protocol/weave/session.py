@@ -51,6 +51,10 @@ class WeaveSession:
         """The secret of this connection, after the other end has proved that it has it."""
         return self._key if self._stream is not None and self._stream.has_features else None
 
+    @property
+    def renewable_keys(self) -> None:
+        """Weave Net's protocol has one key for each connection."""
+
     def forget_session_key(self) -> None:
         """See ``Session``. It is needed for as long as there is a connection."""
 
