@@ -1,8 +1,11 @@
 """Gossips the public keys of all peers, for end-to-end encryption over relays.
 
-Each daemon creates a key pair when it starts (X25519), and announces the public key. Hosts with a host key
-sign it, so no other host can announce a key for them, and the password is not needed. For older versions, the
-key is also in a channel of its own, and the shared secret depends on the password.
+Each daemon has a key pair (X25519), and announces the public key. Hosts with a host key sign it, so no other
+host can announce a key for them, and the password is not needed. For older versions, the key is also in a
+channel of its own, and the shared secret depends on the password.
+
+The key pair is renewed regularly, and no frame is lost while gossip spreads that: peers know the next public
+key in advance, and this host still decrypts with its previous private key for a while.
 
 Keys from before a peer's last start are ignored, because it no longer has the private key.
 
@@ -12,20 +15,27 @@ no member and has never announced a key.
 
 import math
 from collections.abc import Mapping
+from functools import partial
 from random import Random
 
+from tulle import hkdf
 from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.errors import BadMessage
 from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
+from tulle.mesh.links.key_renewal import renewal_time
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.node.nat_traversal.agreement import End, common_secret, public_key
 from tulle.node.nat_traversal.path_offers import KEY_SIZE
+from tulle.node.nat_traversal.signatures import NEXT_RELAY_KEY
 from tulle.node.peer_values import PeerValues
 
 SIGNED = "relayed"
 """The name under which members publish their keys."""
+
+OVERLAP = 300.0
+"""Seconds for which the previous key pair stays valid. No further renewal happens in this time."""
 
 KEY_DELAY = 5.0
 """Seconds within which the key of a new peer follows its description in the topology."""
@@ -52,39 +62,104 @@ class PublicKeys(PeerValues):
         rng: Random,
         members: MembersChannel | None = None,
     ) -> None:
-        self._private = rng.randbytes(32)
-        self._public = public_key(self._private)
-        super().__init__(me, uid, self._public)
+        self._rng = rng
+        seed = rng.randbytes(KEY_SIZE)
+        self._private, self._next_private = hkdf.expand(seed, b"first"), hkdf.expand(seed, b"second")
+        self._previous_private = b""
+        self._renewals = 0
+        self._step_at = math.inf
+        """When to drop the previous key pair, or else to renew the current one."""
+        super().__init__(me, uid, public_key(self._private))
         self._first_password = password
         self._mtu = mtu
         self._members = members
         self._seen: tuple[int, object] = (-1, None)
         """The generation, and the members' data, at the last ``collect``."""
-        self._keys: Mapping[PeerName, bytes] | None = None
-        """The keys that the sleeve has."""
+        self._keys: Mapping[PeerName, bytes] = {}
+        self._next_keys: Mapping[PeerName, bytes] = {}
+        self._previous_keys: Mapping[PeerName, bytes] = {}
+        """The keys of peers before their last renewal, for frames that gossip has overtaken."""
+        self._told: object = None
+        """What the sleeve has."""
         self._had_key: set[PeerName] = set()
         """The peers with an unsigned key at any time."""
         self._awaited_until: dict[PeerName, float] = {}
         self._keyless: frozenset[PeerName] = frozenset()
-        if members is not None:
-            members.publish(SIGNED, self._public)
+        self._publish()
+
+    def tick(self, now: Instant) -> None:
+        """Also renew the key pair, and drop the previous one."""
+        super().tick(now)
+        if self._step_at == math.inf:
+            self._schedule_renewal(now.mono)
+        if now.mono < self._step_at:
+            return
+        if not self._previous_private:
+            self.renew(now)
+        elif self._members is None or self._members.published(self._me, SIGNED) == public_key(self._private):
+            self._previous_private = b""
+            self.generation += 1
+            self._schedule_renewal(now.mono - OVERLAP)
+        else:  # an ephemeral host needs its sponsor to publish
+            self._step_at = now.mono + OVERLAP
+
+    def renew(self, now: Instant) -> bool:
+        """Change to the next key pair. Returns False if the last renewal is too recent."""
+        if self._previous_private:
+            return False
+        self._previous_private, self._private = self._private, self._next_private
+        self._next_private = self._rng.randbytes(KEY_SIZE)
+        self._renewals += 1
+        self.generation += 1
+        self._step_at = now.mono + OVERLAP
+        assert self._own is not None
+        self._own = self._own._replace(value=public_key(self._private))
+        self._announce(now)
+        self._publish()
+        return True
 
     def collect(self, now: Instant) -> list[EncryptEndToEnd]:
         """The keys for the sleeve, if they have changed."""
         view = self._members.view if self._members is not None else None
         if self._seen[0] == self.generation and self._seen[1] is view and now.mono < self.next_deadline():
             return []
-        self._seen, before = (self.generation, view), (self._keys, self._keyless)
+        self._seen = self.generation, view
         others = self._known.keys() - {self._me}
-        self._keys = {name: key for name in others if (key := self._key_of(name))}
+        self._read_keys(others)
         self._find_keyless(others.difference(view.keys, view.ephemeral) if view else others, now.mono)
-        if (self._keys, self._keyless) == before:
-            return []
-        return [EncryptEndToEnd(self._me, self._mtu, self._keys, self._common, self._keyless)]
+        other_keys = {
+            peer: (key, self._previous_keys[peer]) if peer in self._previous_keys else (key,)
+            for peer, key in self._next_keys.items()
+        }
+        common = partial(self._common, self._private)
+        previous = partial(self._common, self._previous_private) if self._previous_private else None
+        order = EncryptEndToEnd(
+            self._me, self._mtu, self._keys, common, self._keyless, other_keys, self._renewals, previous
+        )
+        before, self._told = self._told, (order, order.generations)
+        return [] if self._told == before else [order]
 
     def next_deadline(self) -> float:
         """When ``tick`` or ``collect`` has something to do."""
-        return min(super().next_deadline(), min(self._awaited_until.values(), default=math.inf))
+        return min(super().next_deadline(), self._step_at, *self._awaited_until.values())
+
+    def _schedule_renewal(self, since: float) -> None:
+        self._step_at = renewal_time(since, int.from_bytes(public_key(self._private), "little"))
+
+    def _publish(self) -> None:
+        if self._members is not None:
+            self._members.publish(SIGNED, public_key(self._private))
+            self._members.publish(NEXT_RELAY_KEY, public_key(self._next_private))
+
+    def _read_keys(self, peers: set[PeerName]) -> None:
+        before, self._keys = self._keys, {peer: key for peer in peers if (key := self._key_of(peer))}
+        self._previous_keys = {
+            **{
+                peer: key for peer, key in self._previous_keys.items() if self._keys.get(peer) == before[peer]
+            },
+            **{peer: before[peer] for peer, key in self._next_keys.items() if self._keys.get(peer) == key},
+        }
+        self._next_keys = {peer: key for peer in self._keys if (key := self._signed(peer, NEXT_RELAY_KEY))}
 
     def _find_keyless(self, non_members: set[PeerName], now: float) -> None:
         if len(self._had_key) > MAX_PEERS:  # ephemeral hosts come and go without end
@@ -105,16 +180,19 @@ class PublicKeys(PeerValues):
         """The key of a peer; with an additional byte if it is signed."""
         if self._members is None or not self._members.has_key(peer):
             return self.value_of(peer)
-        signed = self._members.published(peer, SIGNED)  # any relay could forge the unsigned key
+        return self._signed(peer, SIGNED)  # any relay could forge the unsigned key
+
+    def _signed(self, peer: PeerName, purpose: str) -> bytes | None:
+        signed = None if self._members is None else self._members.published(peer, purpose)
         return None if signed is None else signed + _SIGNED
 
-    def _common(self, peer: PeerName, key: bytes) -> bytes | None:
+    def _common(self, private: bytes, peer: PeerName, key: bytes) -> bytes | None:
         """The secret shared with a peer that has this key; None if the key is invalid."""
         public, is_signed = key[:KEY_SIZE], len(key) > KEY_SIZE
         password, purpose = (None, _SIGNED_PURPOSE) if is_signed else (self._password(), _PURPOSE)
-        me, other = End(self._me, self._public), End(peer, public)
+        me, other = End(self._me, public_key(private)), End(peer, public)
         try:
-            return common_secret(self._private, me, other, password, purpose)
+            return common_secret(private, me, other, password, purpose)
         except (BadMessage, ValueError):
             return None
 

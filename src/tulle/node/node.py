@@ -177,6 +177,14 @@ class Node:
         self._poll_all_at = _EVENTS_PENDING
         self._datapath.relayed(pairs, now)
 
+    def renew_relay_key(self, now: Instant) -> None:
+        """The sleeve needs new relayed sessions from its peers. Call this before ``tick``."""
+        if self.keys is not None and self.keys.renew(now):
+            self._events.append(
+                Log("info", "the key for relayed traffic is renewed early, to restart its sessions")
+            )
+            self._poll_all_at = _EVENTS_PENDING
+
     def refused(self, refusal: SendRefused, now: Instant) -> None:
         """The kernel refused to send a message of the sleeve."""
         self._sleeve.refused(refusal, now)

@@ -144,6 +144,11 @@ class Code(Enum):
         "A neighbour is connected, but its names, addresses or networks have differed for a minute.",
         "Read the logs of both daemons, and check whether a firewall between them drops TCP segments.",
     )
+    RELAY_UNDECRYPTABLE = (
+        Severity.ERROR,
+        "Relayed traffic from a host arrives, but none of it could be decrypted for 30 seconds.",
+        "Restart the daemon on that host, and then on the relay. This host keeps trying new keys.",
+    )
     PATH_BLOCKED = (
         Severity.ERROR,
         "Gossip reaches a host, but container traffic does not.",

@@ -236,7 +236,7 @@ class Daemon:
     def decrypt(self, packet: Packet) -> None:
         if self._postpone(lambda: self.decrypt(packet)):
             return
-        if packet.secret == self.sleeve.secret_for(packet.frame.src):
+        if packet.secret in self.sleeve.accepted_secrets(packet.frame.src):
             self._machine.kernel.arrived(Packet(packet.frame, packet.hops), BY_SLEEVE)
 
     def _arrived(self, arrival: ReceivedMessage | Packet) -> None:

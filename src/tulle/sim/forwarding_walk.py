@@ -115,7 +115,7 @@ def _is_decrypted(source: Machine, target: Machine) -> bool:
     if sender is None or not uses_sleeve(source, target) or sender.relays_plaintext(target_id):
         return True
     secret = sender.secret_for(target_id)
-    return secret is not None and receiver is not None and secret == receiver.secret_for(source_id)
+    return secret is not None and receiver is not None and secret in receiver.accepted_secrets(source_id)
 
 
 def _sleeve_of(machine: Machine | None) -> SimulatedSleeve | None:

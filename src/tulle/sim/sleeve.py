@@ -3,7 +3,7 @@
 Nothing is really encrypted: a relayed packet carries its end-to-end secret, and the destination compares it.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from tulle.datapath.sleeve.commands import (
@@ -11,6 +11,7 @@ from tulle.datapath.sleeve.commands import (
     EncryptEndToEnd,
     NativePath,
     OpenPath,
+    Pairing,
     PathCounters,
     PathId,
     ReceivedMessage,
@@ -60,7 +61,7 @@ class SimulatedSleeve:
         self._targets: dict[PathId, UsePath] = {}
         self._names: Mapping[ShortId, PeerName] = {}
         self._end_to_end: EncryptEndToEnd | None = None
-        self._secrets: dict[tuple[PeerName, bytes], bytes | None] = {}
+        self._secrets: dict[tuple[PeerName, Pairing], bytes | None] = {}
         self._relayed: set[tuple[ShortId, ShortId]] = set()
         self.generation = 0
         """Changes with the paths, names and keys."""
@@ -92,6 +93,11 @@ class SimulatedSleeve:
                 self._names = names
             case EncryptEndToEnd():
                 self._end_to_end = order
+                self._secrets = {
+                    (peer, pairing): secret
+                    for (peer, pairing), secret in self._secrets.items()
+                    if pairing.generation in order.generations
+                }
 
     def take(self, datagram: Datagram, source: UdpAddress) -> None:
         """See ``internet.DatagramReceiver``."""
@@ -136,12 +142,17 @@ class SimulatedSleeve:
 
     def secret_for(self, host: ShortId) -> bytes | None:
         """The end-to-end secret shared with a host; None if its key is unknown."""
+        return next(self.accepted_secrets(host), None)
+
+    def accepted_secrets(self, host: ShortId) -> Iterator[bytes | None]:
+        """The end-to-end secrets with which a host may send."""
         order, peer = self._end_to_end, self._names.get(host)
-        if order is None or peer is None or not (key := order.keys.get(peer)):
-            return None
-        if (peer, key) not in self._secrets:
-            self._secrets[peer, key] = order.common(peer, key)
-        return self._secrets[peer, key]
+        if order is None or peer is None:
+            return
+        for pairing in order.pairings(peer):
+            if (peer, pairing) not in self._secrets:
+                self._secrets[peer, pairing] = order.secret(peer, pairing)
+            yield self._secrets[peer, pairing]
 
     def relayed(self) -> set[tuple[ShortId, ShortId]]:
         """Pairs of hosts that exchanged frames over a relay since the last call."""

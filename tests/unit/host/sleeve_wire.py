@@ -15,7 +15,8 @@ from tulle.datapath.sleeve.commands import (
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.batch import Batch
 from tulle.host.sleeve.buffers import Opened, SealBuffers
-from tulle.host.sleeve.ciphers import Seal
+from tulle.host.sleeve.ciphers import ReceivingKeys, Seal
+from tulle.host.sleeve.keyring import Keyring
 from tulle.host.sleeve.msghdr import Vectors
 from tulle.host.sleeve.receiving import PathReceiver
 from tulle.host.sleeve.sending import PathSender
@@ -67,10 +68,10 @@ class End:
     """The receiving end: collects frames and messages."""
 
     def __init__(self, keys: Keys | None = KEYS, clock: Clock | None = None) -> None:
-        theirs = Keys(send=keys.receive, receive=keys.send) if keys else None
-        path = NativePath(PeerName(1), 1, INDEX, theirs)
+        clock = clock or Clock()
+        keyring = Keyring(ReceivingKeys(keys.send, clock())) if keys else None
         self.opened = Opened()
-        self.inward = PathReceiver(path, self.opened, clock or Clock())
+        self.inward = PathReceiver(keyring, self.opened, clock)
         self.batch = Batch()
         self.frames: list[bytes] = []
         self.messages: list[bytes] = []
@@ -78,7 +79,7 @@ class End:
     def frames_received(self, frames: list[memoryview]) -> None:
         self.frames += map(bytes, frames)
 
-    def message_received(self, message: bytes) -> None:
+    def message_received(self, message: bytes, *attachments: bytes) -> None:
         self.messages.append(message)
 
     def take(self, datagrams: Iterable[bytes]) -> None:

@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 
 from tulle.datapath.sleeve.commands import EncryptEndToEnd, SetPeerNames
 from tulle.datapath.tables import ShortId
+from tulle.host.sleeve import ciphers, inbound_sessions
 from tulle.host.sleeve import end_to_end as module
-from tulle.host.sleeve.end_to_end import MAX_SESSIONS, EndToEndEncryption
+from tulle.host.sleeve.end_to_end import EndToEndEncryption
+from tulle.host.sleeve.inbound_sessions import MAX_SESSIONS
 from tulle.host.sleeve.relayed_datagrams import MAC, unpack
 from tulle.host.sleeve.segmentation import packets
 from tulle.host.sleeve.sleeve import Sleeve
@@ -147,7 +149,7 @@ def test_a_peer_can_only_send_in_its_own_name() -> None:
     one.set_keys()
     other.set_keys()
     for inner in (addressed(SMALL, src=3), addressed(SMALL, dst=3)):
-        sender = one.sealed._senders.get(B) or one.sealed._begin(B)
+        sender = one.sealed._sender(B, 3)
         assert sender is not None
         sender.packets.set_target(read_tap_header(SMALL))
         one.sent.clear()
@@ -192,7 +194,7 @@ def test_new_keys_begin_a_new_session_and_end_the_old_one() -> None:
     other.set_keys()
     other.take(after, before)
     assert len(other.got) == 2
-    assert [one.proven for one in other.sealed._receivers.values()].count(True) == 1
+    assert len(other.sealed._inbound[A]._open) == 1
 
 
 def test_sessions_of_a_peer_are_few_and_forged_ones_cost_none_that_works() -> None:
@@ -202,12 +204,12 @@ def test_sessions_of_a_peer_are_few_and_forged_ones_cost_none_that_works() -> No
     for _ in range(50):
         (parcel,) = End(A).send(SMALL)
         other.take(parcel[:-1] + bytes((parcel[-1] ^ 1,)))
-    assert len(other.sealed._receivers) == 2
+    assert len(other.sealed._inbound[A]._open) == 2
     other.take(*working.send(SMALL))
     assert len(other.got) == 2
     for _ in range(2 * MAX_SESSIONS):
         other.take(*End(A).send(SMALL))
-    assert len(other.sealed._receivers) == MAX_SESSIONS
+    assert len(other.sealed._inbound[A]._open) == MAX_SESSIONS
 
 
 def test_frames_are_never_delivered_again() -> None:
@@ -234,22 +236,49 @@ def test_frames_are_never_delivered_again() -> None:
     assert len(other.got) == 1
 
 
-def test_absences_cause_no_new_sessions() -> None:
+def lose_and_find_peers(end: End) -> None:
+    for keys in ({}, end.keys):
+        end.keys = keys
+        end.set_keys()
+
+
+def session_of(parcels: list[bytes]) -> bytes:
+    found = unpack(memoryview(parcels[0]))
+    assert found is not None
+    return bytes(found[0][:8])
+
+
+def test_an_old_session_continues_after_the_receiver_has_lost_the_sender() -> None:
     one, other = End(A), End(B)
-    for _ in range(20):
+    hours = ciphers.MAX_EPOCHS_AHEAD + 10
+    for hour in range(hours):
+        one.now = other.now = hour * ciphers.LIFETIME
         other.take(*one.send(SMALL))
-        for keys in ({}, {A: b"a", B: b"b"}):
-            one.keys = keys
-            one.set_keys()
-    assert (len(other.got), len(other.sealed._receivers)) == (20, 1)
+    lose_and_find_peers(other)
+    other.take(*one.send(SMALL))
+    assert len(other.got) == hours + 1
+
+
+def test_a_session_ends_with_its_peer_and_with_its_relay() -> None:
+    """Otherwise a VM that returns to a snapshot would repeat nonces."""
+    one = End(A)
+    sessions = [session_of(one.send(SMALL))]
+    one.sealed.path_lost(4)
+    assert sessions == [session_of(one.send(SMALL))]
+    lose_and_find_peers(one)
+    sessions.append(session_of(one.send(SMALL)))
+    one.sealed.path_lost(3)
+    sessions.append(session_of(one.send(SMALL)))
+    sessions.append(session_of(one.send(addressed(SMALL, via=4))))
+    assert len(set(sessions)) == 4
 
 
 def test_what_is_remembered_of_ended_sessions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_REMEMBERED", 10)
+    monkeypatch.setattr(inbound_sessions, "MAX_REMEMBERED", 10)
     other = End(B)
     for _ in range(30):
         other.take(*End(A).send(SMALL))
-    assert len(other.sealed._ended_receivers[A]) == 10
+    assert len(other.sealed._inbound[A]._ended) == 10
 
 
 def test_no_two_sessions_have_one_key(monkeypatch: pytest.MonkeyPatch) -> None:

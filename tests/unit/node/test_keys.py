@@ -107,7 +107,8 @@ def test_new_keys_are_reported_once_and_forwarded() -> None:
 
 
 def test_a_peer_corrects_wrong_data_about_itself() -> None:
-    former, now_living, friend = keys(ME, 8), keys(ME, 9), keys(FRIEND, 2)
+    now_living, former = sorted((keys(ME, 8), keys(ME, 9)), key=everything)  # the greater record wins
+    friend = keys(FRIEND, 2)
     tell(friend, everything(former))
     before = order_of(friend).keys[ME]
     assert tell(now_living, everything(friend)) == {FRIEND}
@@ -204,14 +205,12 @@ def test_keys_for_relayed_traffic_of_members_do_not_depend_on_the_password() -> 
     lab = Lab(2)
     hosts = [signing(lab, 1, b"one"), signing(lab, 2, b"other")]
     lab.introduce()
-    before = shared(*map(order_of, hosts))
+    orders = [order_of(host) for host in hosts]
+    before = shared(*orders)
     lab.hosts[1].rotate(b"a new password")
     lab.settle()
     assert [host.collect(at(0)) for host in hosts] == [[], []]
-    assert before == shared(
-        EncryptEndToEnd(ME, 1376, hosts[0]._keys or {}, hosts[0]._common),
-        EncryptEndToEnd(FRIEND, 1376, hosts[1]._keys or {}, hosts[1]._common),
-    )
+    assert before == shared(*orders)
 
 
 def test_nobody_else_can_announce_the_key_of_a_member() -> None:

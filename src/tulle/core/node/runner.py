@@ -319,6 +319,8 @@ class NodeRunner:
                 self.node.traffic_seen(traffic, now())
             if relayed := self._kernel.sleeve.relayed():
                 self.node.relayed(relayed, now())
+            if self._kernel.sleeve.end_to_end.needs_new_key():
+                self.node.renew_relay_key(now())
             for link in self.links.unacknowledged(now().mono):
                 self._called |= self.node.mesh.unacknowledged(link, now())
             self.node.tick(now())

@@ -115,6 +115,13 @@ class SetPeerNames(msgspec.Struct, frozen=True):
     names: Mapping[ShortId, PeerName]
 
 
+class Pairing(NamedTuple):
+    """One of our key pairs, and a public key of a peer. Together they make a shared secret."""
+
+    generation: int
+    peer_key: bytes
+
+
 @dataclass(frozen=True, slots=True)
 class EncryptEndToEnd:
     """Encrypt frames from here that reach one of these peers over relays, for that peer alone.
@@ -122,6 +129,9 @@ class EncryptEndToEnd:
     ``keys`` are the peers' public keys. ``common`` returns the secret that we share with the owner of a key,
     or None. ``mtu`` is the overlay's: encrypted frames travel in packets like ordinary container traffic.
     Only frames to ``keyless`` peers are relayed as they are. Frames to other peers without a key are dropped.
+
+    Keys are renewed, and gossip takes time. So received frames may also use a peer's ``other_keys``, and our
+    previous key pair, whose secrets ``previous_common`` returns. ``generation`` counts our key pairs.
     """
 
     me: PeerName
@@ -129,6 +139,27 @@ class EncryptEndToEnd:
     keys: Mapping[PeerName, bytes]
     common: Callable[[PeerName, bytes], bytes | None] = field(repr=False, compare=False)
     keyless: frozenset[PeerName] = frozenset()
+    other_keys: Mapping[PeerName, tuple[bytes, ...]] = field(default_factory=dict)
+    generation: int = 0
+    previous_common: Callable[[PeerName, bytes], bytes | None] | None = field(
+        default=None, repr=False, compare=False
+    )
+
+    @property
+    def generations(self) -> tuple[int, ...]:
+        """Our valid key pairs."""
+        return (self.generation, self.generation - 1) if self.previous_common else (self.generation,)
+
+    def pairings(self, peer: PeerName) -> list[Pairing]:
+        """All keys that are valid with a peer. The first pairing is for sending."""
+        keys = (self.keys[peer], *self.other_keys.get(peer, ())) if peer in self.keys else ()
+        return [Pairing(generation, key) for generation in self.generations for key in keys]
+
+    def secret(self, peer: PeerName, pairing: Pairing) -> bytes | None:
+        """The secret of a valid pairing, which takes 0.1 ms; None if the peer's key is insecure."""
+        common = self.common if pairing.generation == self.generation else self.previous_common
+        assert common is not None
+        return common(peer, pairing.peer_key)
 
 
 SleeveCommand = OpenPath | ClosePath | UsePath | SendMessage | SetPeerNames | EncryptEndToEnd

@@ -49,14 +49,19 @@ LIFETIME = 3600.0
 """Seconds for which a key encrypts."""
 
 CAPACITY = 1 << 28
-"""Datagrams that one key encrypts: about 400 GB, far below the limit for AES-GCM (NIST SP 800-38D, RFC 8446
-section 5.5)."""
+"""Datagrams that one key encrypts."""
+
+MAX_KEY_BYTES = 1 << 38
+"""Bytes that one key encrypts: 275 GB. RFC 8446, section 5.5, allows 389 GB for AES-GCM."""
 
 GRACE = 60.0
 """Seconds for which the previous key still decrypts late datagrams."""
 
 MAX_EPOCHS_AHEAD = 1024
-"""Epochs that a sender may be ahead of the last datagram that arrived; at one per hour, more than 40 days."""
+"""Epochs that a sender may be ahead of the last datagram that arrived, plus one per ``LIFETIME`` since."""
+
+_EPOCHS = 1 << 16
+"""The header has the epoch modulo this number."""
 
 _CALIBRATION = 1 << 16
 
@@ -106,52 +111,63 @@ def nonce(header: bytes | bytearray | memoryview) -> bytes:
 
 
 class SendingKeys:
-    """The current key for encryption, renewed in time."""
+    """The current key for encryption, renewed in time. ``number``: of the first datagram."""
 
-    def __init__(self, secret: bytes, seal: Seal, now: float) -> None:
+    def __init__(self, secret: bytes, seal: Seal, now: float, number: int = 0) -> None:
         self.seal = seal
         self.epoch = 0
+        """As in the header."""
         self._secret = secret
-        self._start_epoch(now, 0)
+        self._start_epoch(now, number)
 
-    def aead(self, number: int, now: float) -> Aead:
-        """The cipher for the datagram with this number."""
-        if now >= self._until or number >= self._limit:
-            self.epoch += 1
+    def aead(self, number: int, size: int, now: float) -> Aead:
+        """The cipher for the unit with this datagram number and ``size`` bytes."""
+        if now >= self._until or number >= self._limit or size > self._bytes_left:
+            self.epoch = (self.epoch + 1) % _EPOCHS
             self._secret = next_secret(self._secret)
             self._start_epoch(now, number)
+        self._bytes_left -= size
         return self._aead
 
     def _start_epoch(self, now: float, number: int) -> None:
         self._aead = cipher(self._secret, self.seal)
         self._until = now + LIFETIME
         self._limit = number + CAPACITY
+        self._bytes_left = MAX_KEY_BYTES
 
 
 class ReceivingKeys:
     """The keys for decryption: of the newest known epoch, for a while of the one before, and of later ones.
 
-    The cost of a forged epoch is limited: each secret is derived once, and at most ``MAX_EPOCHS_AHEAD`` of
-    them.
+    ``secret`` belongs to ``epoch``, which was current at ``since``. The cost of a forged epoch is limited:
+    each secret is derived once, and only up to ``MAX_EPOCHS_AHEAD``.
     """
 
-    def __init__(self, secret: bytes) -> None:
-        self._secrets = {0: secret}
+    def __init__(self, secret: bytes, since: float, epoch: int = 0) -> None:
+        self._secrets = {epoch: secret}
         self._aeads: dict[tuple[int, int], Aead] = {}
-        self._newest = 0
-        self._last_derived = 0
-        self._newest_since = float("-inf")
+        self._newest = self._last_derived = epoch
+        self._newest_since = since
+
+    def position(self) -> tuple[bytes, float, int]:
+        """The arguments for an instance that continues at the newest epoch."""
+        return self._secrets[self._newest], self._newest_since, self._newest
 
     def aead(self, epoch: int, seal: int, now: float) -> Aead | None:
         """The cipher for a unit with this epoch and cipher number; None if there is none."""
-        if epoch < self._newest and now > self._newest_since + GRACE:
-            return None
+        if epoch != self._newest:
+            epoch = self._unwrap(epoch)
+            if epoch < self._newest and now > self._newest_since + GRACE:
+                return None
+            excess = epoch - self._newest - MAX_EPOCHS_AHEAD
+            if excess * LIFETIME > now - self._newest_since:
+                return None
         found = self._aeads.get((epoch, seal))
         return found if found is not None else self._make(epoch, seal)
 
     def opened(self, epoch: int, now: float) -> None:
         """A unit of this epoch was authentic."""
-        if epoch <= self._newest:
+        if epoch == self._newest or (epoch := self._unwrap(epoch)) <= self._newest:
             return
         self._derive(epoch)
         previous, self._newest, self._newest_since = self._newest, epoch, now
@@ -162,12 +178,16 @@ class ReceivingKeys:
         if now > self._newest_since + GRACE and min(self._secrets) < self._newest:
             self._keep(lambda key_epoch: key_epoch >= self._newest)
 
+    def _unwrap(self, epoch: int) -> int:
+        """The epoch nearest to the newest one that has this value in the header."""
+        return self._newest + (epoch - self._newest + _EPOCHS // 2) % _EPOCHS - _EPOCHS // 2
+
     def _keep(self, is_needed: Callable[[int], bool]) -> None:
         self._secrets = {epoch: secret for epoch, secret in self._secrets.items() if is_needed(epoch)}
         self._aeads = {key: aead for key, aead in self._aeads.items() if is_needed(key[0])}
 
     def _make(self, epoch: int, seal: int) -> Aead | None:
-        if seal not in _PURPOSES or epoch > self._newest + MAX_EPOCHS_AHEAD:
+        if seal not in _PURPOSES:
             return None
         self._derive(epoch)
         secret = self._secrets.get(epoch)

@@ -33,7 +33,7 @@ KIND, SEAL = 0x0F, 0xF0
 
 class Kind(IntEnum):
     """The content of a unit: one frame of the TAP device, several of them (each after its length as u16), or
-    a message (its length as u16, the message, zeros)."""
+    a message with its attachments (each after its length as u16, then zeros)."""
 
     FRAME = 1
     FRAMES = 2

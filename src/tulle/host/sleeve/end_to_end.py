@@ -5,29 +5,37 @@ But its datagrams are not sent by the socket. They are packed into another frame
 which takes the route of the original one, and looks to relays like any frame between the two hosts. The
 destination unpacks and decrypts the datagrams (``receiving``).
 
-A *session* covers the frames from one sender to one receiver as long as their keys stay the same. The sender
-chooses its random number, which takes the place of a path's index. The secret is derived from this number and
-the secret that both ends share, so no message is needed before the first frame.
+A *session* covers frames from one sender to one receiver. The sender chooses its random number, which takes
+the place of a path's index. The secret is derived from this number and the secret that both ends share, so no
+message is needed before the first frame.
 
-A session can return after it has ended, because its keys stay valid for as long as both daemons run. So the
-receiver remembers the session's highest datagram number, and frames cannot be replayed. The sender continues
-its session if a peer returns with the same key, so there are few to remember.
+The sender ends its session for good when a key changes, or when it loses the peer or the path to the relay. A
+VM that returns to a snapshot loses its paths, and would repeat nonces if it continued.
 """
 
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
-from tulle.datapath.sleeve.commands import EncryptEndToEnd, Keys, NativePath, PathId, UdpAddress, UsePath
+from tulle.datapath.sleeve.commands import (
+    EncryptEndToEnd,
+    Keys,
+    NativePath,
+    Pairing,
+    PathId,
+    UdpAddress,
+    UsePath,
+)
 from tulle.datapath.sleeve.key_derivation import session_secret
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve import vnet_header
-from tulle.host.sleeve.batch import Batch
+from tulle.host.sleeve.batch import NO_INDEX, Batch
 from tulle.host.sleeve.buffers import SealBuffers
-from tulle.host.sleeve.receiving import PathReceiver
+from tulle.host.sleeve.decryption_failures import REPAIR_AFTER, REPORT_AFTER, DecryptionFailures
+from tulle.host.sleeve.inbound_sessions import InboundSessions
 from tulle.host.sleeve.relayed_datagrams import HEADERS, MAX_FRAME, RelayedDatagrams, unpack
 from tulle.host.sleeve.sending import PathSender
 from tulle.host.sleeve.vnet_header import ETHERNET, PREFIX
@@ -35,16 +43,6 @@ from tulle.mesh.peername import PeerName
 
 GROUP = 8
 """Datagrams that are encrypted together; it is fixed, because the loss on the whole route is not measured."""
-
-MAX_SESSIONS = 8
-"""Limit for the open sessions of one peer. It starts a new one when keys change, and in older versions after
-an absence."""
-
-MAX_REMEMBERED = 1024
-"""Limit for the ended sessions of one peer, and for our own ended sessions."""
-
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 _NOWHERE = UdpAddress("0.0.0.0", 0)
 
@@ -64,29 +62,12 @@ class EndToEndOutputs(Protocol):
 
 
 class _Sender(msgspec.Struct):
-    """Our session with a peer. ``common``: the secret that both ends share."""
+    """Our session with a peer. ``relay``: the short id of the first hop."""
 
-    common: bytes
+    pairing: Pairing
+    relay: int
     packets: RelayedDatagrams
     outward: PathSender
-
-
-class _Receiver:
-    """A session of a peer. ``proven``: a datagram was decrypted successfully."""
-
-    def __init__(self, encryption: "EndToEndEncryption", peer: PeerName, inward: PathReceiver) -> None:
-        self._encryption = encryption
-        self.peer = peer
-        self.inward = inward
-        self.proven = False
-
-    def frames_received(self, frames: list[memoryview]) -> None:
-        self.proven = True
-        for frame in frames:
-            self._encryption.decrypted(frame, self.peer)
-
-    def message_received(self, message: bytes) -> None:
-        """Ignored: sessions have no messages."""
 
 
 class EndToEndEncryption:
@@ -99,38 +80,47 @@ class EndToEndEncryption:
         """Frames that were dropped because the key of their destination is unknown."""
         self.unknown_datagrams = 0
         """Datagrams that belong to no session."""
-        self._dropped = 0
+        self.dropped = 0
+        """Datagrams that were forged, repeated, damaged or too late."""
         self._outlets = outlets
         self._clock = clock
         self._buffers = SealBuffers()
         self._settings: EncryptEndToEnd | None = None
-        self._common: dict[PeerName, bytes | None] = {}
         self._senders: dict[PeerName, _Sender] = {}
-        self._receivers: dict[int, _Receiver] = {}
-        self._ended_senders: dict[PeerName, _Sender] = {}
-        self._ended_receivers: dict[PeerName, dict[int, int]] = {}
-        """The next number of each session of a peer."""
+        self._inbound: dict[PeerName, InboundSessions] = {}
+        self._failures = DecryptionFailures()
+        self._is_crowded = False
         self._waiting: set[PeerName] = set()
 
     def set_keys(self, order: EncryptEndToEnd) -> None:
         """Set the keys of all peers. Sessions with other keys end."""
-        before = self._settings.keys if self._settings is not None else {}
         if self._settings is None:
             self._batch = Batch()
             self._place = memoryview(bytearray(MAX_FRAME))
         self._settings, self.active = order, True
-        for peer in [peer for peer in self._common if before.get(peer) != order.keys.get(peer)]:
-            del self._common[peer]
-            if peer in self._senders:
-                _remember(self._ended_senders, peer, self._senders.pop(peer))
-            self._waiting.discard(peer)
-            for session in [number for number, receiver in self._receivers.items() if receiver.peer == peer]:
-                self._end(session)
+        self.flush()
+        self._senders = {
+            peer: sender
+            for peer, sender in self._senders.items()
+            if sender.pairing == (order.generation, order.keys.get(peer))
+        }
+        for sessions in self._inbound.values():
+            sessions.set_keys(order)
+        self._inbound = {peer: sessions for peer, sessions in self._inbound.items() if not sessions.is_empty}
+        self._is_crowded = any(sessions.is_crowded for sessions in self._inbound.values())
 
-    @property
-    def dropped(self) -> int:
-        """Datagrams that were forged, repeated, damaged or too late."""
-        return self._dropped + sum(receiver.inward.dropped for receiver in self._receivers.values())
+    def path_lost(self, neighbour: int) -> None:
+        """End our sessions that this neighbour relays."""
+        self.flush()
+        self._senders = {peer: sender for peer, sender in self._senders.items() if sender.relay != neighbour}
+
+    def needs_new_key(self) -> bool:
+        """Whether our key pair should be renewed early. Peers of all versions then begin new sessions."""
+        return bool(self._failures.lasting(REPAIR_AFTER, self._clock())) or self._is_crowded
+
+    def undecryptable_peers(self) -> list[PeerName]:
+        """The peers whose frames still do not decrypt after the time for that repair."""
+        return self._failures.lasting(REPORT_AFTER, self._clock())
 
     # Out
 
@@ -142,7 +132,7 @@ class EndToEndEncryption:
         is_in_transit = header.hops_left < vnet_header.HOPS
         if is_in_transit or self._settings is None or peer in self._settings.keyless:
             return False
-        if peer is None or (sender := self._senders.get(peer) or self._begin(peer)) is None:
+        if peer is None or (sender := self._sender(peer, header.via)) is None:
             self.without_key += 1
             return True
         sender.packets.set_target(header)
@@ -156,20 +146,24 @@ class EndToEndEncryption:
             self._senders[peer].outward.flush()
         self._waiting.clear()
 
-    def _begin(self, peer: PeerName) -> _Sender | None:
-        common = self._shared_secret(peer)
-        if common is None or self._settings is None:
+    def _sender(self, peer: PeerName, relay: int) -> _Sender | None:
+        """The session with a peer over this relay; None if the peer has no valid key."""
+        sender = self._senders.get(peer)
+        if sender is not None and sender.relay == relay:
+            return sender
+        if self._settings is None or peer not in self._settings.keys:
             return None
-        ended = self._ended_senders.pop(peer, None)
-        if ended is not None and ended.common == common:
-            self._senders[peer] = ended
-            return ended
+        pairing = self._settings.pairings(peer)[0]
+        common = self._settings.secret(peer, pairing)
+        if common is None:
+            return None
+        self.flush()
         session = secrets.randbits(64)
         keys = Keys(session_secret(common, self._settings.me, session), b"")
         packets = RelayedDatagrams(self._place, self._outlets.forward)
         outward = PathSender(NativePath(peer, session, 0, keys), packets, self._buffers, self._clock)
         outward.set_target(UsePath(PathId(0), None, _NOWHERE, self._settings.mtu - HEADERS, GROUP))
-        made = self._senders[peer] = _Sender(common, packets, outward)
+        made = self._senders[peer] = _Sender(pairing, relay, packets, outward)
         return made
 
     # In
@@ -190,59 +184,41 @@ class EndToEndEncryption:
         if found is None or peer is None:
             self.unknown_datagrams += 1
             return
-        datagrams, stride = found
         batch = self._batch
-        batch.hold(datagrams, stride)
-        at = 0
+        batch.hold(*found)
+        sessions, at = self._sessions_of(peer), 0
         while at < batch.count:
-            receiver = self._receiver(batch.index(at), peer)
-            if receiver is None:
-                self.unknown_datagrams += 1
-                at += 1
-                continue
+            if sessions is None or batch.index(at) == NO_INDEX:
+                self.unknown_datagrams += batch.count - at
+                self._failures.failed(peer, self._clock())
+                return
             run = batch.run(at)
-            receiver.inward.take(run, receiver)
+            frames, dropped = sessions.take(run)
+            if dropped:
+                self.dropped += dropped
+                self._failures.failed(peer, self._clock())
+            elif frames:
+                self._failures.succeeded(peer)
+                self._is_crowded |= sessions.is_crowded
+            for decrypted in frames:
+                self._deliver(decrypted, peer)
             at += run.number
 
-    def decrypted(self, frame: memoryview, peer: PeerName) -> None:
+    def _deliver(self, frame: memoryview, peer: PeerName) -> None:
         """Deliver a frame that a peer has encrypted for us; its source must be that peer."""
         if len(frame) >= PREFIX + ETHERNET:
             header = vnet_header.read_tap_header(frame)
             if self._name(header.src) == peer and self._name(header.dst) == self._me:
                 self._outlets.deliver_here((frame,), peer)
                 return
-        self._dropped += 1
+        self.dropped += 1
 
-    def _receiver(self, session: int, peer: PeerName) -> _Receiver | None:
-        found = self._receivers.get(session)
-        if found is not None:
-            return found if found.peer == peer else None
-        common = self._shared_secret(peer)
-        if common is None or session < 0:
+    def _sessions_of(self, peer: PeerName) -> InboundSessions | None:
+        if self._settings is None or peer not in self._settings.keys:
             return None
-        self._end_old_sessions(peer)
-        path = NativePath(peer, 0, session, Keys(b"", session_secret(common, peer, session)))
-        first = self._ended_receivers.get(peer, {}).get(session, 0)
-        made = _Receiver(self, peer, PathReceiver(path, self._buffers.opened, self._clock, first))
-        self._receivers[session] = made
-        return made
-
-    def _end_old_sessions(self, peer: PeerName) -> None:
-        """End a peer's sessions in which nothing was decrypted, and the oldest ones if there are too many."""
-        proven = []
-        for session in [number for number, receiver in self._receivers.items() if receiver.peer == peer]:
-            if self._receivers[session].proven:
-                proven.append(session)
-            else:
-                self._end(session)
-        for session in proven[: max(0, len(proven) - MAX_SESSIONS + 1)]:
-            self._end(session)
-
-    def _end(self, session: int) -> None:
-        ended = self._receivers.pop(session)
-        self._dropped += ended.inward.dropped
-        if ended.proven:
-            _remember(self._ended_receivers.setdefault(ended.peer, {}), session, ended.inward.next)
+        if peer not in self._inbound:
+            self._inbound[peer] = InboundSessions(peer, self._settings, self._buffers.opened, self._clock)
+        return self._inbound[peer]
 
     # Peers
 
@@ -252,20 +228,3 @@ class EndToEndEncryption:
 
     def _name(self, short_id: int) -> PeerName | None:
         return self._outlets.names.get(ShortId(short_id))
-
-    def _shared_secret(self, peer: PeerName) -> bytes | None:
-        """The secret shared with a peer. It is computed when it is first needed, because it takes 0.1 ms."""
-        key = self._settings.keys.get(peer) if self._settings is not None else None
-        if key is None or self._settings is None:
-            return None
-        if peer not in self._common:
-            self._common[peer] = self._settings.common(peer, key)
-        return self._common[peer]
-
-
-def _remember(ended: dict[_Key, _Value], key: _Key, value: _Value) -> None:
-    """Add an entry, and drop the oldest one if there are too many."""
-    ended.pop(key, None)
-    ended[key] = value
-    if len(ended) > MAX_REMEMBERED:
-        del ended[next(iter(ended))]

@@ -2,17 +2,43 @@
 
 import time
 from collections.abc import Callable
+from random import SystemRandom
 
-from tulle.datapath.sleeve.commands import NativePath, PathCounters, PathId, ReceivedMessage, UdpAddress
+from tulle.datapath.sleeve.commands import (
+    NativePath,
+    PathCounters,
+    PathId,
+    ReceivedMessage,
+    SendMessage,
+    UdpAddress,
+)
+from tulle.errors import BadMessage
 from tulle.host.sleeve.batch import Run
 from tulle.host.sleeve.buffers import SealBuffers
+from tulle.host.sleeve.ciphers import ReceivingKeys
 from tulle.host.sleeve.control_messages import Source
 from tulle.host.sleeve.datagram_format import INDEX
+from tulle.host.sleeve.keyring import Keyring
 from tulle.host.sleeve.paths import PathOutputs
 from tulle.host.sleeve.receiving import PathReceiver
 from tulle.host.sleeve.sending import PathSender
+from tulle.mesh.links.key_renewal import KeyRenewal, renewal_time
 
 _NOWHERE = UdpAddress("0.0.0.0", 0)
+_RNG = SystemRandom()
+
+
+class _PathKeys:
+    """See ``RenewableKeys``. It does not refer to the path, so a closed path frees its keys immediately."""
+
+    def __init__(self, sender: PathSender, keyring: Keyring, clock: Callable[[], float]) -> None:
+        self._sender, self._keyring, self._clock = sender, keyring, clock
+
+    def accept_secret(self, secret: bytes) -> None:
+        self._keyring.set_candidates([ReceivingKeys(secret, self._clock())])
+
+    def send_with_secret(self, secret: bytes) -> None:
+        self._sender.use_secret(secret)
 
 
 class Native:
@@ -32,15 +58,27 @@ class Native:
         self.prefix = INDEX.pack(self.index)
         self._outlets = outlets
         self._sender = PathSender(format, outlets.socket, buffers, clock)
-        self._receiver = PathReceiver(format, buffers.opened, clock)
+        self._clock = clock
+        self._renewal: KeyRenewal | None = None
+        keyring = None
+        if format.keys is not None:
+            keyring = Keyring(ReceivingKeys(format.keys.receive, clock()))
+            keys = _PathKeys(self._sender, keyring, clock)
+            self._renewal = KeyRenewal(keys, _RNG, renewal_time(clock(), format.send_index))
+        self._receiver = PathReceiver(keyring, buffers.opened, clock)
         self._source = _NOWHERE
         self._size = 0
         self.set_target = self._sender.set_target
-        self.message = self._sender.message
         self.frame = self._sender.frame
         self.alone = self._sender.alone
         self.flush = self._sender.flush
         self.open = self._receiver.open
+
+    def message(self, order: SendMessage) -> None:
+        if self._renewal is None or order.size:  # a padded probe may be too large for the path
+            self._sender.message(order)
+        else:
+            self._sender.message(order, self._renewal.messages(self._clock()))
 
     def take(self, run: Run, source: UdpAddress) -> None:
         """Handle datagrams of this path from this source address."""
@@ -56,7 +94,13 @@ class Native:
     def frames_received(self, frames: list[memoryview]) -> None:
         self._outlets.deliver(frames, self.peer)
 
-    def message_received(self, message: bytes) -> None:
+    def message_received(self, message: bytes, *attachments: bytes) -> None:
+        if self._renewal is not None:
+            try:
+                for attachment in attachments[:2]:  # a reply and a request
+                    self._renewal.receive(attachment, self._clock())
+            except BadMessage:
+                self._receiver.dropped += 1
         local = self._source.local if isinstance(self._source, Source) else ""
         source = UdpAddress(*self._source)
         self._outlets.report(ReceivedMessage(self._path, message, source, self._size, local))

@@ -8,12 +8,13 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
-from tulle.datapath.sleeve.commands import NativePath, PathCounters
+from tulle.datapath.sleeve.commands import PathCounters
 from tulle.datapath.sleeve.replay_window import ReplayWindow
 from tulle.host.sleeve.batch import Run, Unit
 from tulle.host.sleeve.buffers import BUFFER, Opened
-from tulle.host.sleeve.ciphers import TAG, ReceivingKeys, invalid_tag, nonce
+from tulle.host.sleeve.ciphers import TAG, invalid_tag, nonce
 from tulle.host.sleeve.datagram_format import EPOCH_SHIFT, KIND, LENGTH, NUMBERS, SEAL, Kind
+from tulle.host.sleeve.keyring import Keyring
 from tulle.host.sleeve.reassembly import Reassembly
 
 
@@ -24,8 +25,8 @@ class UnitHandler(Protocol):
         """Handle frames for the TAP device. Their buffers may be overwritten. They are valid until the buffer
         for decrypted units is cleared, or the next datagrams are received."""
 
-    def message_received(self, message: bytes) -> None:
-        """Handle a message for the daemon."""
+    def message_received(self, message: bytes, *attachments: bytes) -> None:
+        """Handle a message for the daemon. Messages of a key renewal may be attached."""
 
 
 class PathReceiver:
@@ -33,14 +34,14 @@ class PathReceiver:
 
     def __init__(
         self,
-        path: NativePath,
+        keys: Keyring | None,
         opened: Opened,
         clock: Callable[[], float] = time.monotonic,
         first: int = 0,
     ) -> None:
         """``opened`` is the buffer for decrypted units, which all paths share. Datagrams with a number below
-        ``first`` are dropped."""
-        self._keys = ReceivingKeys(path.keys.receive) if path.keys is not None else None
+        ``first`` are dropped. ``keys`` None: the path is not encrypted."""
+        self._keys = keys
         self._opened = opened
         self._clock = clock
         self._window = ReplayWindow(first)
@@ -100,22 +101,28 @@ class PathReceiver:
             self.dropped += run.number
             return None
 
-    def _decrypt(self, keys: ReceivingKeys, unit: Unit) -> memoryview | None:
+    def _decrypt(self, keyring: Keyring, unit: Unit) -> memoryview | None:
         """Decrypt a unit; None if it is not authentic."""
         _, sequence, kind, padding, header, sealed, _ = unit
         epoch, seal = sequence >> EPOCH_SHIFT, kind & SEAL
         now = self._clock()
-        aead = keys.aead(epoch, seal, now)
         size = len(sealed) - padding - TAG
-        if aead is None or not 0 <= size <= BUFFER or (padding and any(sealed[size + TAG :])):
+        if not 0 <= size <= BUFFER or (padding and any(sealed[size + TAG :])):
             return None
         opened = self._opened.take(size)
-        try:
-            aead.decrypt_into(nonce(header), sealed[: size + TAG], header, opened)
-        except invalid_tag():
-            return None
-        keys.opened(epoch, now)
-        return opened
+        for keys in keyring.usable:
+            aead = keys.aead(epoch, seal, now)
+            if aead is None:
+                continue
+            try:
+                aead.decrypt_into(nonce(header), sealed[: size + TAG], header, opened)
+            except invalid_tag():
+                continue
+            keys.opened(epoch, now)
+            if keys is not keyring.current:
+                keyring.confirm(keys, now)
+            return opened
+        return None
 
     def _dispatch(self, kind: int, unit: memoryview, handler: UnitHandler) -> None:
         if kind == Kind.FRAME:
@@ -125,7 +132,7 @@ class PathReceiver:
         if kind == Kind.FRAMES and parts:
             handler.frames_received(parts)
         elif kind == Kind.MESSAGE and parts:
-            handler.message_received(bytes(parts[0]))
+            handler.message_received(*map(bytes, parts))
 
 
 def _plain_contents(unit: Unit) -> memoryview | None:

@@ -5,7 +5,7 @@ datagrams that fit the path MTU. The datagram number is part of the nonce, so it
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from tulle.datapath.sleeve.commands import NativePath, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.mtu_search import SAFE
@@ -62,6 +62,11 @@ class PathSender:
         self._piece = (max(order.size, MIN_PAYLOAD_SIZE) - HEADER.size) // ALIGN * ALIGN
         self._group = order.group
 
+    def use_secret(self, secret: bytes) -> None:
+        """Encrypt with this secret from now on. Epochs start again; datagram numbers continue."""
+        assert self._keys is not None
+        self._keys = SendingKeys(secret, self._keys.seal, self._clock(), self.sent)
+
     def frame(self, frame: memoryview) -> None:
         """Send a frame of the TAP device with its headers, and overwrite it. Small frames wait for ``flush``.
 
@@ -94,7 +99,7 @@ class PathSender:
                 (HEADER.pack(self._index, number, _FRAME, 0, 0, 0), frame), self._endpoint, local=self._local
             )
             return
-        aead = keys.aead(number, self._clock())
+        aead = keys.aead(number, len(frame), self._clock())
         header = HEADER.pack(self._index, keys.epoch << EPOCH_SHIFT | number, _FRAME | keys.seal, 0, 0, 0)
         self._socket.send(
             (header, aead.encrypt(nonce(header), frame, header)), self._endpoint, local=self._local
@@ -115,26 +120,26 @@ class PathSender:
         self._waiting = []
         self._room = 0
 
-    def message(self, order: SendMessage) -> None:
+    def message(self, order: SendMessage, attachments: Sequence[bytes] = ()) -> None:
         """Send a message of the daemon. If the kernel refuses it, it is lost."""
-        body = LENGTH.pack(len(order.message)) + order.message
+        body = b"".join([LENGTH.pack(len(part)) + part for part in (order.message, *attachments)])
         body = body.ljust(order.size - HEADER.size - self._tag, b"\0")
         self._send_one(Kind.MESSAGE, body, order.endpoint, order.local)
 
     def _send_one(self, kind: Kind, body: bytes, endpoint: UdpAddress, local: str) -> None:
-        header, aead, once = self._open_unit(kind, 1, 0)
+        header, aead, once = self._open_unit(kind, len(body), 1, 0)
         if aead is not None:
             body = aead.encrypt(once, body, header)
         self._socket.send((header, body), endpoint, local=local)
 
-    def _open_unit(self, kind: Kind, count: int, padding: int) -> tuple[bytes, Aead | None, bytes]:
-        """The header of the next unit of ``count`` datagrams, with the cipher and the nonce for it."""
+    def _open_unit(self, kind: Kind, size: int, count: int, padding: int) -> tuple[bytes, Aead | None, bytes]:
+        """The header, cipher and nonce of the next unit, of ``size`` bytes in ``count`` datagrams."""
         number = self.sent
         self.sent += count
         keys = self._keys
         if keys is None:
             return HEADER.pack(self._index, number, kind, 0, count - 1, padding), None, b""
-        aead = keys.aead(number, self._clock())
+        aead = keys.aead(number, size, self._clock())
         sequence = keys.epoch << EPOCH_SHIFT | number
         header = HEADER.pack(self._index, sequence, kind | keys.seal, 0, count - 1, padding)
         return header, aead, nonce(header)
@@ -154,7 +159,7 @@ class PathSender:
         place = buffers.place() if self._tag else frame
         layout = buffers.layout(place, piece)
         count = layout.cut(length)
-        header, aead, once = self._open_unit(Kind.FRAME, count, 0)
+        header, aead, once = self._open_unit(Kind.FRAME, length, count, 0)
         if aead is not None:
             aead.encrypt_into(once, frame, header, place[:length])
         layout.headers[: count * HEADER.size] = headers(header, count)
@@ -189,7 +194,7 @@ class PathSender:
 
     def _seal(self, unit: memoryview, count: int, padding: int, place: memoryview) -> bytes:
         """Encrypt a unit with its padding into ``place``. Returns its header."""
-        header, aead, once = self._open_unit(Kind.FRAME, count, padding)
+        header, aead, once = self._open_unit(Kind.FRAME, len(unit), count, padding)
         length = len(unit) + self._tag
         if aead is not None:
             aead.encrypt_into(once, unit, header, place[:length])

@@ -91,14 +91,14 @@ class Sleeve:
         self._deliverable: list[bytes | memoryview] = []
         self._names: Mapping[ShortId, PeerName] = {}
         self._short_ids: dict[PeerName, ShortId] = {}
-        self._end_to_end = EndToEndEncryption(self, clock)
+        self.end_to_end = EndToEndEncryption(self, clock)
         self._handlers: dict[type, Callable[..., None]] = {
             OpenPath: self._open,
             ClosePath: self._close,
             UsePath: self._set_target,
             SendMessage: self._send,
             SetPeerNames: self._set_short_ids,
-            EncryptEndToEnd: self._end_to_end.set_keys,
+            EncryptEndToEnd: self.end_to_end.set_keys,
         }
         self._counts: dict[PathId, PathCounters] = {}
         self._end_reading: Callable[[], None] | None = None
@@ -122,7 +122,7 @@ class Sleeve:
     @property
     def is_encrypted(self) -> bool:
         """Whether other hosts must not read this host's unicast."""
-        return self._end_to_end.active
+        return self.end_to_end.active
 
     def count(self, path: PathId) -> PathCounters:
         """The packet counters of a path."""
@@ -145,11 +145,11 @@ class Sleeve:
         """Datagrams and frames that were not transported: from unknown senders or dropped by the kernel;
         forged, repeated, damaged or late; and frames that were not accepted."""
         dropped = self._dropped + sum(path.count().dropped for path in self._paths.values())
-        unknown = self.unknown_datagrams + self._end_to_end.unknown_datagrams
+        unknown = self.unknown_datagrams + self.end_to_end.unknown_datagrams
         return {
             "sleeve_strangers": unknown + self.socket.refused,
-            "sleeve_dropped": dropped + self._end_to_end.dropped,
-            "sleeve_undelivered": self.undelivered + self._end_to_end.without_key,
+            "sleeve_dropped": dropped + self.end_to_end.dropped,
+            "sleeve_undelivered": self.undelivered + self.end_to_end.without_key,
         }
 
     def close(self) -> None:
@@ -172,12 +172,12 @@ class Sleeve:
         return self._names
 
     def deliver(self, frames: Sequence[memoryview], peer: PeerName) -> None:
-        if not self._end_to_end.active:
+        if not self.end_to_end.active:
             self.deliver_here(frames, peer)
             return
         for frame in frames:
-            if frame[_MAC] == relayed_datagrams.MAC and self._end_to_end.is_ours(frame):
-                self._end_to_end.take(frame)
+            if frame[_MAC] == relayed_datagrams.MAC and self.end_to_end.is_ours(frame):
+                self.end_to_end.take(frame)
             else:
                 self.deliver_here((frame,), peer)
 
@@ -194,7 +194,7 @@ class Sleeve:
             self.undelivered += 1
             return False
         prefix = vnet_header.plain_prefix(to, origin, via)
-        if self._end_to_end.active and frame.startswith(relayed_datagrams.MAC):
+        if self.end_to_end.active and frame.startswith(relayed_datagrams.MAC):
             self.deliver((memoryview(bytearray(prefix + frame)),), peer)
             return True
         self._deliverable.append(prefix + frame)
@@ -208,7 +208,7 @@ class Sleeve:
     # Frames out
 
     def _send_frames(self, frames: list[memoryview]) -> None:
-        end_to_end = self._end_to_end
+        end_to_end = self.end_to_end
         if len(frames) == 1 and len(frames[0]) <= SMALL and self._send_single(frames[0]):
             return
         for frame in frames:
@@ -247,8 +247,8 @@ class Sleeve:
         self.socket.flush()
 
     def _flush(self) -> None:
-        if self._end_to_end.active:
-            self._end_to_end.flush()
+        if self.end_to_end.active:
+            self.end_to_end.flush()
         for path in self._waiting:
             path.flush()
         self._waiting.clear()
@@ -317,7 +317,7 @@ class Sleeve:
         frame = path.open(unit)
         if frame is not None:
             self._single_frame = True
-            (self.deliver if self._end_to_end.active else self.deliver_here)((frame,), path.peer)
+            (self.deliver if self.end_to_end.active else self.deliver_here)((frame,), path.peer)
 
     def _handle_unknown(self, datagram: memoryview, source: UdpAddress) -> None:
         if not self._weave.take(datagram, source):
@@ -331,8 +331,8 @@ class Sleeve:
                 self.undelivered += 1
         self._deliverable.clear()
         self._buffers.opened.clear()
-        if self._end_to_end.active:
-            self._end_to_end.release_buffers()
+        if self.end_to_end.active:
+            self.end_to_end.release_buffers()
 
     def _write_segmented(self, tap: Tap, frame: bytearray) -> bool:
         """Split a large UDP frame for kernels before 6.2, which do not accept it."""
@@ -375,7 +375,9 @@ class Sleeve:
 
     def _set_neighbour(self, path: PathId, neighbour: ShortId | None) -> None:
         """Set the neighbour of a path. Of several paths to one neighbour, the last one set is used."""
-        self._destinations.pop(path, None)
+        before = self._destinations.pop(path, None)
+        if before is not None and before != neighbour:
+            self.end_to_end.path_lost(before)
         if neighbour is not None:
             self._destinations[path] = neighbour
         self._by_neighbour = {neighbour: self._paths[path] for path, neighbour in self._destinations.items()}

@@ -1,0 +1,41 @@
+"""Notices peers whose relayed frames arrive, but never decrypt."""
+
+from typing import NamedTuple
+
+from tulle.mesh.peername import PeerName
+
+REPAIR_AFTER, REPORT_AFTER = 10.0, 30.0
+"""Seconds without a success. Shorter failures are usual while the key of a restarted daemon spreads."""
+FORGET_AFTER = 120.0
+_MIN_FAILURES = 5
+
+
+class _Streak(NamedTuple):
+    first: float
+    last: float
+    failures: int
+
+
+class DecryptionFailures:
+    """The failures of each peer since its last success. Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._streaks: dict[PeerName, _Streak] = {}
+
+    def failed(self, peer: PeerName, now: float) -> None:
+        streak = self._streaks.get(peer) or _Streak(now, now, 0)
+        self._streaks[peer] = _Streak(streak.first, now, streak.failures + 1)
+
+    def succeeded(self, peer: PeerName) -> None:
+        self._streaks.pop(peer, None)
+
+    def lasting(self, seconds: float, now: float) -> list[PeerName]:
+        """The peers that have failed for so long. Call it regularly: it also forgets silent peers."""
+        self._streaks = {
+            peer: streak for peer, streak in self._streaks.items() if now < streak.last + FORGET_AFTER
+        }
+        return [
+            peer
+            for peer, streak in self._streaks.items()
+            if streak.failures >= _MIN_FAILURES and streak.last - streak.first >= seconds
+        ]

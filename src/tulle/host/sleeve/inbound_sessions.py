@@ -1,0 +1,140 @@
+"""The relayed sessions in which one peer sends to this host.
+
+A relay can repeat a session for as long as its keys are valid. So the position of an ended session is
+remembered until our key pair expires.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tulle.datapath.sleeve.commands import EncryptEndToEnd, Pairing
+from tulle.datapath.sleeve.key_derivation import session_secret
+from tulle.host.sleeve.batch import Run
+from tulle.host.sleeve.buffers import Opened
+from tulle.host.sleeve.ciphers import ReceivingKeys
+from tulle.host.sleeve.keyring import Keyring
+from tulle.host.sleeve.receiving import PathReceiver
+from tulle.mesh.peername import PeerName
+
+MAX_SESSIONS = 8
+"""Limit for open sessions."""
+
+MAX_REMEMBERED = 1024
+"""Limit for ended sessions. Our key pair is renewed long before it is reached, see ``is_crowded``."""
+
+
+class _Ended(NamedTuple):
+    pairing: Pairing
+    next_number: int
+    key_position: tuple[bytes, float, int]
+
+
+class _Session:
+    """An open session; see ``receiving.UnitHandler``."""
+
+    def __init__(self, opened: Opened, clock: Callable[[], float], ended: _Ended | None) -> None:
+        self.pairing = ended.pairing if ended else None
+        """None until a unit was decrypted."""
+        self.candidates: dict[ReceivingKeys, Pairing] = {}
+        self.keyring = Keyring(ReceivingKeys(*ended.key_position) if ended else None)
+        self.receiver = PathReceiver(self.keyring, opened, clock, ended.next_number if ended else 0)
+        self._frames: list[memoryview] = []
+
+    def take(self, run: Run) -> list[memoryview]:
+        self.receiver.take(run, self)
+        if self.pairing is None and self.keyring.current is not None:
+            self.pairing, self.candidates = self.candidates[self.keyring.current], {}
+        frames, self._frames = self._frames, []
+        return frames
+
+    def frames_received(self, frames: list[memoryview]) -> None:
+        self._frames = frames
+
+    def message_received(self, message: bytes, *attachments: bytes) -> None:
+        """Ignored: sessions have no messages."""
+
+
+class InboundSessions:
+    """The open and ended sessions of a peer, by their numbers. ``opened``: see ``PathReceiver``."""
+
+    def __init__(
+        self, peer: PeerName, keys: EncryptEndToEnd, opened: Opened, clock: Callable[[], float]
+    ) -> None:
+        self._peer = peer
+        self._opened = opened
+        self._clock = clock
+        self._secrets: dict[Pairing, bytes | None] = {}
+        self._open: dict[int, _Session] = {}
+        self._ended: dict[int, _Ended] = {}
+        self._generations = keys.generations
+        self.is_crowded = False
+        """Whether so many sessions have used our current key pair that it should be renewed."""
+        self.set_keys(keys)
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self._open or self._ended)
+
+    def set_keys(self, keys: EncryptEndToEnd) -> None:
+        """End the sessions whose keys are no longer valid."""
+        pairings, known = keys.pairings(self._peer), self._secrets
+        if pairings == list(known) and keys.generations == self._generations:
+            return
+        self._generations = keys.generations
+        self._secrets = {
+            pairing: known.get(pairing) or keys.secret(self._peer, pairing) for pairing in pairings
+        }
+        for number, session in list(self._open.items()):
+            if session.pairing is None and pairings:
+                self._set_candidates(number, session)
+            elif session.pairing not in pairings:
+                self._end(number)
+        self._prune_ended()
+
+    def take(self, run: Run) -> tuple[list[memoryview], int]:
+        """Returns the frames that these datagrams complete, and the number of dropped datagrams."""
+        session = self._open.get(run.path) or self._begin(run.path)
+        if session is None:
+            return [], run.number
+        dropped = session.receiver.dropped
+        return session.take(run), session.receiver.dropped - dropped
+
+    def _begin(self, number: int) -> _Session | None:
+        if number in self._ended and self._ended[number].pairing not in self._secrets:
+            return None
+        session = _Session(self._opened, self._clock, self._ended.pop(number, None))
+        if session.pairing is None:
+            self._set_candidates(number, session)
+        self._make_room()
+        self._open[number] = session
+        return session
+
+    def _set_candidates(self, number: int, session: _Session) -> None:
+        session.candidates = {
+            ReceivingKeys(session_secret(secret, self._peer, number), self._clock()): pairing
+            for pairing, secret in self._secrets.items()
+            if secret is not None
+        }
+        session.keyring.set_candidates(session.candidates)
+
+    def _make_room(self) -> None:
+        """End the sessions in which nothing was decrypted, and the oldest session if there are too many."""
+        self._open = {
+            number: session for number, session in self._open.items() if session.pairing is not None
+        }
+        if len(self._open) >= MAX_SESSIONS:
+            self._end(next(iter(self._open)))
+            self._prune_ended()
+
+    def _end(self, number: int) -> None:
+        session = self._open.pop(number)
+        if session.pairing is not None and (keys := session.keyring.current) is not None:
+            self._ended[number] = _Ended(session.pairing, session.receiver.next, keys.position())
+
+    def _prune_ended(self) -> None:
+        latest = list(self._ended.items())[-MAX_REMEMBERED:]
+        self._ended = {
+            number: ended for number, ended in latest if ended.pairing.generation in self._generations
+        }
+        current = sum(ended.pairing.generation == self._generations[0] for ended in self._ended.values())
+        self.is_crowded = current > MAX_REMEMBERED // 4
