@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-compose-files test-nomad test-install test-lowest test-kernels test-faults test-operations test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-compose-files test-nomad test-install test-lowest test-kernels test-faults test-lifetimes test-operations test-histories test-age test-dns-soak test-mutants unit lint format docs openapi screenshot bench bench-large \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock audit clean
 
 help: ## this text
@@ -122,6 +122,11 @@ test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12, the newest and
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --without-btf trixie)
 
 # An hour unless MINUTES says otherwise; PASSWORD= is without one, and left out it is half of the time with one.
+test-lifetimes: ## four daemons whose hours last seconds, under traffic and faults, ROUNDS=16 SEED=1 OLD_SOURCE=DIR (as root)
+	@scripts/setup test
+	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m lifetimes $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED)) \
+	  $(if $(OLD_SOURCE),--old-source $(abspath $(OLD_SOURCE)))
+
 test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full (as root)
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \

@@ -1,0 +1,1 @@
+"""Real daemons whose hours last seconds: ``make test-lifetimes``."""
