@@ -16,7 +16,7 @@ help: ## this text
 
 ##@ Demos
 
-demo: ## three hosts on this machine, shown live in a minute (as root)
+demo: ## three hosts on this machine, shown live in a minute (without root, in a user namespace or simulated)
 	@scripts/setup demo
 	@$(VENV_PYTHON) demo/demo.py
 
@@ -39,7 +39,7 @@ demo-kubernetes: ## a Kubernetes cluster of three nodes, a NetworkPolicy and a l
 # Tests that need the kernel mostly wait, so there are more processes than processors.
 test: ## unit, simulator and kernel tests, and each feature end to end, in 4 to 7 minutes (as root; otherwise those that need root are skipped)
 	@scripts/setup test
-	@$(VENV_PYTHON) -m pytest -q -n 5 -m "not slow" $(TESTS)
+	@$(VENV_PYTHON) -m pytest -q -rfE -n 5 -m "not slow" $(TESTS)
 
 unit: ## only the tests that need neither root nor the kernel
 	@scripts/setup test
