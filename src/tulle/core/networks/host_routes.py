@@ -22,10 +22,14 @@ from tulle.host.netlink.reserved_subnets import reserve
 from tulle.networks.docker_subnets import to_reserve
 from tulle.networks.subnets import private_part
 from tulle.node.node import Node
-from tulle.problems import Code
+from tulle.problems import Code, Problem, limited
 
 INTERVAL, PAUSE = 30.0, 1.0
 """Seconds until the next check of this host's routes without changes, and at least between two checks."""
+
+_SUBNET_LENGTHS = range(8, 32)
+"""Shorter prefixes are a VPN's halves of the default route."""
+_MAX_SHOWN = 5
 
 
 class HostRoutes:
@@ -46,10 +50,33 @@ class HostRoutes:
         self._bridge = bridge
         self._advertiser = advertiser
         self._routes: frozenset[IPv4Network] = frozenset()
+        self._attached: list[route_conflicts.HostRoute] = []
+        """The subnets of this host's own links and bridges."""
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
         self.is_explained: Callable[[route_conflicts.HostRoute], bool] = lambda route: False
         """Selects the routes that a feature expects or reports itself."""
+
+    def overlaps(self) -> list[Problem]:
+        """The networks whose creator did not know of a subnet of this host, as during a partition."""
+        networks = self._node.networks.live.values() if self._node.networks is not None else ()
+        problems = (
+            Problem(
+                Code.NETWORKS_OVERLAP,
+                f"the network {network.name} ({network.subnet}) overlaps {route.network} on this host's"
+                f" {route.device}, so connections to either can fail here",
+                "remove one of them, and create it again with another subnet",
+            )
+            for network in networks
+            for route in self._attached
+            if route.network.overlaps(network.range)
+        )
+        return limited(
+            problems,
+            _MAX_SHOWN,
+            "networks overlap subnets of this host",
+            "compare `tulle network ls` with `ip route`",
+        )
 
     def reserve(self) -> None:
         """Reserve the subnets that are used on other hosts."""
@@ -89,6 +116,9 @@ class HostRoutes:
         )
         own = [route for route in routes if route.device != self._bridge]
         self._on_read(own)
+        self._attached = [
+            route for route in own if not route.by_router and route.network.prefixlen in _SUBNET_LENGTHS
+        ]
         found = private_part(route.network for route in own)
         if found != self._routes:
             self._routes = found

@@ -191,3 +191,22 @@ async def test_a_29_has_addresses_but_needs_current_hosts(
     assert "tiny is missing on h2" in provoked_alone(Code.SETTING_UNAPPLIED, networks.problems())
     with pytest.raises(UserError, match="upgrade h2, or choose a /28"):
         await networks.check_subnet(IPv4Network("198.18.1.0/29"))
+
+
+async def test_a_network_with_the_subnet_of_a_bridge_here_is_reported(
+    networks: IsolatedNetworks, small: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = [
+        HostRoute(IPv4Network("198.18.0.0/16"), "docker_gwbridge"),
+        HostRoute(IPv4Network("198.18.0.1/32"), "docker_gwbridge"),
+        HostRoute(IPv4Network("198.0.0.0/8"), "eth0", by_router=True),
+        HostRoute(IPv4Network("128.0.0.0/1"), "tun0"),
+        HostRoute(small.range, "tulle"),
+    ]
+    monkeypatch.setattr(module.route_conflicts, "host_routes", lambda: found)
+    routes = HostRoutes(networks._runner.node, "tulle", Mock())
+    monkeypatch.setattr(routes, "reserve", Mock())
+    await routes._update(IPv4Network("10.32.0.0/12"))
+    assert "198.18.0.0/16 on this host's docker_gwbridge" in provoked_alone(
+        Code.NETWORKS_OVERLAP, routes.overlaps()
+    )
