@@ -117,7 +117,9 @@ class HostRoutes:
         own = [route for route in routes if route.device != self._bridge]
         self._on_read(own)
         self._attached = [
-            route for route in own if not route.by_router and route.network.prefixlen in _SUBNET_LENGTHS
+            route
+            for route in dict.fromkeys(own)
+            if not route.by_router and route.network.prefixlen in _SUBNET_LENGTHS
         ]
         found = private_part(route.network for route in own)
         if found != self._routes:

@@ -198,6 +198,7 @@ async def test_a_network_with_the_subnet_of_a_bridge_here_is_reported(
 ) -> None:
     found = [
         HostRoute(IPv4Network("198.18.0.0/16"), "docker_gwbridge"),
+        HostRoute(IPv4Network("198.18.0.0/16"), "docker_gwbridge"),  # in another routing table
         HostRoute(IPv4Network("198.18.0.1/32"), "docker_gwbridge"),
         HostRoute(IPv4Network("198.0.0.0/8"), "eth0", by_router=True),
         HostRoute(IPv4Network("128.0.0.0/1"), "tun0"),
