@@ -54,7 +54,7 @@ def join(networks: IsolatedNetworks, network: Network, *addresses: str) -> None:
 
 
 @pytest.fixture
-def small(networks: IsolatedNetworks) -> Network:
+async def small(networks: IsolatedNetworks) -> Network:
     return networks.create(Network(name="small", subnet=str(SMALL)))
 
 

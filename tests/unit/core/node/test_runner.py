@@ -42,7 +42,7 @@ class FakeKernel:
     """Also its own data path with TAP device and multicast groups, sleeve and reannouncer."""
 
     def __init__(self) -> None:
-        self.path = self.tap = self.groups = self.sleeve = self.reannouncer = self
+        self.path = self.tap = self.groups = self.sleeve = self.end_to_end = self.reannouncer = self
         self.remove_on_close = False
         self.tables: list[Tables] = []
         self.group_tables: list[GroupTables] = []
@@ -76,6 +76,9 @@ class FakeKernel:
 
     def changed_counts(self) -> dict[PathId, PathCounters]:
         return self.counts
+
+    def needs_new_key(self) -> bool:
+        return False
 
     def relayed(self) -> set[tuple[ShortId, ShortId]]:
         return set()
