@@ -19,8 +19,8 @@ def test_a_site_behind_two_hosts() -> None:
             site.ip(f"address add {SITE}/24 dev eth0", "link set eth0 up")
         one.run("box", options=["--network", "tulle"])
 
-        def reached() -> bool:
-            return "1 packets received" in one.inside("box", "ping", "-c1", "-W1", SITE, check=False)
+        def reached(name: str = "box") -> bool:
+            return "1 packets received" in one.inside(name, "ping", "-c1", "-W1", SITE, check=False)
 
         assert not reached()
         one.host.tulle("gateway", "192.168.8.0/24", "h2", "h3")
@@ -30,6 +30,8 @@ def test_a_site_behind_two_hosts() -> None:
         wait_until(lambda: one.host.json("gateway")["gateways"][0]["through"] == "h3", 60)
         wait_until(reached)
         one.run("open", options=["--network", "tulle", "-p", "8080:80"])
+        wait_until(lambda: reached("open"))
+        one.docker("network", "connect", "bridge", "open")
         wait_until(lambda: "do not use the gateway if they come from open: " in one.host.view("status"))
         lab.heal()
         one.host.tulle("gateway", "--remove", "192.168.8.0/24")

@@ -57,8 +57,8 @@ class EgressBypasses:
             Problem(
                 Code.GATEWAY_BYPASSED,
                 f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}:"
-                " their route uses another network, as for attached containers and those with -p.",
-                "Start them only on tulle networks, and publish their ports with `tulle port add`",
+                " their route uses another network, as for attached containers and those on a bridge.",
+                "Restart them with only tulle networks",
             )
             for gateway, found in self._found.items()
         ]

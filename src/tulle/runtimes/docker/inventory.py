@@ -202,7 +202,9 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         links=_links(networks),
         networks=tuple(sorted(networks)),
         aliases=tuple(sorted(aliases - {name, labels.service})),
-        has_port_bindings=bool(found.host_config.port_bindings),
+        has_port_bindings=any(
+            [found.host_config.port_bindings, *(found.network_settings.ports or {}).values()]
+        ),
         interfaces_without_ipv6=tuple(found.host_config.interfaces_without_ipv6),
         ipv6_ports=ipv6_ports(found.network_settings),
         has_restart_policy=found.host_config.restart_policy.is_set,

@@ -30,6 +30,7 @@ from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.network import SHARED, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
+from tulle.runtimes.docker.plugin.gwbridge import Gwbridge
 from tulle.runtimes.docker.plugin.interface_naming import InterfaceNaming
 from tulle.runtimes.docker.plugin.ipam_driver import HOW_TO_FREE, Ipam
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
@@ -49,6 +50,7 @@ from tulle.runtimes.docker.plugin.plugin_messages import (
     NetworkRemoval,
 )
 from tulle.runtimes.docker.plugin.pools import Pool
+from tulle.runtimes.docker.plugin.port_redirects import PortRedirects
 from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
 
 Response = dict[str, Any]
@@ -99,6 +101,7 @@ class Driver:
         scope: str = "local",
         routed: RoutedNetworks | None = None,
         isolated: IsolatedNetworkSync | SwarmNetworks | None = None,
+        gwbridge: Gwbridge | None = None,
     ) -> None:
         self.networks = networks
         self.isolated = isolated
@@ -117,6 +120,8 @@ class Driver:
         """The routes to the host that starting interfaces share with another one, by host-side veth."""
         self._naming = InterfaceNaming(networks, wire.prefix)
         self.mapped_addresses = MappedAddresses(containers.inventory)
+        self._gwbridge = gwbridge
+        self.port_redirects = PortRedirects(containers, wire.resolver)
         containers.veths.move_listeners.append(self._interface_moved)
 
     async def start(self) -> None:
@@ -159,6 +164,7 @@ class Driver:
 
     async def stop(self) -> None:
         """Finish pending tasks."""
+        await self.port_redirects.stop()
         await self._background.finish()
         await self.containers.veths.finish()
 
@@ -309,6 +315,10 @@ class Driver:
         if shared is not None:
             self._shared_routes[endpoint.veth] = shared
         gateway = self._gateway(record, request) if to_host or shared else ""
+        if record.routed and not gateway and not sandbox.default_gateways and self._gwbridge is not None:
+            await self._gwbridge.ensure()
+        if record.routed and self._is_gateway and (request.options or {}).get(plugin_messages.PORTS):
+            self.port_redirects.join(endpoint.veth)
         removed = None
         if len(others) < len(there):  # `tulle attach` has connected it, too
             subnet = endpoint.addresses[0].network
@@ -330,10 +340,10 @@ class Driver:
 
     def _gateway(self, network: NetworkRecord, request: EndpointReference) -> str:
         """The host's address, if it is the default gateway; empty if Docker is to connect the container to
-        its own bridge, which bypasses egress gateways.
+        docker_gwbridge.
 
-        Docker needs its bridge to publish ports. Each routed network offers the host, and Docker chooses
-        among the container's networks by ``gw_priority``.
+        Docker needs that bridge to publish ports: see ``port_redirects``. Otherwise each routed network
+        offers the host, and Docker chooses among the container's networks by ``gw_priority``.
         """
         published = (request.options or {}).get(plugin_messages.PORTS)
         if not self._is_gateway or not network.routed or published != []:

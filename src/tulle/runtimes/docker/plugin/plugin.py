@@ -37,6 +37,7 @@ from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
 from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, list_networks
 from tulle.runtimes.docker.plugin.former_addresses import FormerAddresses
+from tulle.runtimes.docker.plugin.gwbridge import Gwbridge
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
@@ -114,7 +115,13 @@ class Plugin:
             )
             isolated.listeners.append(self._networks_changed)
         self._driver = Driver(
-            self._networks, self._ipam, options.wire, containers, routed=routed, isolated=self._isolated
+            self._networks,
+            self._ipam,
+            options.wire,
+            containers,
+            routed=routed,
+            isolated=self._isolated,
+            gwbridge=Gwbridge(engine, self._container_subnets),
         )
         self._server = DriverServer(self._driver)
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
@@ -176,6 +183,8 @@ class Plugin:
             self._rechecks.request(self._read_needs)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._rechecks.request(self._reconcile)
+        elif event.action == "disconnect":
+            self._driver.port_redirects.follow(event.actor.attributes.get("container", ""))
         elif event.action == "destroy":
             self._rechecks.request(self._free_idle)
 
@@ -354,6 +363,12 @@ class Plugin:
         return [
             network for network in await list_networks(self._engine) if network.driver == self._options.name
         ]
+
+    def _container_subnets(self) -> list[IPv4Network]:
+        whole = self._options.whole
+        return (
+            [] if whole is None else [whole, *(network.range for network in self._containers.networks.all())]
+        )
 
     def _adopt(self, listed: ListedNetwork) -> None:
         if self._networks.find(listed.id) is not None:

@@ -4,6 +4,7 @@ They are reported and not refused, because version 0.6 accepted them. They are r
 descriptions: in the requests to a driver, they are mixed with options that Docker adds.
 """
 
+import math
 from collections.abc import Iterable, Iterator, Mapping
 
 from tulle.core.containers.inventory import Inventory
@@ -51,7 +52,7 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
         ports = {endpoint.veth for endpoint in inventory.endpoints_of(container)}
         ours = [interface for interface in container.interfaces if interface.veth in ports]
         others = (interface.gw_priority for interface in container.interfaces if interface not in ours)
-        to_beat = max(others, default=0)
+        to_beat = max(others, default=math.inf)
         if container.has_port_bindings and any(interface.gw_priority > to_beat for interface in ours):
             reason = "has no effect, because Docker publishes `ports` only through a bridge's default route"
             yield Unapplied(

@@ -1,0 +1,245 @@
+"""Lets a Docker container see the clients of its ``ports`` at its tulle address and interface.
+
+Docker publishes ports only through a second interface on ``docker_gwbridge``, which gets the default route.
+Inside the container, the default route moves to the tulle interface. An eBPF program hands arriving packets
+to that interface, a DNAT rule gives them its address, and a second program hands the replies back.
+
+The host keeps Docker's own rules and proxies. Nothing here needs the daemon or outlives the container.
+"""
+
+import errno
+import os
+import re
+import select
+import socket
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from importlib.resources import files
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any, NamedTuple
+
+from tulle.host.bpf import filters
+from tulle.host.bpf.filters import Direction
+from tulle.host.bpf.map import Layout, Map, fields, number
+from tulle.host.containers import naming
+from tulle.host.firewall import nft
+from tulle.host.firewall.expressions import field, match
+from tulle.host.netlink import interfaces, sysctl
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.conntrack import forget_udp
+from tulle.host.netlink.links import find_link
+from tulle.host.netlink.notifications import ROUTES, ROUTING
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.vxlan.programs import BpfObject, MapShape, maps_of_programs
+from tulle.networks.docker_subnets import GWBRIDGE
+from tulle.networks.endpoints import Endpoint
+from tulle.networks.mac_address import mac_bytes
+
+TABLE = "tulle-ports"
+_CHAINS = (
+    nft.Chain("prerouting", "prerouting", "nat", -90),
+    nft.Chain("postrouting", "postrouting", "nat", 110),
+)
+"""After the container's own NAT rules, because a connection is translated only once."""
+_SETUP_TIMEOUT = 2.0
+"""Seconds for which one call waits until Docker has set up the container."""
+_ETHERNET_HEADER, _ANY_LENGTH = 14, 0xFFFFFFFF
+_LOOSE = "2"
+"""For ``rp_filter``: the route back to Docker's proxy uses another interface than its packets arrive on."""
+
+
+class Redirect(NamedTuple):
+    """``struct port_redirect``."""
+
+    tulle_if: int
+    gwbridge_if: int
+    address: bytes
+    gateway: bytes
+    max_length: int
+    tulle_mac: bytes
+
+
+_SETTINGS = Layout("port_redirect", number("I", int), fields("II4s4sI6s2x", Redirect))
+_ARRAY = 2
+_SHAPE = MapShape(_ARRAY, _SETTINGS.key.size, _SETTINGS.value.size, max_entries=1, flags=0)
+
+
+def set_up(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
+    """Wait for Docker's default route in a container that starts or is connected, and take it over.
+
+    Returns False if Docker has not finished. Docker makes no driver call between adding that route and
+    starting the process, so this is a head start and no guarantee. Otherwise like ``reconcile``.
+    """
+    with _entered(endpoints, gateway) as sandbox:
+        sandbox.programs()  # the slowest step, while Docker is busy too
+        if not sandbox.wait_for_docker():
+            return False
+        sandbox.reconcile()
+        return True
+
+
+def reconcile(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
+    """Follow changes of a container's networks, and restore what it has removed.
+
+    ``endpoints``: those that can have the default route to ``gateway``, best first. Returns False if
+    ``set_up`` has not run in the container. Needs a new thread. Raises OSError, UserError and BpfUnavailable.
+    """
+    with _entered(endpoints, gateway) as sandbox:
+        if not any(filters.attached(index, Direction.EGRESS) for index in sandbox.links()):
+            return False
+        sandbox.reconcile()
+        return True
+
+
+@contextmanager
+def _entered(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> Iterator["_Sandbox"]:
+    with Rtnl() as host, naming.inside(endpoints[0].container), Rtnl() as inside, ExitStack() as stack:
+        yield _Sandbox(host, inside, stack, endpoints, gateway)
+
+
+class _Sandbox:
+    """The network namespace of the calling thread."""
+
+    def __init__(
+        self, host: Rtnl, inside: Rtnl, stack: ExitStack, endpoints: Sequence[Endpoint], gateway: IPv4Address
+    ) -> None:
+        self._host, self._inside, self._stack = host, inside, stack
+        self._endpoints, self._gateway = endpoints, gateway
+        self._programs: BpfObject | None = None
+
+    def programs(self) -> BpfObject:
+        """A new copy, which is loaded at first use."""
+        if self._programs is None:
+            compiled = (files("tulle.host.bpf") / "docker_ports.bpf.o").read_bytes()
+            self._programs = self._stack.enter_context(BpfObject(compiled))
+            self._programs.load({})
+        return self._programs
+
+    def links(self) -> dict[int, Endpoint]:
+        """The endpoints whose interface is in the container, by its index."""
+        veths = ((find_link(self._host, endpoint.veth), endpoint) for endpoint in self._endpoints)
+        return {veth.peer: endpoint for veth, endpoint in veths if veth and veth.peer_namespace is not None}
+
+    def wait_for_docker(self) -> bool:
+        """Wait until all interfaces have routes, and there is a default route. False after a timeout."""
+        deadline = time.monotonic() + _SETUP_TIMEOUT
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
+            changes.bind((0, 1 << ROUTES - 1))
+            while True:
+                routes, links = self._routes(), self.links()
+                self._inside.send(
+                    [netlink.filter_hooks(index, frozenset({errno.EEXIST})) for index in links]
+                )  # later, packets would be lost
+                ready = {route.get_attr("RTA_OIF") for route in routes if self._reaches_gateway(route)}
+                if len(ready & links.keys()) == len(self._endpoints) and not all(
+                    route["dst_len"] for route in routes
+                ):
+                    return True
+                if not select.select([changes], [], [], max(deadline - time.monotonic(), 0))[0]:
+                    return False
+                changes.recv(1)
+
+    def reconcile(self) -> None:
+        links, routes = self.links(), self._routes()
+        if not links:
+            return
+        index, endpoint = next(iter(links.items()))
+        wanted = self._wanted(index, endpoint, routes)
+        if wanted is None:  # one of Docker's bridges has the ports and the default route
+            self._inside.send([self._route_removal(link) for link in links])
+            if nft.exists(TABLE, "ip"):
+                nft.apply_here(nft.removal(TABLE, "ip"))
+            self._attach_egress([link for link in links if not filters.attached(link, Direction.EGRESS)])
+            return
+        is_outdated = _attached(wanted.gwbridge_if, Direction.INGRESS) != wanted or any(
+            _attached(link, Direction.EGRESS) != wanted for link in links
+        )
+        if is_outdated:  # otherwise the routes are the container's business, as a VPN client's are
+            self._redirect(wanted, list(links), routes)
+        if is_outdated or not nft.exists(TABLE, "ip"):
+            _translate(self._inside, wanted, endpoint.addresses[0].ip)
+
+    def _redirect(self, wanted: Redirect, links: Sequence[int], routes: Sequence[Any]) -> None:
+        """The new route has a metric, because Docker cannot add its own beside one without."""
+        with closing(self.programs().map(_SETTINGS)) as settings:
+            settings.set(0, wanted)
+        self._attach_egress(links)
+        self._inside.send([netlink.default_gateway(wanted.tulle_if, self._gateway)])
+        dockers = [
+            route
+            for route in routes
+            if not route["dst_len"] and route.get_attr("RTA_OIF") == wanted.gwbridge_if
+        ]
+        self._inside.send([*map(netlink.delete_route, dockers), *map(self._route_removal, links[1:])])
+        for index in (wanted.tulle_if, wanted.gwbridge_if):
+            sysctl.write({f"ipv4/conf/{interfaces.name_of(index)}/rp_filter": _LOOSE})
+        filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
+
+    def _attach_egress(self, links: Sequence[int]) -> None:
+        """This program also tells later checks and daemons that the container was set up."""
+        for index in links:
+            filters.attach(index, Direction.EGRESS, self.programs().program("tulle_ports_out"))
+
+    def _wanted(self, index: int, endpoint: Endpoint, routes: Sequence[Any]) -> Redirect | None:
+        """None if the container is not on docker_gwbridge."""
+        bridge = find_link(self._host, GWBRIDGE)
+        addresses = self._host.dump(netlink.list_addresses(bridge.index)) if bridge is not None else []
+        for gateway in map(netlink.address_of, addresses):
+            for route in routes:
+                if _destination(route) == gateway.network and (own := route.get_attr("RTA_PREFSRC")):
+                    return Redirect(
+                        index,
+                        route.get_attr("RTA_OIF"),
+                        IPv4Address(own).packed,
+                        gateway.packed,
+                        self._max_length(index),
+                        mac_bytes(endpoint.mac),
+                    )
+        return None
+
+    def _max_length(self, index: int) -> int:
+        """Before Linux 5.12, a redirect drops frames above the MTU. They stay on their interface instead."""
+        if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (5, 12):
+            return _ANY_LENGTH
+        return int(self._inside.get(netlink.existing_link(index)).get_attr("IFLA_MTU")) + _ETHERNET_HEADER
+
+    def _routes(self) -> list[Any]:
+        return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
+
+    def _reaches_gateway(self, route: Any) -> bool:
+        return bool(route["dst_len"]) and self._gateway in _destination(route)
+
+    def _route_removal(self, index: int) -> netlink.Request:
+        route = netlink.default_gateway(index, self._gateway)
+        return replace(route, kind=netlink.DELROUTE, flags=0, tolerated=frozenset({errno.ESRCH}))
+
+
+def _destination(route: Any) -> IPv4Network:
+    return IPv4Network((route.get_attr("RTA_DST") or 0, route["dst_len"]))
+
+
+def _attached(index: int, direction: Direction) -> Redirect | None:
+    """The settings of the program on a hook. The container may have attached a program of its own there."""
+    program = filters.attached(index, direction)
+    with maps_of_programs([program] if program else []) as maps:
+        found = maps.get(_SETTINGS.name)
+        if found is None or found.shape != _SHAPE:
+            return None
+        return Map(found.fd, _SETTINGS).get(0)
+
+
+def _translate(inside: Rtnl, redirect: Redirect, own: IPv4Address) -> None:
+    """Let sockets see only ``own``. The route makes it the source of UDP replies to Docker's proxy."""
+    published, proxy = IPv4Address(redirect.address), IPv4Address(redirect.gateway)
+    route = netlink.on_link_route(redirect.gwbridge_if, IPv4Network(proxy))
+    inside.send([replace(route, attributes=[*route.attributes, ("RTA_PREFSRC", str(own))])])
+    to_published, to_proxy = (match(field("ip", "daddr"), str(address)) for address in (published, proxy))
+    rules: list[nft.Rule] = [
+        ("prerouting", "Docker's ports", [to_published, {"dnat": {"family": "ip", "addr": str(own)}}]),
+        ("postrouting", "to the host", [to_proxy, {"snat": {"family": "ip", "addr": str(published)}}]),
+    ]
+    nft.apply_here(nft.whole_table(TABLE, _CHAINS, rules, family="ip"))
+    # A client that came before the rules would keep its conntrack entry for as long as it sends.
+    forget_udp(lambda flow: flow.original.address == published and flow.translated.address != own)

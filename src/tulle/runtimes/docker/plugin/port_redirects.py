@@ -1,0 +1,111 @@
+"""Keeps the ``port_redirect`` of each container with ``ports`` up to date.
+
+Containers that an earlier version has connected stay as they are: their processes may have chosen interfaces
+and addresses already.
+"""
+
+import time
+from functools import partial
+from ipaddress import IPv4Address
+
+from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.errors import UserError
+from tulle.host import failures
+from tulle.host.bpf.libbpf import BpfUnavailable
+from tulle.host.containers import naming, port_redirect
+from tulle.host.threads import run_in_new_thread
+from tulle.networks.endpoints import DOCKER_NETWORK, Change, Container, Endpoint
+from tulle.problems import Code
+from tulle.runtimes.docker.rechecks import Rechecks
+
+MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
+"""Seconds between the checks of a container. They grow with its age, because mostly entrypoints flush the
+firewall."""
+SETUP_TIMEOUT = 60.0
+"""Seconds after which Docker is no longer expected to add a default route."""
+
+
+class PortRedirects:
+    """One check for each container. ``gateway``: the default gateway of containers."""
+
+    def __init__(self, containers: Containers, gateway: IPv4Address | None) -> None:
+        self._endpoints, self._inventory = containers.endpoints, containers.inventory
+        self._gateway = gateway
+        self._rechecks = Rechecks("the port redirection of")
+        self._since: dict[str, float] = {}
+        """When each endpoint with ports was joined or found, by host-side veth."""
+        self._joining: set[str] = set()
+        """The host-side veths whose interfaces Docker is setting up."""
+        containers.veths.listeners.append(self._endpoint_changed)
+        containers.inventory.listeners.append(self._container_changed)
+
+    async def stop(self) -> None:
+        await self._rechecks.stop()
+
+    def join(self, veth: str) -> None:
+        """Docker is about to connect this endpoint's container to docker_gwbridge."""
+        self._since[veth] = time.monotonic()
+        self._joining.add(veth)
+        self._request(self._endpoints.at(veth))
+
+    def _endpoint_changed(self, change: Change) -> None:
+        for endpoint in change.endpoints:
+            self._request(endpoint)
+        if change.before is not None and change.after is None:
+            self._since.pop(change.before.veth, None)
+            self._joining.discard(change.before.veth)
+
+    def _container_changed(self, _before: ContainerInfo | None, after: ContainerInfo | None) -> None:
+        if after is not None:
+            self.follow(after.id)
+
+    def follow(self, container_id: str) -> None:
+        """The networks of a container may have changed, or a previous daemon has connected it."""
+        container = self._inventory.get(container_id)
+        if container is not None and container.has_port_bindings:
+            for endpoint in filter(_can_have_route, self._inventory.endpoints_of(container)):
+                self._since.setdefault(endpoint.veth, time.monotonic())
+                self._request(endpoint)
+
+    def _request(self, endpoint: Endpoint | None) -> None:
+        if endpoint is not None and endpoint.veth in self._since and endpoint.container.namespace:
+            self._rechecks.request(self._check, endpoint.container.reference, endpoint.container.namespace)
+
+    async def _check(self, file: str, namespace: str) -> float | None:
+        siblings = self._endpoints.beside(Container("", namespace, file))
+        endpoints = sorted((sibling for sibling in siblings if sibling.veth in self._since), key=self._rank)
+        if not endpoints or self._gateway is None:
+            return None
+        veths = {endpoint.veth for endpoint in endpoints}
+        age = time.monotonic() - max(self._since[veth] for veth in veths)
+        is_joining = age < SETUP_TIMEOUT and not veths.isdisjoint(self._joining)
+        work = port_redirect.set_up if is_joining else port_redirect.reconcile
+        try:
+            is_set_up = await run_in_new_thread(partial(work, endpoints, self._gateway))
+        except BpfUnavailable as error:
+            effect = (
+                f"the `ports` of the container at {endpoints[0].addresses[0].ip} forward to a second address"
+            )
+            remedy = "let its servers listen on 0.0.0.0, or use a kernel with eBPF"
+            failures.report("ports", Code.SETTING_UNAPPLIED, effect, error, remedy, of=endpoints[0].veth)
+            return None
+        except UserError as error:
+            if not naming.means_gone(error):
+                raise
+            return None
+        if not is_set_up:
+            return 0.0 if is_joining else None
+        self._joining -= veths
+        return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
+
+    def _rank(self, endpoint: Endpoint) -> tuple[int, str, str]:
+        """Docker's order: by ``gw_priority``, which it tells only after the start, and then by name."""
+        container = self._inventory.of(endpoint)
+        interfaces = container.interfaces if container is not None else ()
+        priority = next((each.gw_priority for each in interfaces if each.veth == endpoint.veth), 0)
+        return -priority, endpoint.network.name or "tulle", endpoint.veth
+
+
+def _can_have_route(endpoint: Endpoint) -> bool:
+    return endpoint.engine == DOCKER_NETWORK and endpoint.has_egress

@@ -1,0 +1,193 @@
+"""Docker's ``ports`` on a tulle network, beside the same container on a bridge."""
+
+import socket
+from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import TypeVar
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.engines import Engine, joined_engines
+from lab.namespace import Namespace
+from tulle.host.containers.namespace import enter
+
+T = TypeVar("T")
+TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
+LARGE = bytes(4000)
+"""More than each MTU on the path."""
+KILL_SWITCH = """table inet vpn {
+  chain in { type filter hook input priority 0; policy drop; iifname "eth0" ip daddr %s accept; }
+  chain out { type filter hook output priority 0; policy drop; oifname "eth0" accept; }
+}"""
+
+
+@dataclass
+class Box:
+    """A container on the network with its name, in which the test opens sockets."""
+
+    engine: Engine
+    name: str
+
+    def inside(self, work: Callable[[], T]) -> T:
+        with open(f"/proc/{self.engine.pid(self.name)}/ns/net") as file, ThreadPoolExecutor(1) as thread:
+            thread.submit(enter, file.fileno()).result()
+            return thread.submit(work).result()
+
+    def nft(self, commands: str) -> None:
+        self.engine.host.run("nsenter", "-n", "-t", str(self.engine.pid(self.name)), "nft", commands)
+
+    def address(self, network: str = "") -> str:
+        return self.engine.inspect(self.name)["NetworkSettings"]["Networks"][network or self.name][
+            "IPAddress"
+        ]
+
+    def default_interfaces(self) -> list[str]:
+        with open(f"/proc/{self.engine.pid(self.name)}/net/route") as routes:
+            return [words[0] for words in map(str.split, routes) if words[1] == "00000000"]
+
+    def published(self, port: int, kind: int = TCP) -> int:
+        ports = self.engine.inspect(self.name)["NetworkSettings"]["Ports"]
+        return int(ports[f"{port}/{'tcp' if kind == TCP else 'udp'}"][0]["HostPort"])
+
+    def sees(
+        self, client: "Namespace | Box", port: int = 80, kind: int = TCP, at: str = "", on: str = ""
+    ) -> str:
+        """See ``exchange``. Over TCP, the server binds its address ``on`` a network; over UDP, none."""
+        target = at or str(self.engine.host.address), self.published(port, kind)
+        return exchange(client, target, self, (self.address(on) if kind == TCP else "", port), kind)
+
+
+def exchange(
+    client: Namespace | Box,
+    target: tuple[str, int],
+    server: Namespace | Box,
+    bound: tuple[str, int],
+    kind: int = TCP,
+) -> str:
+    """The client's address as the server sees it; "" unless data passes in both directions."""
+    with ExitStack() as stack:
+        near, far = (
+            stack.enter_context(end.inside(lambda: socket.socket(type=kind))) for end in (client, server)
+        )
+        near.settimeout(1)
+        far.settimeout(1)
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        far.bind(bound)
+        if kind == TCP:
+            far.listen()
+        try:
+            near.connect(target)
+            near.sendall(LARGE)
+            if kind == TCP:
+                far, source = far.accept()
+                stack.enter_context(far).settimeout(1)
+                far.sendall(far.recv(len(LARGE)))
+            else:
+                request, source = far.recvfrom(len(LARGE))
+                far.sendto(request, source)
+            return source[0] if near.recv(len(LARGE)) else ""
+        except OSError:
+            return ""
+
+
+def start(engine: Engine, name: str, *options: str) -> Box:
+    engine.run(name, options=["--network", name, *options])
+    box = Box(engine, name)
+    wait_until(lambda: box.default_interfaces() == ["eth0"], what="the default route is on eth0")
+    return box
+
+
+@pytest.fixture(scope="module")
+def pair() -> Generator[list[Engine]]:
+    """The tests use the second host. The first one is its router and its external client."""
+    with Lab() as lab:
+        first, second = joined_engines(lab, 2)
+        second.host.ip(f"route add default via {first.host.address}")
+        first.docker("network", "create", "-d", "tulle", "--subnet", "172.29.1.0/24", "overlaid")
+        second.wait_network("overlaid")
+        second.docker("network", "create", "bridged")
+        yield [first, second]
+
+
+@pytest.fixture(scope="module")
+def client(pair: list[Engine]) -> Namespace:
+    return pair[0].host
+
+
+@pytest.fixture(scope="module")
+def boxes(pair: list[Engine]) -> dict[str, Box]:
+    options = "-p", "80", "-p", "81/udp", "-p", "127.0.0.1::82", "--sysctl", "net.ipv4.conf.all.rp_filter=1"
+    ranges = {"bridged": "7000-7001:90-91", "overlaid": "7100-7101:90-91"}
+    return {name: start(pair[1], name, *options, "-p", ports) for name, ports in ranges.items()}
+
+
+@pytest.fixture(params=["bridged", "overlaid"])
+def box(boxes: dict[str, Box], request: pytest.FixtureRequest) -> Box:
+    return boxes[request.param]
+
+
+def wait_served(box: Box, client: Namespace, on: str = "") -> None:
+    for port, kind in ((80, TCP), (81, UDP), (91, TCP)):
+        seen = wait_until(
+            lambda port=port, kind=kind: box.sees(client, port, kind, on=on), what=f"port {port} works"
+        )
+        assert seen == str(client.address)
+
+
+def test_external_clients_arrive_at_its_own_address(box: Box, client: Namespace) -> None:
+    wait_served(box, client)
+    assert f"0.0.0.0:{box.published(80)}" in box.engine.docker("port", box.name).stdout
+    assert f"src {box.address()}" in box.engine.inside(box.name, "ip", "route", "get", "192.0.2.1")
+
+
+def test_local_clients(box: Box, boxes: dict[str, Box], client: Namespace) -> None:
+    for local in (box.engine.host, *boxes.values()):
+        wait_until(lambda local=local: box.sees(local), what=f"{local} is served")
+    wait_until(lambda: box.sees(box.engine.host, 81, UDP, at="127.0.0.1"))
+    wait_until(lambda: box.sees(box.engine.host, 82, at="127.0.0.1"))
+    assert not box.sees(client, 82)
+
+
+def test_the_firewall_of_a_vpn_client_admits_only_eth0(box: Box, client: Namespace) -> None:
+    box.nft(KILL_SWITCH % box.address())
+    wait_served(box, client)
+    box.nft("delete table inet vpn")
+
+
+def test_docker_user_applies(box: Box, client: Namespace) -> None:
+    rule = "DOCKER-USER", "-i", "eth0", "-p", "tcp", "--dport", "80", "-j", "REJECT"
+    box.engine.host.run("iptables", "-I", *rule)
+    seen = box.sees(client)
+    box.engine.host.run("iptables", "-D", *rule)
+    assert not seen
+
+
+def test_a_flushed_firewall_is_restored(boxes: dict[str, Box], client: Namespace) -> None:
+    boxes["overlaid"].nft("flush ruleset")
+    wait_until(lambda: boxes["overlaid"].sees(client), 90)
+
+
+def test_gwbridge_takes_none_of_dockers_subnets(boxes: dict[str, Box]) -> None:
+    _, network = boxes["overlaid"].engine.api("GET", "/networks/docker_gwbridge")
+    assert network["IPAM"]["Config"][0]["Subnet"] == "172.16.212.0/22"
+    assert network["Options"]["com.docker.network.bridge.enable_icc"] == "false"
+
+
+def test_ports_follow_the_networks_even_after_a_crash(boxes: dict[str, Box], client: Namespace) -> None:
+    box = boxes["overlaid"]
+    engine = box.engine
+    engine.host.kill()
+    wait_served(box, client)
+    engine.host.relaunch()
+    engine.host.tulle("network", "create", "earlier")
+    engine.wait_network("earlier")
+    for network in ("earlier", "bridged"):
+        engine.docker("network", "connect", network, box.name)
+        wait_served(box, client, on=network)
+        wait_until(lambda: len(found := box.default_interfaces()) == 1 and found != ["eth0"])
+        engine.docker("network", "disconnect", network, box.name)
+        wait_until(lambda: box.default_interfaces() == ["eth0"])
+        wait_served(box, client)
