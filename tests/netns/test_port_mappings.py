@@ -291,3 +291,16 @@ def test_the_neighbours_return_after_the_bridge_was_down(host: Namespace, run: R
     (difference,) = run(published.differences(True))
     run(difference.restore())
     assert f"10.32.0.1 dev {bridge.name} lladdr {MAC} PERMANENT" in host.run("ip", "neighbour").stdout
+
+
+def test_a_new_daemon_removes_the_neighbours_of_former_backends(
+    host: Namespace, run: Run, bridge: Bridge
+) -> None:
+    host.ip(f"neighbour add 10.9.9.9 dev {bridge.name} lladdr 02:00:00:00:00:09")
+    for numbers in ((1, 2), (2, 3)):
+        published = published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+        run(published.start())
+        neighbours = {IPv4Address(f"10.5.0.{number}"): f"76:6e:00:07:00:0{number}" for number in numbers}
+        run(published.publish({Port("tcp", 80): replicas(1)}, neighbours))
+    entries = json.loads(host.run("ip", "--json", "neighbour", "show", "nud", "permanent").stdout)
+    assert {entry["lladdr"][-2:] for entry in entries} == {"02", "03", "09"}

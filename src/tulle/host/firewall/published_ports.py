@@ -53,6 +53,7 @@ from tulle.host.netlink.requests import LOCAL_TABLE, Rtnl
 from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
+from tulle.networks.mac_address import network_of
 from tulle.resources.balancing import hash_buckets, share_count
 from tulle.resources.published_ports import Backend, Port, reachable_over
 
@@ -182,6 +183,8 @@ class PublishedPortsTable:
         changed = _changed(self.neighbours, neighbours)
         new = {address: neighbours[address] for address in changed if address in neighbours}
         gone = changed - new.keys()
+        if self.adopted:
+            gone |= await asyncio.to_thread(_backend_neighbours, index) - neighbours.keys()
         await asyncio.to_thread(_know, self._bridge, index, new if index == self._index else neighbours, gone)
         self._index, self.neighbours = index, neighbours
         await asyncio.to_thread(self._load, ports)
@@ -380,6 +383,17 @@ def loopback_access(bridge: str) -> list[KernelObject]:
 
 def _has_ipv6(bridge: str) -> bool:
     return sysctl.read(f"ipv6/conf/{bridge}/disable_ipv6") == "0"
+
+
+def _backend_neighbours(index: int) -> set[IPv4Address]:
+    """The addresses of containers on isolated networks that have a permanent entry on the bridge."""
+    with Rtnl() as rtnl:
+        permanent = filter(netlink.same_neighbour, rtnl.dump(netlink.list_neighbours(index)))
+    return {
+        IPv4Address(ip_address(entry.get_attr("NDA_DST")).packed[-4:])  # an IPv6 entry can outlive its twin
+        for entry in permanent
+        if network_of(entry.get_attr("NDA_LLADDR"))
+    }
 
 
 def _know(
