@@ -124,7 +124,7 @@ def test_options_and_addresses_as_docker_has_them(joined: list[Engine]) -> None:
     assert start(two, "closed", network="inner") in IPv4Network("10.98.1.0/24")
     assert "default" not in two.inside("closed", "ip", "route")
     said = refusal(
-        two, "run", "--rm", "--network", "web", "--mac-address", "02:00:00:00:00:01", IMAGE, "true"
+        two, "run", "--rm", "--network", "web", "--mac-address", "00:00:5e:00:53:01", IMAGE, "true"
     )
     assert "--mac-address" in said
     said = one.host.refuses("attach", "--network", "inner", "first").stderr

@@ -8,6 +8,7 @@ tulle gives containers on the shared network addresses that begin with 76:6f, so
 them.
 """
 
+import re
 from ipaddress import IPv4Address
 from typing import NewType
 
@@ -38,6 +39,11 @@ def isolated_mac(network: NetworkNumber, address: IPv4Address) -> str:
 def shared_mac(random_bytes: bytes) -> str:
     """A MAC address on the shared network, from four random bytes."""
     return (SHARED_PREFIX + random_bytes[:4]).hex(":")
+
+
+def could_be_dockers(mac: str) -> bool:
+    """Whether Docker may have generated it: from version 28 on, any locally administered unicast address."""
+    return bool(re.fullmatch(r"[0-9a-f][26ae](:[0-9a-f]{2}){5}", mac.lower()))
 
 
 def network_of(mac: str) -> NetworkNumber:

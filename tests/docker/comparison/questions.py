@@ -21,7 +21,7 @@ OTHER_SERVER = "10.99.0.54"
 """A DNS server that is in no container's resolv.conf."""
 OUTSIDE_6 = "fd99::53"
 _GATEWAY = "$(ip route | awk '/default/ {print $3; exit}')"
-_MAC = "02:00:00:00:00:07"
+_MAC = "00:00:5e:00:53:07"
 
 
 def _pings(target: str, options: str = "-4") -> str:

@@ -10,6 +10,7 @@ from ipaddress import IPv6Address
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.networks.ipv6 import link_local_address
+from tulle.networks.mac_address import network_of
 
 
 def change_mac(index: int, mac: str) -> None:
@@ -34,6 +35,14 @@ def change_mac(index: int, mac: str) -> None:
             exists = frozenset({errno.EEXIST})
             rtnl.send([Request(netlink.NEWADDR, netlink.CREATE | netlink.EXCL, *new, exists)])
             rtnl.send([Request(netlink.DELADDR, 0, *old, frozenset({errno.EADDRNOTAVAIL}))])
+
+
+def replace_foreign_mac(index: int, mac: str) -> None:
+    """The same, unless the link has a MAC address of an isolated network, which may be newer than ``mac``."""
+    with Rtnl() as rtnl:
+        current = rtnl.get(netlink.existing_link(index)).get_attr("IFLA_ADDRESS")
+    if not network_of(current):
+        change_mac(index, mac)
 
 
 def _address(index: int, address: IPv6Address) -> tuple[dict[str, int], list[tuple[str, str]]]:

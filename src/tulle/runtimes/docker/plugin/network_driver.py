@@ -27,6 +27,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.tasks import Tasks
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
 from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
+from tulle.networks.mac_address import could_be_dockers
 from tulle.networks.network import SHARED, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
@@ -237,9 +238,9 @@ class Driver:
         if given.ipv6 and record.own_ipam:
             ipv6_addresses.check(address, given.ipv6)
         network = await self.isolated.of(record) if self.isolated is not None else SHARED
-        repeated = any(
-            given.mac_address == endpoint.mac for endpoint in self.endpoints()
-        )  # of one that still runs
+        # Portainer and others repeat the MAC address of a container that they recreate, or that still runs.
+        repeated = any(given.mac_address == endpoint.mac for endpoint in self.endpoints())
+        repeated |= network.isolated and could_be_dockers(given.mac_address or "")
         wiring = Wiring(
             network,
             mac=None if repeated else given.mac_address or None,

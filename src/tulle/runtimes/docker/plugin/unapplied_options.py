@@ -11,6 +11,7 @@ from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
 from tulle.networks import options as network_options
 from tulle.networks.endpoints import Endpoint
+from tulle.networks.mac_address import PREFIX, SHARED_PREFIX, mac_bytes
 from tulle.resources.labels import KNOWN, is_for_tulle
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
@@ -47,7 +48,7 @@ def of_network(network: ListedNetwork, is_isolated: bool = True) -> Iterator[Una
 
 
 def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
-    """The ``--driver-opt`` values of running containers on tulle networks. The driver has no such option."""
+    """The settings of running containers that have no effect on tulle networks."""
     for container in inventory.active():
         ports = {endpoint.veth for endpoint in inventory.endpoints_of(container)}
         ours = [interface for interface in container.interfaces if interface.veth in ports]
@@ -58,6 +59,15 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             yield Unapplied(
                 f"the gw_priority of {container.shown}", reason, "use the label tulle.publish instead"
             )
+        isolated = {
+            endpoint.veth for endpoint in inventory.endpoints_of(container) if endpoint.network.isolated
+        }
+        for mac in sorted({interface.mac for interface in ours if interface.veth in isolated}):
+            if mac and not mac_bytes(mac).startswith((PREFIX, SHARED_PREFIX)):
+                reason = "is ignored, because MAC addresses on an isolated network contain its number"
+                yield Unapplied(
+                    f"the MAC address {mac} of {container.shown}", reason, "recreate it without one"
+                )
         for name in sorted({name for interface in ours for name in interface.driver_options}):
             if not name.startswith(_DOCKER_PREFIX):
                 subject = _subject("driver option", name, container.shown)
