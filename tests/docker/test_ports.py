@@ -1,4 +1,4 @@
-"""Docker's ``ports`` on a tulle network, beside the same container on a bridge."""
+"""Docker's ``ports``, and a container's host: on a tulle network, and on a bridge."""
 
 import socket
 from collections.abc import Callable, Generator
@@ -12,6 +12,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.engines import Engine, joined_engines
 from lab.namespace import Namespace
+from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.host.containers.namespace import enter
 
 T = TypeVar("T")
@@ -147,7 +148,8 @@ def test_local_clients(box: Box, boxes: dict[str, Box], client: Namespace) -> No
     for local in (box.engine.host, *boxes.values()):
         wait_until(lambda local=local: box.sees(local), what=f"{local} is served")
     wait_until(lambda: box.sees(box.engine.host, 81, UDP, at="127.0.0.1"))
-    wait_until(lambda: box.sees(box.engine.host, 82, at="127.0.0.1"))
+    proxy = wait_until(lambda: box.sees(box.engine.host, 82, at="127.0.0.1"))
+    wait_until(lambda: exchange(box, (proxy, 98), box.engine.host, ("", 98)), what="it calls its client back")
     assert not box.sees(client, 82)
 
 
@@ -163,6 +165,58 @@ def test_docker_user_applies(box: Box, client: Namespace) -> None:
     seen = box.sees(client)
     box.engine.host.run("iptables", "-D", *rule)
     assert not seen
+
+
+def test_the_host_and_its_container_reach_each_other(box: Box, boxes: dict[str, Box]) -> None:
+    host = box.engine.host
+    for kind in (TCP, UDP):
+        wait_until(lambda kind=kind: exchange(host, (box.address(), 99), box, ("", 99), kind))
+    gateway = box.engine.inside(box.name, "ip", "route").split()[2]
+    assert wait_until(lambda: exchange(box, (gateway, 99), host, ("", 99))) == box.address()
+    for server in boxes.values():
+        wait_until(lambda server=server: server.sees(box, at=gateway))
+
+
+def test_the_limits_of_host_access(boxes: dict[str, Box], client: Namespace) -> None:
+    box = boxes["overlaid"]
+    host, target = box.engine.host, (box.address(), 80)
+
+    def is_reached() -> bool:
+        return bool(exchange(host, target, box, target))
+
+    host.ip("route delete default")
+    wait_until(is_reached)
+    host.ip(f"route add default via {client.address}", "route add 172.29.1.0/24 dev eth0")
+    wait_until(lambda: not is_reached(), what="the host's own route takes precedence")
+    host.ip("route delete 172.29.1.0/24")
+    wait_until(is_reached)
+    assert "reaches its own containers" in wait_until(lambda: host.tulle("trace", host.short, box.name))
+    host.tulle("allow", box.name, "nobody-else")
+    wait_until(lambda: not is_reached(), what="policy applies")
+    wait_served(box, client)
+    host.tulle("policy", "reset", box.name)
+
+
+def test_the_default_gateway_offers_no_more_than_the_host(boxes: dict[str, Box]) -> None:
+    engine, gateway = boxes["overlaid"].engine, str(DEFAULT_RESOLVER)
+    for port in (6783, 6753):
+        with pytest.raises(TimeoutError):
+            boxes["overlaid"].inside(lambda port=port: socket.create_connection((gateway, port), 0.5))
+    engine.docker("network", "create", "-d", "tulle", "--internal", "inner")
+    engine.run("inner", options=["--network", "inner"])
+    assert not exchange(Box(engine, "inner"), (gateway, 99), engine.host, ("", 99))
+    assert not boxes["bridged"].sees(Box(engine, "inner"), at=gateway)
+    engine.run("hermit", options=["--network", "none"])
+    engine.host.tulle("attach", "hermit")
+    assert not exchange(Box(engine, "hermit"), (gateway, 99), engine.host, ("", 99))
+
+
+def test_portainer_repeats_the_mac_address_from_a_bridge(boxes: dict[str, Box]) -> None:
+    box = boxes["overlaid"]
+    mac = box.engine.inspect("bridged")["NetworkSettings"]["Networks"]["bridged"]["MacAddress"]
+    box.engine.run("moved", options=["--network", box.name, "--mac-address", mac])
+    wait_until(lambda: exchange(Box(box.engine, "moved"), (box.address(), 99), box, ("", 99)))
+    wait_until(lambda: f"the MAC address {mac} of moved is ignored" in box.engine.host.view("status"))
 
 
 def test_a_flushed_firewall_is_restored(boxes: dict[str, Box], client: Namespace) -> None:

@@ -124,9 +124,10 @@ def isolated(path: TracedPath) -> Trace:
 
 
 def from_host(path: TracedPath) -> Trace:
-    """From a process on a host without an address in the network, to a container of the shared network."""
+    """From a process on a host without an address in the network, to a container."""
     start, end, replies = path.start, path.end, path.replies or Replies()
-    steps = [start.step("ok", "reaches the shared network without `tulle daemon expose`"), *hosts(path)]
+    scope = "its own containers" if end.location.network else "the shared network"
+    steps = [start.step("ok", f"reaches {scope} without `tulle daemon expose`"), *hosts(path)]
     if end.refusal is not None:
         steps.append(end.refusal)
     elif not replies.any:

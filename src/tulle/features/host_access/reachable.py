@@ -1,7 +1,10 @@
-"""Lets this host's processes reach the containers of the shared network, on all hosts."""
+"""Lets this host's processes reach the containers of the shared network, on all hosts.
+
+As on a bridge, they also reach this host's own containers on Docker's isolated networks.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from itertools import chain
 
@@ -11,6 +14,7 @@ from tulle.host.route_conflicts import HostRoute
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.topology.graph import bits
 from tulle.names.nameserver import Nameserver
+from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.host_advertisements import AddressBlock
 
 PAUSE = 0.05
@@ -41,7 +45,11 @@ class ReachableContainers:
         """The routes into the range; None until they are known."""
         self._used: dict[int, int] = {}
         """A bit for each address of a container, by the first address of its block."""
+        self._routes: Sequence[HostRoute] = ()
+        self._isolated: dict[int, Endpoint] = {}
+        """This host's containers on Docker's isolated networks, by address."""
         self._outdated: set[int] = set()
+        self._outdated_isolated: set[int] = set()
         self.check = Check(
             "the list of containers that this host reaches", self._update, debounce=DEBOUNCE, pace=PAUSE
         )
@@ -52,9 +60,22 @@ class ReachableContainers:
         self._outdated.update(blocks)
         self.check.request()
 
-    def routes_seen(self, routes: Iterable[HostRoute]) -> None:
+    def endpoint_changed(self, before: Endpoint | None, after: Endpoint | None) -> None:
+        """A container of this host was connected, changed or disconnected."""
+        former, current = _isolated_addresses(before), _isolated_addresses(after)
+        for address, endpoint in former.items():
+            if self._isolated.get(address) == endpoint:  # otherwise its successor has the address
+                del self._isolated[address]
+        self._isolated.update(current)
+        if changed := former.keys() ^ current.keys():
+            self._outdated_isolated |= changed
+            self.check.request()
+
+    def routes_seen(self, routes: Sequence[HostRoute]) -> None:
         """These are the routes of this host, except those to the bridge. Everything is compared again."""
         self._hidden = [route.network for route in routes if route.hides_part_of(self._whole)]
+        self._routes = routes
+        self._outdated_isolated.update(self._isolated)
         self._used = {first: used for first, used in self._used.items() if used}
         self._outdated.update(self._used, (address - address % _BLOCK for address in self._table.addresses))
         self.check.request()
@@ -65,18 +86,25 @@ class ReachableContainers:
             ranges = (range(first, first + _BLOCK) for first in blocks)
             compared = set(filter(self._table.addresses.__contains__, chain.from_iterable(ranges)))
             compared.update(first + bit for first in blocks for bit in bits(self._used.get(first, 0)))
+            isolated, self._outdated_isolated = self._outdated_isolated, set()
+            compared |= isolated
             wanted = set(self._reachable(compared, self._hidden))
             await self._table.change(wanted, compared - wanted)
+            if isolated or compared - wanted:
+                await self._table.route(self._table.addresses.intersection(self._isolated))
 
     def _reachable(self, addresses: Iterable[int], hidden: Sequence[IPv4Network]) -> Iterator[int]:
         needed = set(map(_parse, self._needed()))
-        for address in map(IPv4Address, filter(self._is_used, addresses)):
-            if (
-                address in self._whole
-                and address not in needed
-                and not any(address in subnet for subnet in hidden)
-            ):
-                yield int(address)
+        collides = cache(lambda subnet: any(route.hides_part_of(subnet) for route in self._routes))
+        for number in addresses:
+            address = IPv4Address(number)
+            if (endpoint := self._isolated.get(number)) is not None:
+                is_reached = not collides(endpoint.addresses[0].network)
+            else:
+                is_hidden = any(address in subnet for subnet in hidden)
+                is_reached = self._is_used(number) and address in self._whole and not is_hidden
+            if is_reached and address not in needed:
+                yield number
 
     def _is_used(self, address: int) -> bool:
         """A host without a daemon advertises no addresses, but the names of its containers stay."""
@@ -84,3 +112,9 @@ class ReachableContainers:
             return True
         names = self._names
         return address in self._table.addresses and (names.is_learning or bool(names.directory.at(address)))
+
+
+def _isolated_addresses(endpoint: Endpoint | None) -> dict[int, Endpoint]:
+    if endpoint is None or endpoint.engine != DOCKER_NETWORK or not endpoint.network.isolated:
+        return {}
+    return dict.fromkeys(map(int, endpoint.ips), endpoint)

@@ -5,6 +5,7 @@ Packets are only sent to containers.
 
 import asyncio
 import socket
+from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 import msgspec
@@ -34,8 +35,15 @@ class ExternalProbes:
     """Implements the RPC subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit``."""
 
     def __init__(
-        self, rpc: Rpc, node: Node, kernel: Kernel, ports: PublishedPortsController, probes: Probes
+        self,
+        rpc: Rpc,
+        node: Node,
+        kernel: Kernel,
+        ports: PublishedPortsController,
+        probes: Probes,
+        host_reaches: Callable[[IPv4Address], bool],
     ) -> None:
+        self._host_reaches = host_reaches
         self._node, self._kernel, self._ports, self._probes = node, kernel, ports, probes
         rpc.serve("trace-entrance", self.ingress)
         rpc.serve("trace-reach", probes.limited(self.reach))
@@ -80,7 +88,7 @@ class ExternalProbes:
     async def reach(self, probe: Probe) -> Replies:
         """Send packets to the container at ``address``, as a local process does."""
         target, ipam = IPv4Address(probe.address), self._node.ipam
-        if ipam is None or target not in ipam.config.allocation_range:
+        if ipam is None or not (target in ipam.config.allocation_range or self._host_reaches(target)):
             raise UserError(f"{target} is not in the range of the containers")
         pinged, answer = await asyncio.gather(
             asyncio.to_thread(packets.ping_host, target, _SECONDS),

@@ -143,9 +143,13 @@ class Tracer:
         )
         path = replace(path, hops=hops, drops=drops, join=join)
         if location.is_host and not (location.address or location.is_silent or other.is_host):
-            if other.network:
+            is_possible = not other.network or other.peer == location.peer
+            tested = await self._external.from_host(path) if is_possible else None
+            if other.network and not (
+                tested and tested.replies and (tested.replies.any or tested.end.refusal)
+            ):
                 return isolated(path)
-            if (tested := await self._external.from_host(path)) is not None:
+            if tested is not None:
                 return from_host(tested)
         return diagnose(path)
 

@@ -1,4 +1,4 @@
-"""Routes the connections that processes of this host open to containers of the shared network to the bridge.
+"""Routes the connections that processes of this host open to containers to the bridge.
 
 A route to the range of the containers would change more: the host could not reach other machines in that
 range any more, would answer their connections on the bridge, and would choose another source for its replies
@@ -7,6 +7,9 @@ to containers. So the firewall marks new connections to exactly those addresses 
 Replies return like the replies to any external client (``host/bpf/gateway.h``). Over TCP, containers see a
 link-local address that differs between hosts: two that choose the same source port would otherwise end each
 other's connections. Else they see their gateway, the only address outside to which all have a route.
+
+Applications look for their host at their default gateway. So for containers with a default route through this
+host, that address is like any other of the host. Other containers have a route to it too, but only for DNS.
 
 The table also remembers the machines in that range that have replied to this host, so that ``status`` can
 report a container that takes the address of such a machine.
@@ -17,7 +20,7 @@ import zlib
 from collections.abc import Iterable, Iterator, Set
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
-from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.containers.bridge import RESOLVER_6, bridge_index
 from tulle.host.firewall import marks, nft
 from tulle.host.firewall.default_gateway import Gateway
 from tulle.host.firewall.expressions import (
@@ -34,7 +37,10 @@ from tulle.host.firewall.expressions import (
 )
 from tulle.host.firewall.nfnetlink import key_of
 from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.resolver_port import PRIVATE_PORTS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.reserved_subnets import set_routes
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
@@ -45,7 +51,7 @@ SOURCES = IPv4Network("169.254.64.0/18")
 """The addresses under which containers see hosts. The metadata of clouds have others."""
 _SOURCES_6 = PREFIX[1 << 16]
 _SETS = {4: "containers", 6: "containers6"}
-_MACHINES = "machines"
+_ADMITTED, _MACHINES = "admitted", "machines"
 _MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
 _TCP_RESET = 0x04
 _NAT = 0x30
@@ -75,10 +81,12 @@ class HostAccessTable:
         self._lock = asyncio.Lock()
         self.addresses: set[int] = set()
         """The IPv4 addresses of the containers that this host reaches."""
+        self.admitted: set[int] = set()
 
     async def start(self) -> None:
         """Load the table, with the addresses that a previous daemon left. Raises OSError."""
         self.addresses = await asyncio.to_thread(self._members, _SETS[4])
+        self.admitted = await asyncio.to_thread(self._members, _ADMITTED)
         await self._load()
 
     async def shadowed_machines(self) -> list[IPv4Address]:
@@ -95,11 +103,26 @@ class HostAccessTable:
             added, removed = reached - self.addresses, gone & self.addresses
             self.addresses |= added
             self.addresses -= removed
-            if added or removed:
-                try:
-                    await asyncio.to_thread(self._table.change_addresses, _SETS, _both(added), _both(removed))
-                except OSError:  # another process has removed the table, or changed it
-                    await asyncio.to_thread(self._replace)
+            await self._change_sets(_SETS, added, removed)
+
+    async def admit(self, addresses: set[int]) -> None:
+        """Let exactly these containers reach this host at their default gateway. Raises OSError."""
+        async with self._lock:
+            before, self.admitted = self.admitted, addresses
+            await self._change_sets({4: _ADMITTED}, addresses - before, before - addresses)
+
+    async def _change_sets(self, sets: dict[int, str], added: Set[int], removed: Set[int]) -> None:
+        new, gone = ([ip for ip in _both(numbers) if ip.version in sets] for numbers in (added, removed))
+        if new or gone:
+            try:
+                await asyncio.to_thread(self._table.change_addresses, sets, new, gone)
+            except OSError:  # another process has removed the table, or changed it
+                await asyncio.to_thread(self._replace)
+
+    async def route(self, addresses: Iterable[int]) -> None:
+        """Give exactly these addresses a route of last resort. Raises OSError, UserError."""
+        wanted = set(map(IPv4Address, addresses))
+        await asyncio.to_thread(set_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, wanted)
 
     async def _load(self) -> None:
         async with self._lock:
@@ -115,6 +138,7 @@ class HostAccessTable:
             )
             for version, name in _SETS.items()
         ]
+        sets.append(nft.Set(_ADMITTED, "ipv4_addr", [str(IPv4Address(number)) for number in self.admitted]))
         machines = [str(IPv4Address(address)) for address in self._members(_MACHINES)]
         sets.append(nft.Set(_MACHINES, "ipv4_addr", machines, _MACHINE_OPTIONS))
         self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._gateway, self._port), sets))
@@ -160,6 +184,16 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     yield "chosen", "to the bridge", [*marks.SENT_BY_HOST, marks.give(marks.PACKET, marks.ROUTED)]
     arriving = match(meta("iifname"), gateway.bridge)
     yield "answers", "for reverse path filters", [ours, arriving, marks.give(marks.PACKET, marks.ROUTED)]
+    to_service = [
+        match(field("ip", "daddr"), str(gateway.address)),
+        arriving,
+        match(field("ip", "saddr"), f"@{_ADMITTED}"),
+        match(connection("direction"), "original"),
+        TCP_UDP,
+        match(field("th", "dport"), any_of([53, REDIRECTED_DNS, *PRIVATE_PORTS]), "!="),
+    ]
+    routed = [marks.give(where, marks.ROUTED) for where in (marks.CONNECTION, marks.PACKET)]
+    yield "answers", "to services of this host", [*to_service, *routed]
     if gateway.inside is not None:
         yield from _machine_rules(gateway.bridge, gateway.inside)
 

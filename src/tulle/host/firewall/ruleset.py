@@ -318,7 +318,7 @@ def _services(config: FirewallConfig, exposed: Sequence[Exposed]) -> list[Rule]:
         rules += [
             ("input", "names", [*to_resolver, *names, _FOR_HOST, ACCEPT]),
             ("input", "ping", [*to_resolver, match(meta("l4proto"), "icmp"), _FOR_HOST, ACCEPT]),
-            ("input", "nothing else of the resolver", [*to_resolver, DROP]),
+            ("input", "nothing else of the resolver", [*to_resolver, uninvited, DROP]),
         ]
     if not exposed:
         rules += [

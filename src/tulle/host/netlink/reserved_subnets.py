@@ -36,12 +36,12 @@ def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv
 
 def reserve(bridge: int, taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> None:
     """Reserve exactly these subnets. Raises KernelRefused."""
-    _set_routes(bridge, netlink.MAIN_TABLE, markers(taken, own))
+    set_routes(bridge, netlink.MAIN_TABLE, markers(taken, own))
 
 
 def set_local_addresses(bridge: int, addresses: set[IPv4Address]) -> None:
     """Let the host answer at exactly these addresses of container networks. Raises KernelRefused."""
-    _set_routes(bridge, netlink.LOCAL_TABLE, addresses)
+    set_routes(bridge, netlink.LOCAL_TABLE, addresses)
 
 
 def local_addresses() -> set[IPv4Network]:
@@ -53,7 +53,8 @@ def local_addresses() -> set[IPv4Network]:
     }
 
 
-def _set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
+def set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
+    """Route exactly these single addresses to the bridge, in one table. Raises KernelRefused."""
     with Rtnl() as rtnl:
         present = {
             IPv4Address(route.get_attr("RTA_DST"))

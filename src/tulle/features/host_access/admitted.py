@@ -1,0 +1,39 @@
+"""Lists the containers that reach this host's services at their default gateway."""
+
+from collections.abc import Iterable
+
+from tulle.host.checks import Check
+from tulle.host.firewall.host_access import HostAccessTable
+from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
+
+
+class AdmittedContainers:
+    """The containers to which their engine has given this host as the default gateway."""
+
+    def __init__(self, table: HostAccessTable, endpoints: Iterable[Endpoint]) -> None:
+        """The previous daemon's choices stay, because Docker's driver tells ``has_egress`` only later."""
+        self._table = table
+        self._by_veth = {
+            endpoint.veth: int(ip)
+            for endpoint in endpoints
+            for ip in endpoint.ips
+            if int(ip) in table.admitted and endpoint.engine == DOCKER_NETWORK
+        }
+        self.check = Check("the list of containers that reach this host", self._update)
+
+    def endpoint_changed(self, before: Endpoint | None, after: Endpoint | None) -> None:
+        if after is not None and after.addresses and _uses_host(after):
+            self._by_veth[after.veth] = int(after.addresses[0].ip)
+            self.check.request()
+        elif before is not None and after is None and before.veth in self._by_veth:
+            del self._by_veth[before.veth]
+            self.check.request()
+
+    async def _update(self) -> None:
+        await self._table.admit(set(self._by_veth.values()))
+
+
+def _uses_host(endpoint: Endpoint) -> bool:
+    if endpoint.engine == DOCKER_NETWORK:
+        return endpoint.has_egress
+    return endpoint.engine.routed and endpoint.network.routed
