@@ -11,7 +11,7 @@ more. ``rebalancer`` restores a share that has shrunk.
 """
 
 import math
-from collections.abc import Set
+from collections import Counter
 from random import Random
 
 from tulle.instant import Instant
@@ -98,15 +98,34 @@ class Prefetch:
             self.due = math.inf
             if self._owned.space.free_in(self.subnet) > self.share // 2:
                 return
-        self.ask(self._space_requests.reachable, now)
-
-    def ask(self, donors: Set[PeerName], now: Instant) -> None:
-        """Send one request, if one of these peers has plenty."""
-        pieces = self._candidates(self._preferred, donors) or self._candidates(self.subnet, donors)
+        if self._fair:
+            self.request_share(now)
+            return
+        pieces = self._candidates(self._preferred) or self._candidates(self.subnet)
         if pieces:
             largest = max(piece.size for piece in pieces)
             wanted = self._rng.choice([piece for piece in pieces if piece.size == largest])
             self._space_requests.request(wanted, self._owned.ring, now)
+
+    def request_share(self, now: Instant, min_free: int = MIN_SPARE) -> None:
+        """Ask a peer that has at least ``min_free`` addresses of the reserve.
+
+        A peer gives its largest block, but at most half of what it has in the requested range. So a request
+        for a small span would halve it, until no host has a block that is large enough for a small network.
+        """
+        requests, twice_the_share = self._space_requests, 2 * self.share
+        spans = self._owned.ring.free_spans(self.subnet, requests.reachable - requests.ephemeral)
+        free: Counter[PeerName] = Counter()
+        for span in spans:
+            free[span.peer] += span.free
+        spans = [span for span in spans if span.free >= MIN_SPARE and free[span.peer] >= min_free]
+        if ends := [span.range.end for span in spans if span.range.size >= twice_the_share]:
+            end = self._rng.choice(ends)
+            requests.request(Range(end - twice_the_share, end), self._owned.ring, now)
+        elif spans:
+            most = max(free[span.peer] for span in spans)
+            donor = self._rng.choice([span.peer for span in spans if free[span.peer] == most])
+            requests.send(donor, self.subnet, now)
 
     @property
     def max_delay(self) -> float:
@@ -144,14 +163,11 @@ class Prefetch:
         )
         return out_of_reach > SCARCE * self.subnet.size
 
-    def _candidates(self, within: Range, donors: Set[PeerName]) -> list[Range]:
+    def _candidates(self, within: Range) -> list[Range]:
         """A part of each span with plenty of free space: its end, which is used last."""
         candidates = []
-        twice_the_share = 2 * self.share if self._fair else 0  # the giver keeps half
-        for _, span, free in self._owned.ring.free_spans(within, donors):
-            if free >= MIN_SPARE and self._fair:
-                candidates.append(Range(max(span.start, span.end - twice_the_share), span.end))
-            elif free >= MIN_SPARE:
+        for _, span, free in self._owned.ring.free_spans(within, self._space_requests.reachable):
+            if free >= MIN_SPARE:
                 size = 1 << min(MAX_REQUEST, free // 4).bit_length() - 1
                 end = span.end // size * size
                 candidates.append(Range(end - size, end))

@@ -6,7 +6,6 @@ half of its addresses, so it never has to ask for them back.
 """
 
 import math
-from collections import Counter
 from random import Random
 
 from tulle.instant import Instant
@@ -55,14 +54,8 @@ class Rebalancer:
             self._request_at = math.inf
         elif now.mono >= self._request_at:
             self._request_at = math.inf
-            self._reserve.ask(self._donors(), now)
+            self._reserve.request_share(now, min_free=self._reserve.fair_share + 1)
         else:
             delay = URGENT_REQUEST_DELAY if free < URGENT * share else REQUEST_DELAY
             delay = (delay + self._reserve.max_delay) * self._rng.uniform(0.25, 1)
             self._request_at = min(self._request_at, now.mono + delay)
-
-    def _donors(self) -> set[PeerName]:
-        free: Counter[PeerName] = Counter()
-        for span in self._owned.ring.free_spans(self._reserve.subnet, self._space_requests.reachable):
-            free[span.peer] += span.free
-        return {peer for peer in free if free[peer] > self._reserve.fair_share}

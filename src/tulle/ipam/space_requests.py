@@ -42,7 +42,7 @@ class SpaceRequests:
         self.ephemeral: frozenset[PeerName] = frozenset()
         """Owners that never give space away."""
         self.first_choice: PeerName | None = None
-        self._me, self._rng, self._send = me, rng, send
+        self._me, self._rng, self.send = me, rng, send
         self._queries: dict[Range, _Query] = {}
 
     def request(self, wanted: Range, ring: Ring, now: Instant) -> bool:
@@ -57,7 +57,7 @@ class SpaceRequests:
         if candidates:
             query.asked, query.asked_at = self._choose(candidates, query.attempts), now.mono
             query.attempts += 1
-            self._send(query.asked, wanted, now)
+            self.send(query.asked, wanted, now)
             return True
         query.asked = None
         if all(peer in query.denied and peer in self.reachable for peer in free):

@@ -19,6 +19,7 @@ from tulle.ipam.prefetch import (
     Prefetch,
 )
 from tulle.ipam.ring import Range, Ring
+from tulle.ipam.space import Space
 from tulle.ipam.space_requests import SpaceRequests
 from tulle.mesh.peername import PeerName
 
@@ -172,3 +173,14 @@ def test_space_for_the_shared_network_is_not_taken_from_the_reserve() -> None:
     host, _ = _with_reserve(Ring(0, 1 << 16).divide([B]))
     prefetch = Prefetch(host.land, host.space_requests, Range(1, (1 << 16) - 1), Random(1), spare=RESERVE)
     assert _request(host, prefetch, NOW).end <= RESERVE.start
+
+
+def test_a_small_block_of_the_reserve_changes_its_owner_undivided() -> None:
+    known = Ring(0, 1 << 16).divide([B])
+    for start in range(RESERVE.start, RESERVE.end, 1024):
+        known = known.grant(Range(start, start + 512), C)
+    host, prefetch = _with_reserve(known)
+    donor = Space()
+    donor.set_owned(known.owned_ranges(B))
+    host.land.assign("web", IPv4Interface((1, 16)))
+    assert donor.donation(_request(host, prefetch, NOW)).size == 512
