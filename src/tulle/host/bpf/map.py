@@ -6,6 +6,7 @@ import os
 import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, Generic, TypeVar
 
 from tulle.host.bpf.libbpf import libbpf
@@ -50,6 +51,10 @@ class Layout(Generic[K, V]):
     value: Codec[V]
 
 
+def _split(data: bytes, size: int, count: int) -> Iterator[bytes]:
+    return chain.from_iterable(struct.iter_unpack(f"{size}s", data[: size * count]))
+
+
 class RawMap:
     """A map with keys and values as bytes."""
 
@@ -87,9 +92,7 @@ class RawMap:
     def raw_items(self, key_size: int, value_size: int) -> Iterator[tuple[bytes, bytes]]:
         """All entries, thousands per system call. The map may change meanwhile."""
         for count, keys, values in self._batches(key_size, value_size):
-            for index in range(count):
-                key_at, value_at = index * key_size, index * value_size
-                yield keys[key_at : key_at + key_size], values[value_at : value_at + value_size]
+            yield from zip(_split(keys, key_size, count), _split(values, value_size, count), strict=True)
 
     def _batches(self, key_size: int, value_size: int) -> Iterator[tuple[int, bytes, bytes]]:
         """For each system call: the number of entries, their keys and their values."""
