@@ -24,7 +24,8 @@ def restored_networks(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Ent
             continue
         try:
             entry = msgspec.msgpack.decode(value, type=Entry)
-            parse_body(entry.body)
+            if not entry.removed:  # parsing all tombstones would double the start time; the ID is a checksum
+                parse_body(entry.body)
         except (msgspec.MsgspecError, BadMessage):
             continue
         if id_of(entry.body) == key:
