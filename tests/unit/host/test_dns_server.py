@@ -3,6 +3,7 @@ import errno
 import os
 import random
 import re
+import shutil
 import socket
 from collections import Counter
 from ipaddress import IPv4Address
@@ -34,6 +35,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.names.resolver import Resolver
 
 NOWHERE = Path("/nonexistent/resolv.conf")
+needs_dig = pytest.mark.skipif(not shutil.which("dig"), reason="needs the program dig")
 
 
 def query(name: str, rtype: str = "A") -> bytes:
@@ -46,6 +48,7 @@ def status(output: str) -> str:
     return found[1]
 
 
+@needs_dig
 async def test_dig_gets_answers() -> None:
     async with serving(NOWHERE) as server:
         assert await dig(server, "+short", "db.tulle.internal") == "10.32.0.9\n"
@@ -71,6 +74,7 @@ async def test_dig_gets_answers() -> None:
         (("db.tulle.internal", "+noedns", "+norecurse"), "NOERROR"),
     ],
 )
+@needs_dig
 async def test_dig_understands_our_status(arguments: tuple[str, ...], expected: str) -> None:
     async with serving(NOWHERE) as server:
         for transport in ("+notcp", "+tcp"):
@@ -79,6 +83,7 @@ async def test_dig_understands_our_status(arguments: tuple[str, ...], expected: 
             assert "malformed" not in output
 
 
+@needs_dig
 async def test_dig_fetches_a_long_answer_over_tcp_by_itself() -> None:
     async with serving(NOWHERE) as server:
         cut = await dig(server, "+ignore", "+noedns", "many")
@@ -102,6 +107,7 @@ async def test_equal_names_are_balanced() -> None:
     assert set(firsts.values()) == {1000}
 
 
+@needs_dig
 async def test_other_names_are_passed_on_to_the_hosts_servers(tmp_path: Path) -> None:
     port = free_port()
     async with (
@@ -118,6 +124,7 @@ async def test_other_names_are_passed_on_to_the_hosts_servers(tmp_path: Path) ->
         assert once == ["www.example.org.", "9.9.9.9.in-addr.arpa.", "com."]
 
 
+@needs_dig
 async def test_a_cut_reply_of_the_world_is_fetched_over_tcp(tmp_path: Path) -> None:
     port = free_port()
     async with (
@@ -127,6 +134,7 @@ async def test_a_cut_reply_of_the_world_is_fetched_over_tcp(tmp_path: Path) -> N
         assert await dig(server, "+short", "www.example.org", "TXT") == '"whole"\n'
 
 
+@needs_dig
 async def test_it_never_asks_itself(tmp_path: Path) -> None:
     port = free_port()
     path = resolv_conf(tmp_path, "127.0.0.1", "127.0.0.9")
@@ -228,6 +236,7 @@ async def test_whatever_comes_the_server_goes_on() -> None:
             answer, _ = await client.replies.get()
 
 
+@needs_dig
 async def test_the_answer_may_depend_on_who_asks() -> None:
     class Personal:
         """Tells everybody their own address; stands for names per network."""
@@ -248,6 +257,7 @@ async def test_the_answer_may_depend_on_who_asks() -> None:
     await server.stop()
 
 
+@needs_dig
 async def test_names_that_are_not_known_yet_are_answered_as_soon_as_they_are() -> None:
     names = Nameserver(PeerName(1), "tulle.internal")
     names.learn(NOW)
