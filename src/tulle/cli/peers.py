@@ -80,9 +80,11 @@ def targets(client: Client) -> list[str]:
 def _report_failures(client: Client, peers: Sequence[str]) -> None:
     """Wait for the first attempts. A failed attempt is not an error, because it is retried."""
     deadline = time.monotonic() + CONNECT_TIMEOUT
+    attempted: set[str] = set()
     while True:
         late = time.monotonic() > deadline
         states = {peer: _failure(client, peer, late) for peer in peers}
+        attempted |= {peer for peer, why in states.items() if why is None}
         if late or None not in states.values():
             break
         time.sleep(0.2)
@@ -91,6 +93,8 @@ def _report_failures(client: Client, peers: Sequence[str]) -> None:
             note(f"note: {peer} cannot be reached: {why}. The daemon retries until `host forget`")
         elif parse_target(peer).is_literal and is_connected_to(client, peer):
             note(f"note: connected to {peer}, which is preferred to other addresses of the same host")
+        elif peer in attempted and not _connections(client, peer):
+            note(f"note: {peer} is not dialled again while its host is known at another address")
 
 
 def is_connected_to(client: Client, peer: str) -> bool:

@@ -318,6 +318,10 @@ class Mesh:
         """Stop connecting to these targets."""
         self._connector.forget(targets, now)
 
+    def set_alternatives(self, addresses: Set[Address], now: Instant) -> None:
+        """Also connect to these addresses, but prefer the configured targets."""
+        self._connector.set_alternatives(addresses, now)
+
     def set_discovered_address(self, peer: PeerName, address: Address | None, now: Instant) -> None:
         """Container traffic found this peer at this address, so it may be possible to dial it. None: no
         longer there.
@@ -416,6 +420,10 @@ class Mesh:
     def address_of(self, name: PeerName) -> Address | None:
         """The last known address of this peer, from our link or from the links of other hosts."""
         return self._connector.book.address_of(name)
+
+    def is_private_elsewhere(self, ip: str) -> bool:
+        """Whether this is the private address of a host at another site."""
+        return ip in self._connector.table.private_elsewhere
 
     def link_address_of(self, name: PeerName) -> Address | None:
         """The address of this peer when there last was a link to it, if known."""

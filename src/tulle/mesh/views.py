@@ -37,11 +37,14 @@ class LinkView(msgspec.Struct, frozen=True):
     opened: float
     last_heard: float
     cluster_options: str = ""
+    translated: bool = False
+    """Whether there is NAT between the two hosts."""
 
 
 class TargetState(StrEnum):
     """The state of an address that we connect to. ``IGNORED``: its host has left the cluster, or is reached
-    only through other peers, because this host lacks its IP version or needs no link to it."""
+    only through other peers, because this host lacks its IP version or needs no link to it, or the
+    address is private to another site."""
 
     WAITING = "waiting"
     CONNECTING = "connecting"

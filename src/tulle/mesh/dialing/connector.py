@@ -21,7 +21,7 @@ from tulle.mesh.dialing.configured_targets import BOTH_FAMILIES, ConfiguredTarge
 from tulle.mesh.dialing.discovery import Discovery
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.search import Search
-from tulle.mesh.dialing.sites import nat_blocks_any, outside_ip
+from tulle.mesh.dialing.sites import nat_blocks_any, outside_ip, private_ips_elsewhere
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.dialing.target_status import TargetStatus
 from tulle.mesh.dialing.target_table import TargetTable
@@ -119,6 +119,13 @@ class Connector:
             for peer in self.book.hosts_at(addresses):
                 self.book.remove(peer)
         self._refresh(now)
+
+    def set_alternatives(self, addresses: Set[Address], now: Instant) -> None:
+        """Further addresses of configured hosts. Any peer is accepted there, but they are not preferred, and
+        do not count as further hosts."""
+        if addresses != self.table.alternatives:
+            self.table.alternatives = addresses
+            self.refresh_soon(now)
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster."""
@@ -304,10 +311,13 @@ class Connector:
         self._discovery.update()
         self.book.follow_topology(now.mono)
         wanted: dict[Address, PeerName | None] = dict.fromkeys(self._configured.addresses())
+        wanted |= dict.fromkeys(self.table.alternatives)
         if self._config.discovery:
             self._update_plan(now)
             wanted = {**self._discovered_targets(now), **wanted}
         self._reconcile_targets(wanted, now)
+        reached = self.book.last_links | self.book.direct_paths
+        self.table.private_elsewhere = private_ips_elsewhere(self._config.name, self.book.entries, reached)
         if self.plan.is_partial:
             self.table.identify_configured_targets(self._topology.peers.keys(), self._absent)
         self.status.left &= {
@@ -346,6 +356,8 @@ class Connector:
         for address, target in list(self.table.by_address.items()):
             if target.busy:
                 continue
+            if target.expected_peer is None and target.peer == wanted.get(address):
+                target.expected_peer = target.peer  # a former alternative keeps its retry schedule
             if address not in wanted or wanted[address] not in (None, target.expected_peer):
                 del self.table.by_address[address]
         for address in sorted(

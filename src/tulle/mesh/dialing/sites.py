@@ -5,9 +5,16 @@ Usually both give the same hosts. They differ if a site has several subnets, or 
 """
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from ipaddress import ip_address, ip_network
 
-from tulle.mesh.mesh_events import HostAddresses
+from tulle.mesh.mesh_events import Address, HostAddresses
+from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import MAX_PEERS
+
+_PRIVATE = "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"
+"""``ipaddress`` would include loopback and link-local addresses, and lacks carrier-grade NAT."""
 
 
 def sites_of(host: PeerName, entries: Mapping[PeerName, HostAddresses]) -> list[set[PeerName]]:
@@ -32,3 +39,48 @@ def outside_ip(entry: HostAddresses) -> str:
     """The latest source address of the host's connections that is not its own; "" without NAT."""
     own = {ip for ip, _ in entry.announced}
     return next((ip for ip, _ in entry.guessed if ip not in own), "")
+
+
+def private_ips_elsewhere(
+    host: PeerName, entries: Mapping[PeerName, HostAddresses], reached: Mapping[PeerName, Address]
+) -> set[str]:
+    """The private addresses of the hosts behind another NAT router than ``host``.
+
+    Packets to them would leave through the uplink, which some providers treat as a scan. But in a cloud's
+    private network, each host has its own outside address. So a subnet is near if ``host`` is in it, or has
+    ``reached`` another host there without NAT.
+    """
+    own = entries.get(host, HostAddresses())
+    behind_nat = {
+        other: entry
+        for other, entry in entries.items()
+        if (routers := _router_ips(entry)) and routers.isdisjoint(_router_ips(own))
+    }
+    if not behind_nat:
+        return set()
+    neighbours = {other for other in reached.keys() & entries if _has_private(entries[other], reached[other])}
+    near_subnets = {own.subnet, *(entries[other].subnet for other in neighbours)}
+    far = {other for other, entry in behind_nat.items() if entry.subnet not in near_subnets}
+    near_ips = {ip for other in entries.keys() - far for ip, _ in entries[other].announced}
+    return {ip for other in far for ip, _ in entries[other].announced if is_private(ip)} - near_ips
+
+
+@lru_cache(maxsize=4 * MAX_PEERS)
+def is_private(ip: str) -> bool:
+    """Whether the internet does not route this address."""
+    return any(ip_address(ip) in ip_network(subnet) for subnet in _PRIVATE)
+
+
+def _has_private(entry: HostAddresses, address: Address) -> bool:
+    return any(ip == address[0] and is_private(ip) for ip, _ in entry.announced)
+
+
+@lru_cache(maxsize=2 * MAX_PEERS)
+def _router_ips(entry: HostAddresses) -> frozenset[str]:
+    """Where other hosts see a host through NAT. Former, floating and temporary IPv6 addresses are unannounced
+    too, but show no NAT."""
+    if not entry.subnet:
+        return frozenset()
+    unannounced = {ip for ip, _ in (*entry.dialled, *entry.guessed)} - {ip for ip, _ in entry.announced}
+    subnet = ip_network(entry.subnet)
+    return frozenset(ip for ip in unannounced if not is_ipv6(ip) and ip_address(ip) not in subnet)

@@ -36,6 +36,8 @@ class DialTarget:
         """Why the last handshake failed. Kept because the next attempt may fail earlier, with a less useful
         error."""
         self.gave_up = False
+        self.has_accepted = False
+        """Whether a TCP connection to this address has ever opened."""
         self.link: Link | None = None
         self.last_attempt = -math.inf
         self.eager_until = -math.inf
@@ -61,7 +63,7 @@ class DialTarget:
 
     def opened(self, link: Link) -> None:
         """The TCP connection is open; the handshake starts."""
-        self.link = link
+        self.link, self.has_accepted = link, True
 
     def failed(
         self, reason: str, rng: Random, mono: float, failure: DialFailure = DialFailure.SILENT

@@ -81,7 +81,7 @@ class TargetStatus:
         state = target.state(link)
         left = target.peer in self.left and target.peer not in self._topology.peers
         is_idle = target.peer in self._topology.peers and self._table.need(target) is not Need.LINK
-        if link is None and (left or is_idle or self._table.is_out_of_reach(target.address)):
+        if link is None and (left or is_idle or self._table.is_out_of_reach(target)):
             state = TargetState.IGNORED
         waiting = state in (TargetState.WAITING, TargetState.FAILED)
         return TargetView(

@@ -19,6 +19,7 @@ from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
+from tulle.mesh.views import DialFailure
 
 
 class TargetTable:
@@ -40,6 +41,10 @@ class TargetTable:
         self._links = links
         self._load = load
         self.by_address: dict[Address, DialTarget] = {}
+        self.alternatives: Set[Address] = frozenset()
+        """See ``Connector.set_alternatives``."""
+        self.private_elsewhere: Set[str] = frozenset()
+        """The IP addresses that are private to other sites."""
         self._configured_peers: Set[PeerName | None] = frozenset()
 
     def preference(self, address: Address) -> int:
@@ -48,7 +53,7 @@ class TargetTable:
 
     def is_configured(self, address: Address) -> bool:
         """Whether the operator configured this address, so that any peer is accepted there."""
-        return address in self._configured.addresses()
+        return address in self.alternatives or address in self._configured.addresses()
 
     def expected_peer(self, address: Address) -> PeerName | None:
         """The peer that we look for at a discovered address; None if any peer is accepted."""
@@ -83,9 +88,16 @@ class TargetTable:
             link is not None and not link.stale for link in links
         )
 
-    def is_out_of_reach(self, address: Address) -> bool:
-        """Whether this host lacks the IP version of this address. Other peers, if any, relay to that host."""
-        return is_ipv6(address[0]) not in self._configured.own_families and bool(self._links.not_stale)
+    def is_out_of_reach(self, target: DialTarget) -> bool:
+        """Whether this host lacks the target's IP version while other peers can relay, or the target is
+        private to another site. An operator may know a route there, so a configured target gets one attempt.
+        """
+        ip = target.address[0]
+        if is_ipv6(ip) not in self._configured.own_families and self._links.not_stale:
+            return True
+        if ip not in self.private_elsewhere or target.has_accepted:
+            return False
+        return target.failure is DialFailure.SILENT or not self.is_configured(target.address)
 
     def spare_addresses(self) -> set[Address]:
         """Unused addresses of connected peers: announced addresses, unless a user prefers them, and the
@@ -144,12 +156,7 @@ class TargetTable:
         connected = self._links.not_stale
         by_need: dict[Need, list[DialTarget]] = {need: [] for need in Need}
         for target in self.by_address.values():
-            if (
-                target.busy
-                or target.gave_up
-                or target.address in reached
-                or self.is_out_of_reach(target.address)
-            ):
+            if target.busy or target.gave_up or target.address in reached or self.is_out_of_reach(target):
                 continue
             if target.peer not in connected or self._is_better(target.address, target.peer):
                 by_need[self.need(target)].append(target)
@@ -168,6 +175,7 @@ class TargetTable:
             self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
             self.by_address[address].peer = target.peer
             self.by_address[address].eager_until = target.eager_until
+            self.by_address[address].has_accepted = target.has_accepted
 
     def _is_better(self, address: Address, peer: PeerName | None) -> bool:
         """Whether a user prefers this address of a connected peer to the address of its current link.

@@ -240,4 +240,5 @@ class Link:
             opened=self.opened,
             last_heard=self.last_heard,
             cluster_options=self.hello.cluster_options if self.hello else "",
+            translated=self.is_translated,
         )
