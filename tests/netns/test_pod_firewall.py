@@ -120,6 +120,9 @@ def test_the_kernel_counts_denied_packets_once_a_flow_is_forgotten(lab: Lab) -> 
             client.send(b"x")
         wait_until(lambda: tables.denied_packets() == {("shop", "Egress"): 5})
         wait_until(lambda: [(flow.port, flow.packets) for flow in node.inside(read_flows)] == [(9000, 5)])
+        node.inside(lambda: tables.write(Ruleset()))
+        assert tables.denied_packets() == {("shop", "Egress"): 5}, "a Job may end between two scrapes"
+        isolate(int(address))
     ruleset = node.run("nft", "list", "ruleset").stdout
     node.nft(f"flush ruleset\n{ruleset}")  # as tools do that save and restore the firewall
 

@@ -178,7 +178,7 @@ class Policies:
     async def denied_packets(self) -> Mapping[tuple[str, Direction], int]:
         """By namespace and direction. Raises OSError."""
         if not self._isolates:
-            return {}
+            return self._tables.denied
         async with self._lock:
             return await uncancelled(asyncio.to_thread(self._tables.denied_packets))
 

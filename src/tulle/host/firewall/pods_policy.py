@@ -68,6 +68,8 @@ _LINK_CONTROL = (
     [_IS_ICMPV6, match(transport(0, 8), 143)],  # MLDv2
     [match(meta("l4proto"), "igmp")],
 )
+MAX_FORMER_COUNTS = 256
+"""Counts of denied packets for namespaces without isolated pods here. The latest are kept."""
 _BUCKETS = "0123456789abcdef"
 """The policies of a direction are spread over these chains, because removing a policy rewrites its chain."""
 _NOT_ROUTED = match(field("ip6", "hoplimit"), 255)
@@ -165,7 +167,8 @@ class PolicyTables:
         self._families = POLICY_FAMILIES if support.bridge else ("inet",)
         self._counts = Counter[tuple[Direction, int]]()
         """The kernel's counters at the last reading."""
-        self._denied = Counter[tuple[str, Direction]]()
+        self.denied: dict[tuple[str, Direction], int] = {}
+        """The last result of ``denied_packets``. It is only replaced, so any thread may read it."""
         # It stays open: closing waits until the kernel has freed what the last transaction removed.
         self._kernel = NftSocket()
         self._written: Ruleset | None = None
@@ -207,17 +210,23 @@ class PolicyTables:
                 del self._counts[direction, pod]
 
     def denied_packets(self) -> dict[tuple[str, Direction], int]:
-        """The packets dropped since the daemon's start, for each namespace that has isolated pods here."""
+        """The packets dropped since the daemon's start, by the namespace of the isolated pod.
+
+        Counts outlast the namespace's pods, because a Job may end between two scrapes.
+        """
         if self._written is None:
-            return dict(self._denied)
+            return self.denied
         counts, namespaces = pods_denied.read_counts(self._kernel), self._written.namespaces
+        denied = Counter(self.denied)
         for (direction, pod), count in counts.items():
             if pod in namespaces:
-                self._denied[namespaces[pod], direction] += max(0, count - self._counts[direction, pod])
+                denied[namespaces[pod], direction] += max(0, count - self._counts[direction, pod])
         present = set(namespaces.values())
-        self._denied = Counter({key: count for key, count in self._denied.items() if key[0] in present})
+        former = [key for key, count in denied.items() if count and key[0] not in present]
+        current = [key for key in denied if key[0] in present]
+        self.denied = {key: denied[key] for key in (*former[-MAX_FORMER_COUNTS:], *current)}
         self._counts = counts
-        return dict(self._denied)
+        return self.denied
 
     def difference(self) -> str:
         """What another process has done to the tables, as a clause; "" if nothing.
