@@ -4,12 +4,11 @@ import json
 import logging
 import os
 import re
-import tomllib
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tulle.features.kubernetes import installation
+from tulle.features.kubernetes import containerd_config, installation
 from tulle.host.programs import compiled
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Pod
@@ -26,7 +25,6 @@ _OURS, _OF_WEAVE = "99-tulle.conflist", "10-weave.conflist"
 _BEFORE_FLANNEL = "05-tulle.conflist"
 _HOST = Path("/host")
 """Where the manifest mounts further directories of the node."""
-_CONTAINERD = "etc/containerd/config.toml"
 _MULTUS = re.compile(r"multus(-shim)?\Z")
 _CHECK_DISK = "make sure that its file system is writable and not full"
 MAX_UNCALLED = 120.0
@@ -44,7 +42,7 @@ class NodePlugins:
 
     def install(self) -> None:
         """Add the plugins that the node lacks. Blocking."""
-        configured, of_debian = containerd_plugin_directories(), _HOST / OF_PACKAGE
+        configured, of_debian = containerd_config.plugin_directories(_HOST), _HOST / OF_PACKAGE
         directories = [_PLUGINS]
         is_mounted = of_debian.parent.is_dir()
         if is_mounted and f"/{OF_PACKAGE}" in configured and (program := compiled("plugin")):
@@ -104,20 +102,6 @@ def take_precedence(is_wanted: bool) -> None:
 def request_pins() -> None:
     """Have the plugin mount the namespaces of pods where this daemon sees them."""
     EngineFiles(Path("/")).change(PIN_REQUEST, "")
-
-
-def containerd_plugin_directories() -> list[str]:
-    """The plugin directories in containerd's configuration file, in any version of its format."""
-    try:
-        plugins = tomllib.loads((_HOST / _CONTAINERD).read_text()).get("plugins", {})
-        sections = [plugin.get("cni", {}) for plugin in plugins.values()]
-        found = [path for cni in sections for path in (cni.get("bin_dir"), *cni.get("bin_dirs", ()))]
-        return [path.rstrip("/") for path in found if path]
-    except FileNotFoundError:
-        return []
-    except (OSError, ValueError, AttributeError, TypeError) as error:
-        log.debug("/%s cannot be read: %s", _CONTAINERD, error)
-        return []
 
 
 class Chain(NamedTuple):
@@ -182,8 +166,8 @@ class UncalledPlugin:
         late = sorted(key for key, since in self._waiting_since.items() if now - since >= MAX_UNCALLED)
         if self.was_called or not late:
             return []
-        known = containerd_plugin_directories()
-        hint = f" (/{_CONTAINERD} has {', '.join(known)})" if known else ""
+        known = containerd_config.plugin_directories(_HOST)
+        hint = f" ({containerd_config.DIRECTORY} has {', '.join(known)})" if known else ""
         return [
             Problem(
                 Code.KUBE_CNI_UNUSED,

@@ -139,3 +139,16 @@ def test_a_plugin_that_is_chained_during_a_migration_stays(node: Path) -> None:
     (node / "NETWORKS/edited").replace(cni_files.active_chain().file)
     cni_files.take_precedence(True)
     assert cni_files.active_chain().has("istio-cni")
+
+
+@pytest.mark.parametrize(
+    ("imports", "file"),
+    [([], "conf.d/cni.toml"), (["own/*", "config.toml"], "own/cni"), (["/etc/containerd/own/a"], "own/a")],
+)
+def test_containerds_drop_in_files_are_read(node: Path, imports: list[str], file: str) -> None:
+    directory = node / "_HOST/etc/containerd"
+    (directory / "config.toml").write_text(f"imports = {imports}")
+    (directory / file).parent.mkdir()
+    (directory / file).write_text('[plugins.cri.cni]\nbin_dirs = ["/usr/lib/cni"]')
+    cni_files.prepare()
+    assert (node / "_HOST/usr/lib/cni/tulle").exists()
