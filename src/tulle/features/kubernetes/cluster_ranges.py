@@ -32,6 +32,8 @@ _SYSTEM_PODS = "/api/v1/namespaces/kube-system/pods"
 _SERVICE_CIDRS = "/apis/networking.k8s.io/v1/servicecidrs"
 _USUAL_PREFIX = 16
 """Of a range of which only some addresses are known."""
+_IPV6_CLUSTER_RANGE = PREFIX.supernet(new_prefix=56)
+"""kube-controller-manager often gets the same setting, and exits if it has no room for a /64 per Node."""
 _FALLBACKS = (DEFAULT_RANGE, IPv4Network("10.244.0.0/16"), IPv4Network("172.20.0.0/16"))
 """For a cluster without a pod range: the first one that is free of Services."""
 
@@ -102,7 +104,8 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
                     Code.KUBE_POD_RANGE,
                     f"pods have IPv6 addresses in {PREFIX}, not in {ipv6[0]}, so Services hide the addresses"
                     " of clients from policies",
-                    f"set kube-proxy's clusterCIDR to {pods},{PREFIX} and restart it",
+                    f"set kube-proxy's clusterCIDR to {pods},{_IPV6_CLUSTER_RANGE} and restart it (k3s:"
+                    " --kube-proxy-arg=cluster-cidr=... on each node)",
                 )
             )
         return found

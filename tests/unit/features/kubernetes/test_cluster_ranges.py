@@ -61,7 +61,7 @@ def test_a_new_installation_fits_its_cluster(settings: dict[str, str], expected:
         ({"host": "10.43.0.1"}, "change the range to 10.244.0.0/16"),
         ({"proxy": "clusterCIDR: 10.244.0.0/16"}, "clusterCIDR to 10.32.0.0/12 and restart it, or change"),
         ({"parts": "10.244.3.0/24"}, "the cluster's is 10.244.0.0/16"),
-        ({"proxy": "clusterCIDR: 10.0.0.0/8,2001:db8::/56"}, "to 10.32.0.0/12,fd74:756c:6c65::/96"),
+        ({"proxy": "clusterCIDR: 10.0.0.0/8,2001:db8::/56"}, "to 10.32.0.0/12,fd74:756c:6c65::/56"),
     ],
 )
 def test_a_range_that_does_not_fit_is_reported(settings: dict[str, str], problem: str) -> None:
