@@ -2,6 +2,8 @@
 
 import contextlib
 import itertools
+import re
+import time
 from collections.abc import Iterator
 from functools import partial
 from ipaddress import IPv4Address
@@ -10,13 +12,14 @@ from typing import NamedTuple
 import pytest
 
 from lab import Lab, wait_until
+from lab.cloud import Cloud, guide_commands, guide_firewall
 from lab.echo import TCP, UDP, ask, is_open, serve
 from lab.nat import Kind, Nat
 from lab.small_api_server import ApiServer, SmallNode
 from problem_codes import provoked
 from tulle.problems import Code
 
-PORT, API_PORT, NODE_PORT = 10250, 8443, 30080
+PORT, API_PORT, NODE_PORT, SSH = 10250, 8443, 30080, 22
 SETTING = "--nodes-behind-nat"
 
 
@@ -38,6 +41,9 @@ def sites() -> Iterator[Sites]:
         api.put(("endpointslices", "default", "kubernetes"), ports=[{"port": API_PORT}])
         public = lab.host("n1", kind=SmallNode)
         public.ip(f"route add default via {api.host.address}")  # it forwards nothing
+        public.nft(f"""table ip provider {{ chain arriving {{ type filter hook prerouting priority -150
+            iifname != "eth0" accept; tcp dport {{ {SSH}, {API_PORT} }} accept; {guide_firewall()}; }}; }}""")
+        public.run("sh", "-ec", guide_commands("iptables"))
         homes = [
             Nat(lab, f"home{number}", number, Kind.PORT_RESTRICTED, lan="192.168.1.1/24") for number in (1, 2)
         ]
@@ -48,8 +54,8 @@ def sites() -> Iterator[Sites]:
         for node in made.nodes:
             node.register(api)
             node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")
-            for port in (PORT, API_PORT):
-                serve(cleanup, node, port, str(node.address))
+            for port in (PORT, API_PORT, SSH):
+                serve(cleanup, node, port, "0.0.0.0")
         for node in made.nodes:
             node.begin_as_node(*([] if node is public else [SETTING]))
         for node in made.nodes:
@@ -96,8 +102,11 @@ def test_nodes_and_pods_reach_each_internal_ip(routed: Sites) -> None:
             for client, (kind, size) in itertools.product((node, pod), ((TCP, 200_000), (UDP, 4000))):
                 name, seen = wait_until(partial(ask, client, server.address, PORT, kind, size))
                 assert name == server.name
-                takes_overlay = seen == pod_network_address(node)
-                assert takes_overlay == (server is not routed.public)
+                assert seen == pod_network_address(node)
+    for port in (SSH, API_PORT):
+        _, seen = wait_until(partial(ask, routed.first, routed.public.address, port))
+        assert seen == str(routed.first_home.outside), "it does not depend on the overlay"
+    assert wait_until(partial(is_open, routed.public, routed.first.address, SSH))
     assert not is_open(routed.public, routed.first.address, API_PORT), "the API server's port is not routed"
     for node in routed.nodes:
         wait_until(partial(is_quiet, node), 60, interval=0.5)
@@ -143,28 +152,41 @@ def test_a_node_gets_no_traffic_for_foreign_addresses_that_it_claims(routed: Sit
     unused, behind_router, not_private = "192.168.1.31", "172.20.0.5", "203.0.113.7"
     in_pod_range = str(IPv4Address(pod_network_address(second)) + 200)
     public.api.host.ip(f"address add {behind_router}/32 dev lo")
-    claim(second, unused, behind_router, not_private, in_pod_range)
+    claim(second, unused, behind_router, not_private, in_pod_range, "fd00:1::30")
     try:
         wait_until(lambda: unused in routes_of(public), 60)
         assert set(routes_of(public)) == {str(routed.first.address), str(second.address), unused}
         problems = str(public.report()["Problems"])
-        for address in (behind_router, not_private, in_pod_range):
+        for address in (behind_router, not_private, in_pod_range, "fd00:1::30"):
             assert f"{address} of n3 is not routed" in problems
     finally:
         claim(second)
         wait_until(lambda: unused not in routes_of(public), 60)
 
 
+def test_rules_and_routes_that_block_the_overlay_are_reported(routed: Sites) -> None:
+    public, first, second = routed.nodes
+    rule, route = f"OUTPUT -o eth0 -d {first.address} -j DROP".split(), f"blackhole {second.address}"
+    public.run("iptables", "-A", *rule)
+    public.ip(f"route add {route}")
+    try:
+        expected = f"blocks {first.address}, {second.address}"
+        wait_until(lambda: expected in str(public.report()["Problems"]), 60, interval=0.5)
+    finally:
+        public.run("iptables", "-D", *rule)
+        public.ip(f"route delete {route}")
+
+
 def test_a_udp_flow_that_is_older_than_its_route_takes_it(routed: Sites) -> None:
     """As after a reboot, when a pod with hostNetwork starts before tulle."""
-    public, first, address = routed.public, routed.first, "192.168.1.21"
+    public, first, address = routed.public, routed.first, "172.21.0.5"
     first.ip(f"address add {address}/32 dev lo")
     with contextlib.ExitStack() as cleanup, public.socket() as client:
-        serve(cleanup, first, PORT, address)
+        serve(cleanup, first, PORT + 1, address)
         client.settimeout(0.2)
 
         def is_answered() -> bool:
-            client.sendto(b"x", (address, PORT))
+            client.sendto(b"x", (address, PORT + 1))
             with contextlib.suppress(TimeoutError):
                 return bool(client.recv(100))
             return False
@@ -190,9 +212,7 @@ def test_an_address_of_the_own_lan_is_not_taken_away(routed: Sites) -> None:
 def test_an_address_of_two_nodes_is_reported_and_not_routed(routed: Sites) -> None:
     public, addresses = routed.public, [{"type": "InternalIP", "address": str(routed.second.address)}]
     public.api.put(("nodes", "", "twin"), status={"addresses": addresses})
-    wait_until(
-        lambda: "n3, twin have the same InternalIP" in provoked(Code.KUBE_NODE_UNROUTED, public.report())
-    )
+    wait_until(lambda: "n3, twin have the same InternalIP" in str(public.report()["Problems"]))
     wait_until(
         lambda: str(routed.second.address) not in public.run("ip", "route", "show", "table", "all").stdout
     )
@@ -207,10 +227,58 @@ def test_the_routes_are_restored_outlive_the_daemon_and_end_with_the_setting(rou
 
     def traces() -> list[str]:
         listing = public.run("sh", "-ec", "nft list tables; ip rule; ip route show table all").stdout
-        return [line for line in listing.splitlines() if "6787" in line or "tulle-nodes" in line]
+        return [line for line in listing.splitlines() if re.search("678[78]|tulle-nodes", line)]
 
     public.stop()
     assert len(traces()) >= 3
     public.begin_as_node()
     public.wait_ready()
     wait_until(lambda: not traces())
+
+
+@pytest.mark.long
+def test_a_cloud_server_is_found_at_its_external_ip_and_stops_dialling_homes(lab: Lab) -> None:
+    with ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
+        server, worker = nodes = [lab.host(name, kind=SmallNode, plugged=False) for name in ("n1", "n2")]
+        cloud = Cloud(lab, 1)
+        for node, router in zip(nodes, (cloud, Nat(lab, "home", 2, Kind.PORT_RESTRICTED)), strict=True):
+            router.adopt_host(node, router.free_address())
+            node.register(api)
+            serve(cleanup, node, PORT)
+            node.begin_as_node(SETTING)
+            node.wait_ready()
+        remedy = wait_until(lambda: provoked(Code.KUBE_NODE_ADDRESS, worker.report()), 90, interval=1)
+        assert "ExternalIP" in remedy
+        addresses = {"InternalIP": server.address, "ExternalIP": cloud.outside}
+        listed = [{"type": kind, "address": str(address)} for kind, address in addresses.items()]
+        api.put(("nodes", "", "n1"), status={"addresses": listed})
+        for client, other in itertools.permutations(nodes):
+            wait_until(partial(is_open, client, other.address, PORT), 90)
+            wait_until(lambda client=client: not client.report()["Problems"], 60, interval=1)
+
+        def is_silent() -> bool:
+            before = cloud.forbidden_packets()
+            time.sleep(25)
+            return cloud.forbidden_packets() == before
+
+        wait_until(is_silent, 100)
+
+
+@pytest.mark.long
+def test_a_public_address_returns_to_the_underlay_while_the_overlay_fails(lab: Lab) -> None:
+    with ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
+        client, server = nodes = [lab.host(name, kind=SmallNode) for name in ("n1", "n2")]
+        for node in nodes:
+            node.address = IPv4Address("203.0.113.0") + node.number
+            node.ip(f"address add {node.address}/24 dev eth0")
+            node.register(api)
+            node.begin_as_node(SETTING)
+        for node in nodes:
+            node.wait_ready()
+            wait_until(node.passes_readiness_probe, 60)
+        serve(cleanup, server, PORT)
+        wait_until(
+            lambda: ask(client, server.address, PORT)[1] == pod_network_address(client), 60, interval=1
+        )
+        lab.switch.rules("udp dport { 6783, 6784 } drop")
+        wait_until(lambda: ask(client, server.address, PORT)[1] == str(client.address), 60, interval=1)

@@ -1,49 +1,70 @@
-"""The manual's cluster across sites: kubeadm on a public node, and workers in two homes with one subnet."""
+"""The manual's cluster across sites: kubeadm on a cloud server, and workers in two homes with one subnet."""
 
 import contextlib
 import itertools
-import re
-import textwrap
 from collections.abc import Iterator
 from functools import partial
+from typing import Any
 
 import pytest
+import yaml
 from connections import ANY_SOURCE, check_webhook, reaches
 from scene import HOST_PORT, NODE_PORT, PORT, named
 
 from lab import Lab, wait_until
+from lab.cloud import Cloud, guide_commands
 from lab.distributions import KubeadmCluster
 from lab.echo import TCP, ask, is_open, serve
-from lab.kubernetes import ROOT, Cluster, Node, Pod
+from lab.kubernetes import ROOT, Node, Pod
 from lab.nat import Kind, Nat
-from problem_codes import provoked
-from tulle.problems import Code
 
 pytestmark = pytest.mark.timeout(1500)
 KUBELET, GREETER, FORWARDED = 10250, 9000, 19000
 HOMES = {"n2": (Kind.PORT_RESTRICTED, "192.168.1.20"), "n3": (Kind.SYMMETRIC, "192.168.1.30")}
 
 
+class CloudCluster(KubeadmCluster):
+    """The first node is behind 1:1 NAT, and is set up by the guide's commands."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.cloud = Cloud(lab, 3)
+        super().__init__(lab, nodes=1, proxy="nftables")
+
+    def commands(self, containing: str) -> str:
+        script = guide_commands(containing).replace("PUBLIC_ADDRESS", str(self.cloud.outside))
+        return script.replace("SERVER", self.first.short)
+
+    def _machine(self, short: str, router: Nat | None = None, address: str = "") -> Node:
+        return super()._machine(short, router or self.cloud, address or self.cloud.server)
+
+    def _start_runtime(self, node: Node, has_images: bool = False) -> None:
+        if node is self.first:  # at each boot, like a saved firewall
+            self.shell(self.commands("iptables"))
+        super()._start_runtime(node, has_images)
+
+    def _users_configuration(self) -> dict[str, Any]:
+        """The lab adds its local images before it runs kubeadm."""
+        script = self.commands("kubeadm init").replace("kubeadm init --config", "cat")
+        return yaml.safe_load(self.shell(script))
+
+
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
+def cluster() -> Iterator[CloudCluster]:
     with Lab() as lab:
-        made = KubeadmCluster(lab, nodes=1, proxy="nftables")
+        made = CloudCluster(lab)
         for number, (name, (kind, address)) in enumerate(HOMES.items(), 1):
             made.add_node(name, Nat(lab, f"home{number}", number, kind, lan="192.168.1.1/24"), address)
+        importing = f"cd {ROOT}/build; {made.commands('images import')}"
+        for node in made.nodes:
+            node.run("sh", "-ec", importing, env=node.environment(), timeout=120)
+        (made.directory / "tulle.yaml").write_text(made.tulle_manifest())
         with explained(made):
-            made.install_tulle()
-            wait_until(
-                lambda: "n2, n3" in provoked(Code.KUBE_NODE_BEHIND_NAT, made.first.report()), 90, interval=1
-            )
-            assert not is_open(made.first, made.nodes[1].address, KUBELET)
-            guide = (ROOT / "docs/kubernetes-nat.md").read_text()
-            made.shell(textwrap.dedent(re.findall(r"```sh\n(.*?) *```", guide, re.DOTALL)[1]))
-            made.wait_tulle()
+            print(made.shell(made.commands("kubectl apply")))
         yield made
 
 
 @pytest.fixture(scope="module")
-def pods(cluster: Cluster) -> dict[Node, Pod]:
+def pods(cluster: CloudCluster) -> dict[Node, Pod]:
     """Each writes its name to its log, and to the clients of a port."""
     made = {}
     for node in cluster.nodes:
@@ -57,7 +78,7 @@ def pods(cluster: Cluster) -> dict[Node, Pod]:
 
 
 @contextlib.contextmanager
-def explained(cluster: Cluster) -> Iterator[contextlib.ExitStack]:
+def explained(cluster: CloudCluster) -> Iterator[contextlib.ExitStack]:
     try:
         with contextlib.ExitStack() as cleanup:
             yield cleanup
@@ -66,7 +87,7 @@ def explained(cluster: Cluster) -> Iterator[contextlib.ExitStack]:
         raise
 
 
-def check_cluster(cluster: Cluster, pods: dict[Node, Pod]) -> None:
+def check_cluster(cluster: CloudCluster, pods: dict[Node, Pod]) -> None:
     """kubectl and metrics-server reach each kubelet, and no node has a problem."""
 
     def prints(expected: str, *command: str) -> bool:
@@ -81,6 +102,7 @@ def check_cluster(cluster: Cluster, pods: dict[Node, Pod]) -> None:
             wait_until(partial(accepts, client, other), 120, f"{client.name} reaches {other.short}", 1)
     for node in cluster.nodes:
         wait_until(partial(has_no_warnings, node), 120, interval=1)
+    assert cluster.cloud.forbidden_packets() == 0
 
 
 def accepts(client: Node | Pod, node: Node) -> bool:
@@ -94,7 +116,7 @@ def has_no_warnings(node: Node) -> bool:
     return True
 
 
-def test_logs_exec_and_port_forward_work_on_every_node(cluster: Cluster, pods: dict[Node, Pod]) -> None:
+def test_logs_exec_and_port_forward_work_on_every_node(cluster: CloudCluster, pods: dict[Node, Pod]) -> None:
     with explained(cluster):
         check_cluster(cluster, pods)
         for port, pod in enumerate(pods.values(), FORWARDED):
@@ -105,7 +127,7 @@ def test_logs_exec_and_port_forward_work_on_every_node(cluster: Cluster, pods: d
 
 
 def test_services_webhooks_and_policies_work_in_all_directions(
-    cluster: Cluster, pods: dict[Node, Pod]
+    cluster: CloudCluster, pods: dict[Node, Pod]
 ) -> None:
     with explained(cluster) as cleanup:
         agents = {node: cluster.pod(f"agent-{node.short}", node, hostNetwork=True) for node in cluster.nodes}
@@ -113,7 +135,7 @@ def test_services_webhooks_and_policies_work_in_all_directions(
         services = {}
         for node in cluster.nodes:
             serve(cleanup, pods[node], PORT)
-            serve(cleanup, agents[node], NODE_PORT, str(node.address))
+            serve(cleanup, agents[node], NODE_PORT, "0.0.0.0")
             for pod, port in ((pods[node], PORT), (agents[node], NODE_PORT)):
                 services[pod] = cluster.service(pod.name, {"name": pod.name}, 80, port, type="NodePort")
         for node, other in itertools.permutations(cluster.nodes, 2):
@@ -139,15 +161,17 @@ def test_services_webhooks_and_policies_work_in_all_directions(
         cluster.api("DELETE", f"{policies}/public")
 
 
-def test_the_cluster_recovers_from_a_restart_of_the_routers(cluster: Cluster, pods: dict[Node, Pod]) -> None:
+def test_the_cluster_recovers_from_a_restart_of_the_routers(
+    cluster: CloudCluster, pods: dict[Node, Pod]
+) -> None:
     with explained(cluster):
         for node in cluster.nodes:
-            if node.router is not None:
+            if node.router not in (None, cluster.cloud):
                 node.router.remap()
         check_cluster(cluster, pods)
 
 
-def test_the_cluster_recovers_from_a_power_loss(cluster: Cluster, pods: dict[Node, Pod]) -> None:
+def test_the_cluster_recovers_from_a_power_loss(cluster: CloudCluster, pods: dict[Node, Pod]) -> None:
     nodes = list(cluster.nodes)
     for node in nodes:
         cluster.switch_off(node)

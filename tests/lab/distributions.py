@@ -13,6 +13,7 @@ import ssl
 import tarfile
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import yaml
 
@@ -20,6 +21,7 @@ from lab import run, wait_until
 from lab.kubernetes import PLUGINS, ROOT, VOLUME_PLUGINS, Cluster, Node, containerd_configuration, image
 
 _REPOSITORY = "lab.invalid"
+_KUBEADM_API = "kubeadm.k8s.io/v1beta4"
 _CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _IPTABLES = [f"{family}tables{action}" for family in ("ip", "ip6") for action in ("", "-save", "-restore")]
 _ETCD = [
@@ -85,17 +87,29 @@ class KubeadmCluster(Cluster):
         self._start_runtime(first)
         for program in _CONTROL_PLANE:
             first.load(self._image(named[program], [program]))
-        ranges = f"--pod-network-cidr={self.pod_ranges[0]}", f"--service-cidr={self.service_ranges[0]}"
-        self._kubeadm(first, "init", *ranges, *source, "--skip-phases=addon", f"--patches={self._patches()}")
+        settings = f"--config={self._configuration(version)}"
+        self._kubeadm(first, "init", settings, "--skip-phases=addon")
         self._read_credentials()
         # kube-proxy must not change the size of the machine's connection table, nor create /lib/modules.
-        addon = "kubeadm", "init", "phase", "addon", "kube-proxy", "--print-manifest", ranges[0], *source
+        addon = "kubeadm", "init", "phase", "addon", "kube-proxy", "--print-manifest", settings
         manifest = first.run(*addon, env=first.environment(), timeout=100).stdout
         assert "maxPerCore: null" in manifest
         assert 'mode: ""' in manifest
         manifest = manifest.replace("maxPerCore: null", "maxPerCore: 0")
         manifest = manifest.replace('mode: ""', f"mode: {self.proxy}")
         self.kubectl("apply", "-f", "-", text=manifest.replace("path: /lib/modules", "path: /opt"))
+
+    def _users_configuration(self) -> dict[str, Any]:
+        """The same as `kubeadm init --pod-network-cidr`."""
+        networking = {"podSubnet": self.pod_ranges[0]}
+        return {"apiVersion": _KUBEADM_API, "kind": "ClusterConfiguration", "networking": networking}
+
+    def _configuration(self, version: str) -> Path:
+        cluster = self._users_configuration() | {"kubernetesVersion": version, "imageRepository": _REPOSITORY}
+        cluster["networking"]["serviceSubnet"] = self.service_ranges[0]
+        patches = {"directory": str(self._patches())}
+        node = {"apiVersion": _KUBEADM_API, "kind": "InitConfiguration", "patches": patches}
+        return self._write("kubeadm.yaml", yaml.safe_dump_all([cluster, node]))
 
     def _start_node(self, node: Node, has_images: bool = False) -> None:
         if node is not self.first:

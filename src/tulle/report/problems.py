@@ -494,11 +494,14 @@ def _missing(report: Report, ipam: IpamReport, share: Share, host: HostReport, u
             " restarting",
             hosts=hosts,
         )
+    advice = f"if it is gone for good, run {remedy} on one host"
+    if report.kubernetes:
+        advice = f"if the node runs, check its address and port {report.router.port}"
+        advice += "; if it is gone for good, delete its Node"
+        if host.address:  # it was reached before
+            advice += f". For a host outside Kubernetes, run {remedy}"
     return Problem(
-        Code.HOST_UNREACHABLE,
-        f"peer {who} cannot be reached and owns {owned}{reason}",
-        f"if it is gone for good, run {remedy} on one host",
-        hosts=hosts,
+        Code.HOST_UNREACHABLE, f"peer {who} cannot be reached and owns {owned}{reason}", advice, hosts
     )
 
 

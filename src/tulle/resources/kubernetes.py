@@ -251,6 +251,10 @@ class Node(Object, frozen=True):
         return [entry.address for entry in self.status.addresses if entry.type == "InternalIP"]
 
     @property
+    def external_ips(self) -> list[str]:
+        return [entry.address for entry in self.status.addresses if entry.type == "ExternalIP"]
+
+    @property
     def peer_address(self) -> str:
         """Where other nodes connect to it; "" if it has no address yet, or cannot run tulle."""
         if not self.runs_linux:

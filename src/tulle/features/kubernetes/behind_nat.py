@@ -5,10 +5,10 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from tulle.features.kubernetes import installation
-from tulle.mesh.peer_addresses import format_address
+from tulle.mesh.peer_addresses import format_address, split_port
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
-from tulle.mesh.views import TargetState, TargetView
+from tulle.mesh.views import LinkView, TargetState, TargetView
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.report.schema import Report
@@ -35,15 +35,28 @@ def private_targets(
     found = {}
     for host in topology if candidates else ():
         for connection in host.connections:
-            if connection.name in candidates and not connection.outbound:
+            if connection.name in candidates:
                 node, address = candidates[connection.name]
-                if connection.address.rpartition(":")[0].strip("[]") not in node.internal_ips:
+                if split_port(connection.address)[0] not in node.internal_ips:
                     found[format_address(address)] = node.key
     return found
 
 
+def bypassed_annotations(
+    connected: Mapping[PeerName, Node], targets: Iterable[TargetView], links: Iterable[LinkView]
+) -> set[str]:
+    """The annotated addresses of the nodes that have a link at their InternalIP. On their own LAN, such an
+    address works only with hairpin NAT."""
+    annotations = {
+        node.metadata.annotations.peer_address
+        for link in links
+        if link.peer and (node := connected.get(link.peer)) and link.remote[0] in node.internal_ips
+    }
+    return {format_address(view.address) for view in targets if view.address and view.target in annotations}
+
+
 def without_targets(report: Report, addresses: Iterable[str]) -> Report:
-    """The dials continue, because a node of the same site succeeds with them."""
+    """The mesh still dials addresses that may be in this site."""
     hidden = set(addresses)
     connections = [
         connection

@@ -25,6 +25,7 @@ from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
 from tulle.features.kubernetes.policy_peers import PolicyPeers
 from tulle.features.kubernetes.runtime import Runtime
+from tulle.features.kubernetes.unreached import UnreachedNodes
 from tulle.features.policy.schema import (
     DENIED_SUBJECT,
     SCOPE_SUBJECT,
@@ -70,6 +71,7 @@ class Kubernetes(Feature):
             raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
         self._core, self._client = core, Client.in_cluster()
         self._nodes = Nodes(core, self._client, restart)
+        self._unreached = UnreachedNodes(core, self._nodes)
         self._range = PodRange(core, self._client, self._nodes, restart)
         self._secret = PasswordSecret(core, self._client, restart)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
@@ -127,7 +129,7 @@ class Kubernetes(Feature):
         spawn = self._core.runner.spawn
         spawn(self._watch_cluster())
         spawn(self._runtime.check.run())
-        for check in (*self._nodes.checks, self._range.check, self._secret.check):
+        for check in (*self._nodes.checks, self._unreached.check, self._range.check, self._secret.check):
             spawn(check.run())
         spawn(self._join_pod_network())
         if self._routing is None:
@@ -164,7 +166,7 @@ class Kubernetes(Feature):
             self._peers.learning.request()
 
     def problems(self) -> list[Problem]:
-        parts = self._nodes, self._range, self._secret, self._migration
+        parts = self._nodes, self._unreached, self._range, self._secret, self._migration
         found = [problem for part in parts for problem in part.problems()]
         found += self._runtime.problems(self._migration.keeps_flannel)
         if self._routing is None:
@@ -194,7 +196,9 @@ class Kubernetes(Feature):
             DeniedPackets(namespace=namespace, direction=direction.lower(), packets=packets)
             for (namespace, direction), packets in sorted(counts.items())
         ]
-        report = behind_nat.without_targets(report, self._private_targets())
+        mesh = self._core.runner.node.mesh
+        bypassed = behind_nat.bypassed_annotations(self._nodes.connected(), mesh.target_views(), mesh.links())
+        report = behind_nat.without_targets(report, [*self._private_targets(), *bypassed])
         return msgspec.structs.replace(report, denied_packets=denied)
 
     def _private_targets(self) -> dict[str, str]:

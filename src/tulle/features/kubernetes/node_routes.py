@@ -1,17 +1,18 @@
 """With ``--nodes-behind-nat``: decides which InternalIPs this node reaches through the pod network.
 
-An address needs no route if the mesh has a link to its node there, or if its mesh port accepts a connection
-over the underlay. Otherwise it is routed, unless this host or another machine in reach has it too. A route
-stays while its node is down. Until the Nodes are known, the kernel stays as the previous daemon left it.
+An address is routed unless its node is in this site, or another machine in reach has it too. While its node
+has failed, an address that the underlay reaches returns to the underlay, and other routes stay. Until the
+Nodes are known, the kernel stays as the previous daemon left it.
 
-A kubelet can claim any InternalIP, so only private addresses outside of the pod range are routed.
+A kubelet can claim any InternalIP, so a public address is routed only if the mesh has found the node there.
 """
 
 import asyncio
+import random
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Set
 from functools import partial
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from tulle.core.core import Core
@@ -19,25 +20,24 @@ from tulle.core.node.runner import now
 from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.features.kubernetes.nodes import Nodes
+from tulle.features.kubernetes.underlay import MAX_REPEATED_PROBES, Finding, Found, Underlay
 from tulle.host.checks import Check
 from tulle.host.firewall import node_routes
-from tulle.host.firewall.node_routes import NodeRoutes, Selection
+from tulle.host.firewall.node_routes import Selection
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.reconcile.objects import restore
 from tulle.host.reconcile.reconciler import Difference, KernelObjects
+from tulle.mesh.dialing.sites import is_private
 from tulle.mesh.peername import PeerName
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import EndpointSlice, KeyValues
+from tulle.resources.network_policy.ruleset import Address
 
-_INTERVAL, _PROBE_TIMEOUT = 10.0, 2.5
-_MAX_REPEATED_PROBES = 16
-"""In each round, so that the cost does not grow with the cluster."""
+_INTERVAL = 10.0
 _ENDPOINT_SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 _USUAL_API_PORT = 6443
-_PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
-"""``is_private`` would include loopback and link-local addresses, and lacks carrier-grade NAT."""
 _RENUMBER = "give one of them another address, for example by a DHCP reservation, and restart its kubelet"
 
 
@@ -49,23 +49,15 @@ class _Target(NamedTuple):
     next_hop: IPv4Address
 
 
-class _Underlay(NamedTuple):
-    """What the underlay has at an address: the node itself, another ``holder``, or nothing."""
-
-    is_direct: bool = False
-    holder: str = ""
-
-
 class NodeRouting:
     """``check`` may run only when this node has its address on the pod network. A ``reconciler.Part``."""
 
     def __init__(self, core: Core, client: Client, nodes: Nodes) -> None:
-        self._core, self._nodes, self._mesh = core, nodes, core.runner.node.mesh
+        self._core, self._nodes, self._underlay = core, nodes, Underlay(core.runner.node.mesh)
         self._table, self._lock = OwnedTable(node_routes.TABLE, "ip"), asyncio.Lock()
         self._selection: Selection | None = None
         self._objects = KernelObjects(lambda: self._selection.kernel_objects() if self._selection else ())
-        self._probed: dict[IPv4Address, _Underlay] = {}
-        """The oldest result comes first."""
+        self._blocked: list[IPv4Address] = []
         self._repeat_at = 0.0
         self._refusals: list[Problem] = []
         self.check = Check("the routes to other nodes", self._reconcile, _INTERVAL, pace=1.0)
@@ -74,6 +66,15 @@ class NodeRouting:
 
     def problems(self) -> list[Problem]:
         problems = [*self._duplicates(), *self._refusals]
+        if self._blocked:
+            problems.append(
+                Problem(
+                    Code.KUBE_NODE_UNROUTED,
+                    f"a firewall rule or a route of this node blocks {some_of(map(str, self._blocked))}"
+                    " before tulle can send the packets through the overlay",
+                    'replace it by the POSTROUTING rule in "Nodes behind NAT" in the manual',
+                )
+            )
         if self.check.error:
             reason = f"the routes to nodes behind NAT cannot be set: {self.check.error}"
             problems.append(Problem(Code.KUBE_NODE_UNROUTED, reason, "see the log of this pod"))
@@ -86,13 +87,12 @@ class NodeRouting:
         table = await self._table.differences(complete, partial(self._write, None))
         return [*await self._objects.differences(complete), *table]
 
-    def _holders(self) -> dict[IPv4Address, list[str]]:
+    def _holders(self) -> dict[Address, list[str]]:
         """The Nodes that have each InternalIP."""
         holders = defaultdict(list)
         for name, addresses in sorted(self._nodes.internal_addresses().items()):
             for address in set(addresses):
-                if isinstance(address, IPv4Address):
-                    holders[address].append(name)
+                holders[address].append(name)
         return holders
 
     def _duplicates(self) -> Iterator[Problem]:
@@ -114,85 +114,89 @@ class NodeRouting:
     async def _reconcile(self) -> None:
         if self._nodes.own is None or not (self._nodes.registry.is_complete and self.watch.is_complete):
             return
-        others, reachable = self._other_nodes(), self._nodes.reachable()
-        routed = await asyncio.to_thread(node_routes.existing_next_hops)
-        # A node that is down does not show whether the underlay reaches it.
+        if repeats := now().mono >= self._repeat_at:
+            self._repeat_at = now().mono + _INTERVAL / 2
+        others, own = self._other_nodes(), await asyncio.to_thread(all_addresses)
         targets = {
             address: others[name]
             for address, (name, *sharing) in self._holders().items()
-            if not sharing and name in others and (others[name].peer in reachable or address in routed)
+            if not sharing and name in others
         }
-        underlay = await self._look_at_underlay(targets)
+        findings = await self._survey(targets, own, repeats)
         next_hops, self._refusals = {}, []
-        for address, target in targets.items():
-            if underlay[address].is_direct:
-                continue
-            if refusal := self._refusal(address, target.name, underlay[address].holder):
+        for address, finding in findings.items():
+            if refusal := self._refusal(address, targets[address].name, finding):
                 self._refusals.append(refusal)
-            else:
-                next_hops[address] = target.next_hop
-        routes = NodeRoutes(self._core.options.bridge, next_hops)
-        selection = Selection(routes, {node.next_hop for node in others.values()}, self._underlay_ports())
+            elif isinstance(address, IPv4Address) and finding.kind is not Found.NODE_IN_SITE:
+                next_hops[address] = targets[address].next_hop
+        internal = self._nodes.internal_addresses().get(self._core.options.nickname, ())
+        selection = Selection(
+            bridge=self._core.options.bridge,
+            next_hops=next_hops,
+            public={address for address in next_hops if findings[address].kind is Found.NODE_ELSEWHERE},
+            nodes={node.next_hop for node in others.values() if node.next_hop not in own},
+            underlay_ports=self._underlay_ports(),
+            internal_ip=next((ip for ip in internal if isinstance(ip, IPv4Address) and ip in own), None),
+        )
         if selection != self._selection or self.check.error:
             await self._write(selection)
+        if repeats:
+            await self._find_blocked(next_hops.keys())
 
-    def _refusal(self, address: IPv4Address, node: str, holder: str) -> Problem | None:
-        """Why the node must not get the traffic for this address."""
+    async def _survey(
+        self, targets: Mapping[Address, _Target], own: Set[Address], repeats: bool
+    ) -> dict[Address, Finding]:
+        """A node whose daemon is down gets no new route, because it does not show where it is."""
+        routed = await asyncio.to_thread(node_routes.existing_next_hops)
+        connected, failed = self._nodes.reachable(), self._core.runner.node.failed
+        public = self._selection.public if self._selection else set()
+        claims, kept = {}, {}
+        for address, target in targets.items():
+            has_route = isinstance(address, IPv4Address) and routed.get(address) == target.next_hop
+            was_public = has_route and (address in public or not is_private(str(address)))
+            if was_public and target.peer not in connected:
+                kept[address] = Finding(Found.NODE_ELSEWHERE)
+            elif target.peer in connected or address in routed:
+                claims[address] = target.peer
+        found = await self._underlay.survey(claims, own, repeats) | kept
+        return {
+            address: finding
+            for address, finding in found.items()
+            if finding.kind is not Found.NODE_ELSEWHERE or targets[address].peer not in failed
+        }
+
+    def _refusal(self, address: Address, node: str, finding: Finding) -> Problem | None:
+        """Why neither the underlay nor the overlay can take the traffic for this address to the node."""
         open_port = f"open port {self._core.options.port} on it"
-        if address in self._core.addresses.allocator.config.allocation_range:
+        if finding.kind in (Found.NODE_IN_SITE, Found.NODE_ELSEWHERE):
+            return None
+        if address.version == 6:
+            reason = "it is an IPv6 address, and the underlay does not reach it"
+            remedy = f"give its kubelet only an IPv4 --node-ip, or route that address and {open_port}"
+        elif address in self._core.addresses.allocator.config.allocation_range:
             reason, remedy = "it is in the pod range", "give its kubelet another --node-ip"
-        elif not any(address in subnet for subnet in _PRIVATE):
-            reason, remedy = "it is not a private address", f"{open_port}, or give it a private --node-ip"
-        elif holder:
-            reason = f"{holder} has that address"
+        elif not is_private(str(address)):
+            reason = "it is not a private address, and the node was not found there"
+            remedy = f"{open_port}, or give it a private --node-ip"
+        elif finding.kind is Found.OTHER_MACHINE:
+            reason = f"{finding.holder} has that address"
             remedy = f"{_RENUMBER}. If both are one machine, {open_port}"
         else:
             return None
         text = f"the InternalIP {address} of {node} is not routed, because {reason}"
         return Problem(Code.KUBE_NODE_UNROUTED, text, remedy)
 
+    async def _find_blocked(self, routed: Set[IPv4Address]) -> None:
+        """Test the addresses that were blocked, and a sample of the others."""
+        others = list(routed - set(self._blocked))
+        random.shuffle(others)
+        due = [address for address in self._blocked if address in routed] + others
+        self._blocked = await asyncio.to_thread(node_routes.blocked, due[:MAX_REPEATED_PROBES])
+
     def _underlay_ports(self) -> Set[int]:
         mesh_port, api_server = self._core.options.port, self.watch.only or EndpointSlice()
         api_ports = {entry.port for entry in api_server.ports or ()} or {_USUAL_API_PORT}
         return {mesh_port, mesh_port + 1, *api_ports}
-
-    async def _look_at_underlay(self, targets: Mapping[IPv4Address, _Target]) -> dict[IPv4Address, _Underlay]:
-        linked = defaultdict(set)
-        for link in self._mesh.links():
-            if link.peer is not None:
-                linked[link.remote[0]].add(link.peer)
-        by_link = {
-            address: _Underlay(is_direct=True) if target.peer in peers else _Underlay(holder="another host")
-            for address, target in targets.items()
-            if (peers := linked.get(str(address)))
-        }
-        unlinked = targets.keys() - by_link.keys()
-        self._probed = {address: result for address, result in self._probed.items() if address in unlinked}
-        due = list(unlinked - self._probed.keys())
-        if (moment := now().mono) >= self._repeat_at:
-            self._repeat_at = moment + _INTERVAL / 2
-            due += list(self._probed)[:_MAX_REPEATED_PROBES]
-        own = await asyncio.to_thread(all_addresses) if due else set()
-        results = await asyncio.gather(*(self._probe(address, own) for address in due))
-        for address, result in zip(due, results, strict=True):
-            self._probed.pop(address, None)
-            self._probed[address] = result
-        return self._probed | by_link
-
-    async def _probe(self, address: IPv4Address, own: Set[object]) -> _Underlay:
-        """The attempt to connect also has the kernel ask the LAN for the address."""
-        if address in own:
-            return _Underlay(holder="this node")
-        try:
-            async with asyncio.timeout(_PROBE_TIMEOUT):
-                _, writer = await asyncio.open_connection(str(address), self._core.options.port)
-        except ConnectionRefusedError:
-            return _Underlay(holder=f"a machine that refuses port {self._core.options.port}")
-        except OSError:  # including the timeout
-            link = await asyncio.to_thread(node_routes.link_of_neighbour, address)
-            return _Underlay(holder=f"a machine on {link}" if link else "")
-        writer.close()
-        return _Underlay(is_direct=True)
 
     async def _write(self, selection: Selection | None) -> None:
         """None: the last selection again. Routes come first, because marked packets need them."""

@@ -1,0 +1,110 @@
+"""Finds out what the underlay has at the InternalIPs of other nodes, from the mesh's links or by a probe."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping, Set
+from enum import Enum, auto
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+from tulle.host.firewall import node_routes
+from tulle.mesh.dialing.sites import is_private
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peer_addresses import split_port
+from tulle.mesh.peername import PeerName
+from tulle.mesh.views import LinkView
+from tulle.resources.network_policy.ruleset import Address
+
+MAX_REPEATED_PROBES = 16
+"""In each round, so that the cost does not grow with the cluster."""
+_PROBE_TIMEOUT = 2.5
+
+
+class Found(Enum):
+    NOTHING = auto()
+    OTHER_MACHINE = auto()
+    NODE_IN_SITE = auto()
+    NODE_ELSEWHERE = auto()
+    """Beyond NAT or at a public address, where a firewall probably admits only the mesh port."""
+
+
+class Finding(NamedTuple):
+    """``holder`` describes the other machine."""
+
+    kind: Found
+    holder: str = ""
+
+
+class Underlay:
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh, self._port = mesh, mesh.config.port
+        self._probed: dict[tuple[Address, PeerName], Finding] = {}
+        """The oldest result comes first."""
+
+    async def survey(
+        self, claims: Mapping[Address, PeerName], own: Set[Address], repeats: bool
+    ) -> dict[Address, Finding]:
+        """``claims``: the peer whose Node lists each address. ``repeats``: renew the oldest results."""
+        links = defaultdict(list)
+        for link in self._mesh.links():
+            if link.peer is not None:
+                links[link.remote[0]].append(link)
+        known = {
+            address: self._of_links(peer, links[str(address)])
+            for address, peer in claims.items()
+            if str(address) in links
+        }
+        known |= dict.fromkeys(own & claims.keys(), Finding(Found.OTHER_MACHINE, "this node"))
+        unknown = {(address, peer) for address, peer in claims.items() if address not in known}
+        self._probed = {claim: finding for claim, finding in self._probed.items() if claim in unknown}
+        due = list(unknown - self._probed.keys())
+        if repeats:
+            due += list(self._probed)[:MAX_REPEATED_PROBES]
+        findings = await asyncio.gather(*(self._probe(*claim) for claim in due))
+        for claim, finding in zip(due, findings, strict=True):
+            self._probed.pop(claim, None)
+            self._probed[claim] = finding
+        return {address: finding for (address, _), finding in self._probed.items()} | known
+
+    def _of_links(self, peer: PeerName, links: list[LinkView]) -> Finding:
+        link = next((link for link in links if link.peer == peer), None)
+        if link is None:
+            return Finding(Found.OTHER_MACHINE, "another host")
+        is_in_site = is_private(link.remote[0]) and not link.translated
+        return Finding(Found.NODE_IN_SITE if is_in_site else Found.NODE_ELSEWHERE)
+
+    def _seen_at(self, peer: PeerName) -> set[str]:
+        """The IP addresses at which other hosts have links to a peer."""
+        links = (link for host in self._mesh.peers().values() for link in host.connections)
+        return {split_port(link.address)[0] for link in links if link.name == peer}
+
+    async def _probe(self, address: Address, peer: PeerName) -> Finding:
+        """The attempt to connect also has the kernel ask the LAN for the address."""
+        if await self._would_scan(address, peer):
+            return Finding(Found.NOTHING)
+        try:
+            async with asyncio.timeout(_PROBE_TIMEOUT):
+                _, writer = await asyncio.open_connection(str(address), self._port)
+        except ConnectionRefusedError:
+            return Finding(Found.OTHER_MACHINE, f"a machine that refuses port {self._port}")
+        except OSError:  # including the timeout
+            if isinstance(address, IPv4Address) and (
+                link := await asyncio.to_thread(node_routes.link_of_neighbour, address)
+            ):
+                return Finding(Found.OTHER_MACHINE, f"a machine on {link}")
+            return Finding(Found.NOTHING)
+        writer.close()
+        if address.version == 6 or is_private(str(address)):
+            return Finding(Found.NODE_IN_SITE)
+        # An open port does not show who is there, and a kubelet can claim any address.
+        is_confirmed = str(address) in self._seen_at(peer)
+        return Finding(Found.NODE_ELSEWHERE if is_confirmed else Found.NOTHING)
+
+    async def _would_scan(self, address: Address, peer: PeerName) -> bool:
+        """Whether a probe would send more unanswered packets for a private address to the router."""
+        was_silent = self._probed.get((address, peer)) == Finding(Found.NOTHING)
+        if not (was_silent and self._mesh.is_private_elsewhere(str(address))):
+            return False
+        if not isinstance(address, IPv4Address):
+            return True
+        return await asyncio.to_thread(node_routes.lan_of, address) is None
