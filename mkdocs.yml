@@ -48,6 +48,7 @@ nav:
       - Install the pod network: kubernetes.md
       - NetworkPolicy: kubernetes-policy.md
       - Nodes behind NAT: kubernetes-nat.md
+      - k3s: k3s.md
       - Migrate from flannel: flannel.md
   - Operate:
       - Production checklist: production.md
@@ -139,6 +140,8 @@ extra:
     kubernetes#networkpolicy: kubernetes-policy
     kubernetes#privileges: reference/kubernetes#privileges
     kubernetes#speed: reference/kubernetes#speed
+    kubernetes-nat#conditions: reference/kubernetes#nodes-behind-nat
+    kubernetes-nat#k3s: k3s#across-sites
     kubernetes#what-is-tested: reference/platforms#what-was-tested
     labels: configuration#container-labels
     laptops: remote-access

@@ -130,7 +130,7 @@ FLAGS = (
     Flag("kubernetes", None, "Be the pod network of the Kubernetes cluster in whose DaemonSet this runs."),
     Flag("no_network_policy", None, "With --kubernetes: leave NetworkPolicy to another controller."),
     Flag("ip_families", "LIST", "With --kubernetes: ipv4 or ipv4,ipv6 for new pods.", "as in the cluster"),
-    Flag("nodes_behind_nat", None, "With --kubernetes: route unreachable InternalIPs through the overlay."),
+    Flag("nodes_behind_nat", None, "With --kubernetes: route other sites' InternalIPs through the overlay."),
     Flag(
         "non_masquerade_subnets",
         "CIDRS",

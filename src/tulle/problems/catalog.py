@@ -413,8 +413,8 @@ class Code(Enum):
     )
     KUBE_NODE_ADDRESS = (
         Severity.ERROR,
-        "A Node's address is invalid, or several Nodes have the same address.",
-        "Give each kubelet its own `--node-ip`, or correct the annotation `tulle/peer-address`.",
+        "A Node's address is invalid or was never reached, or several Nodes have the same address.",
+        "Give each kubelet its own `--node-ip`, or correct the `ExternalIP` or `tulle/peer-address`.",
     )
     KUBE_NODE_BEHIND_NAT = (
         Severity.INFO,
@@ -424,8 +424,9 @@ class Code(Enum):
     )
     KUBE_NODE_UNROUTED = (
         Severity.ERROR,
-        "The `InternalIP` of a node is not routed: another machine has it too, or it is not private.",
-        "Give the node or the other machine another address.",
+        "The `InternalIP` of a node is not routed: another machine has it too, it is an IPv6 address or"
+        " a public address without the node, or a local firewall rule or route blocks it.",
+        "Give the node or the other machine another address, or move the rule to `POSTROUTING`.",
     )
     KUBE_NETWORK_UNAVAILABLE = (
         Severity.ERROR,
