@@ -9,7 +9,7 @@ from compose_files.document import load
 from compose_files.shape import reduce
 from lab import Lab
 
-NAMES = "dependencies", "external-network", "internal-network", "names", "own-resolver", "sidecar"
+NAMES = sorted(file.stem for file in SHAPES.glob("*.yaml"))
 
 
 @pytest.fixture(scope="module")

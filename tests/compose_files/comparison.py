@@ -58,27 +58,26 @@ class Comparison:
         if all(split := halves(shape["services"])):
             placements["two hosts"] = dict(zip(self._cluster, split, strict=True))
         bridge = Project(self._compose, name, shape, "bridge", {self._plain: services})
-        try:
-            if error := _start(bridge):
-                raise NotComparable(error)
-            return {
-                title: self._compare(bridge, Project(self._compose, name, shape, "tulle", placement))
-                for title, placement in placements.items()
-            }
-        finally:
+        if error := _start(bridge):
             _remove(bridge, [self._plain])
+            raise NotComparable(error)
+        differences = {}
+        # No `finally`: Ctrl-C stops the engines too, and a failed removal would hide the interrupt.
+        for title, placement in placements.items():
+            project = Project(self._compose, name, shape, "tulle", placement)
+            differences[title] = self._compare(bridge, project)
+            _remove(project, self._cluster)
+        _remove(bridge, [self._plain])
+        return differences
 
     def _compare(self, bridge: Project, project: Project) -> list[str]:
-        try:
-            if error := _start(project):
-                return [f"does not start: {error}"]
-            for timeout in _TIMEOUTS:
-                if not (differences := self._look(bridge, project, timeout)):
-                    return []
-            problems = (problem for engine in self._cluster for problem in engine.host.report()["Problems"])
-            return [*(f"tulle status: {problem['Text']}" for problem in problems), *differences]
-        finally:
-            _remove(project, self._cluster)
+        if error := _start(project):
+            return [f"does not start: {error}"]
+        for timeout in _TIMEOUTS:
+            if not (differences := self._look(bridge, project, timeout)):
+                return []
+        problems = (problem for engine in self._cluster for problem in engine.host.report()["Problems"])
+        return [*(f"tulle status: {problem['Text']}" for problem in problems), *differences]
 
     def _look(self, bridge: Project, project: Project, timeout: int) -> list[str]:
         with ThreadPoolExecutor() as pool:

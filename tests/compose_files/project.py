@@ -51,7 +51,8 @@ class Project:
         for engine, services in self.placement.items():
             for network in project_networks(first):  # people type slower than gossip travels
                 engine.wait_network(network)
-            self._run(engine, "up", "--detach", "--no-deps", *services)
+            selection = ["--no-deps", *services] if len(self.placement) > 1 else []
+            self._run(engine, "up", "--detach", *selection)
 
     def down(self) -> None:
         for engine in self.placement:
