@@ -1,10 +1,13 @@
 """Membership after the hosts that a member has known were replaced."""
 
 import math
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from host_keys.members_lab import Lab, shake_hands
+from tulle.features.membership.members import Members
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.former_hosts import DAY
 from tulle.host_keys.host_key import HostKey
@@ -70,3 +73,14 @@ def test_a_member_returns_after_a_chain_of_revocations() -> None:
     lab.groups = [{2, 6}]
     lab.settle(1)
     assert lab.members(2) == lab.members(6) == {2, 6}
+
+
+def test_a_removed_host_that_is_still_in_the_topology_does_not_block_a_rotation(tmp_path: Path) -> None:
+    lab = Lab(2)
+    lab.introduce()
+    lab.hosts[1].remove(PeerName(2))
+    mesh = Mock(self_name=1, peers=lambda: dict.fromkeys((1, 2)), label=str)
+    members = Members(
+        Mock(node=Mock(members=lab.hosts[1], mesh=mesh), spawn=lambda work: work.close()), tmp_path
+    )
+    assert members._without_key(force=False, except_for=None) == []

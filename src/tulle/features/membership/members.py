@@ -229,10 +229,10 @@ class Members:
     def _without_key(self, force: bool, except_for: PeerName | None) -> list[str]:
         """The hosts without a key, which a new password disconnects. Raises UserError without ``force``.
 
-        Hosts that were just revoked may be connected for a moment.
+        Hosts that were just revoked or removed may be in the topology for a moment.
         """
         mesh, view = self._runner.node.mesh, self.channel.view
-        out = {view.hosts[key].name for key in (view.sets.known - view.sets.members) & view.hosts.keys()}
+        out = {view.hosts[key].name for key in (view.sets.known - view.present) & view.hosts.keys()}
         old = sorted(mesh.peers().keys() - {*view.keys, *view.ephemeral} - out - {mesh.self_name, except_for})
         names = [mesh.label(name) for name in old]
         if names and not force:
