@@ -23,6 +23,9 @@ BOUNDED = {
     "262,144 connections, which expire (host/bpf/connections.h)": ("map tracked",),
     "32,768 flows of containers with allow rules (host/bpf/rules.h)": ("map exchanges",),
     "4,096 former pods (features/kubernetes/denials.py)": ("features.kubernetes.denials.Denials._former",),
+    "the released pod addresses, until they are reused": (
+        "features.kubernetes.stale_connections.StaleConnections._released",
+    ),
     "the stored records, which are counted by kind": ("host.store.Store._known",),
     "the kernel forgets a silent MAC address after 5 minutes": ("bridge fdb",),
 }

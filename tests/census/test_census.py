@@ -1,8 +1,10 @@
 """While jobs come and go, everything on a host stays flat, unless ``bounded_tables`` lists it."""
 
+import itertools
 import os
 import shutil
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -20,7 +22,8 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("bpftool"), reason="needs bpftool"),
 ]
 
-WARM_UP, JOBS = 2, 6
+WARM_UP, ROUND = 2, 4
+"""Numbers of jobs."""
 PATIENCE = 120
 """Seconds for which the remains of a job may stay."""
 
@@ -31,26 +34,29 @@ def _counting_daemons(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def leaks(hosts: Sequence[Host], job: Callable[[int], None]) -> dict[str, int]:
-    """What has grown with each job, and by how much."""
-    for number in range(WARM_UP):
-        job(number)
-    before = {host: count_everything(host) for host in hosts}
-    for number in range(WARM_UP, WARM_UP + JOBS):
-        job(number)
+    """What has grown in each of two rounds of jobs, and by how much. Some tables grow once after a start."""
+    numbers = itertools.count()
+
+    def count_after(jobs: int) -> dict[Host, Counter[str]]:
+        for number in itertools.islice(numbers, jobs):
+            job(number)
+        return {host: count_everything(host) for host in hosts}
+
+    before, between, after = count_after(WARM_UP), count_after(ROUND), count_after(ROUND)
     deadline, patterns = time.monotonic() + PATIENCE, [name for names in BOUNDED.values() for name in names]
 
-    def grown() -> dict[str, int]:
+    def grown(now: dict[Host, Counter[str]]) -> dict[str, int]:
         return {
             f"{name} on {host.short}": more
             for host in hosts
-            for name, more in sorted((count_everything(host) - before[host]).items())
-            if more >= JOBS - 1 and not any(fnmatchcase(name, pattern) for pattern in patterns)
+            for name, more in sorted(((between[host] - before[host]) & (now[host] - between[host])).items())
+            if more >= ROUND - 1 and not any(fnmatchcase(name, pattern) for pattern in patterns)
         }
 
-    found = grown()
+    found = grown(after)
     while found and time.monotonic() < deadline:
         time.sleep(10)
-        found = {name: more for name, more in grown().items() if name in found}
+        found = {name: more for name, more in grown(count_after(0)).items() if name in found}
     return found
 
 
