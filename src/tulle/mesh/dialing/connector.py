@@ -369,7 +369,7 @@ class Connector:
             )
             if peer in self._last_errors:
                 target.error, target.failure = self._last_errors[peer]
-            if is_ipv6(address[0]) and self.table.same_host(address):
+            if is_ipv6(address[0]) and self.table.other_family_addresses(address):
                 target.due += IPV4_HEAD_START_SECONDS
 
     def _reset_backoff(self, returned: Set[PeerName], now: Instant) -> None:

@@ -70,21 +70,19 @@ class TargetTable:
         inbound = self._reached_by_inbound().get(address)
         return inbound if inbound is not None and inbound.is_up else None
 
-    def same_host(self, address: Address) -> list[Address]:
+    def other_family_addresses(self, address: Address) -> list[Address]:
         """The addresses of the other family at which the same host is dialled."""
         peer = self.expected_peer(address)
-        alternatives = [
-            at for at, dial_target in self.by_address.items() if peer is not None and dial_target.peer == peer
-        ]
+        known = [at for at, target in self.by_address.items() if peer is not None and target.peer == peer]
         for configured in self._configured:
             if configured.hosts == 1 and address in (named := self._configured.addresses_of(configured)):
-                alternatives += [at for at in named if at in self.by_address]
-        return [at for at in alternatives if is_ipv6(at[0]) != is_ipv6(address[0])]
+                known += [at for at in named if at in self.by_address]
+        return [at for at in known if is_ipv6(at[0]) != is_ipv6(address[0])]
 
     def is_overtaken(self, target: DialTarget) -> bool:
         """Whether a connection to the same host over the other IP version was faster."""
-        links = (self.by_address[other].link for other in self.same_host(target.address))
-        return not self._is_better(target.address, target.peer) and any(
+        links = (self.by_address[other].link for other in self.other_family_addresses(target.address))
+        return not self._is_preferred_to_link(target.address, target.peer) and any(
             link is not None and not link.stale for link in links
         )
 
@@ -100,25 +98,30 @@ class TargetTable:
         return target.failure is DialFailure.SILENT or not self.is_configured(target.address)
 
     def spare_addresses(self) -> set[Address]:
-        """Unused addresses of connected peers: announced addresses, unless a user prefers them, and the
-        addresses of DNS names whose hosts are all connected."""
+        """Unused addresses of connected peers."""
+        return self._spare_announced() | self._spare_resolved()
+
+    def _spare_announced(self) -> set[Address]:
         multihomed = [peer for peer in self._links.not_stale if len(self._book.announced(peer)) > 1]
-        spare = {
+        return {
             at
             for peer in multihomed
             for at in self._book.announced(peer)
             if at in self.by_address
             and self.by_address[at].expected_peer in (None, peer)  # another site may use it too
             and self.link_at(at) is None
-            and not self._is_better(at, peer)
+            and not self._is_preferred_to_link(at, peer)
         }
+
+    def _spare_resolved(self) -> set[Address]:
+        """The further addresses of DNS names whose hosts are all connected."""
+        spare: set[Address] = set()
         for configured in self._configured:
             if configured.hosts < len(configured.ips):
-                linked = {
-                    at: link for at in self._configured.addresses_of(configured) if (link := self.link_at(at))
-                }
+                addresses = set(self._configured.addresses_of(configured))
+                linked = {at: link for at in addresses if (link := self.link_at(at))}
                 if len({link.peer for link in linked.values()}) >= configured.hosts:
-                    spare |= set(self._configured.addresses_of(configured)) - linked.keys()
+                    spare |= addresses - linked.keys()
         return spare
 
     def need(self, target: DialTarget) -> Need:
@@ -158,7 +161,7 @@ class TargetTable:
         for target in self.by_address.values():
             if target.busy or target.gave_up or target.address in reached or self.is_out_of_reach(target):
                 continue
-            if target.peer not in connected or self._is_better(target.address, target.peer):
+            if target.peer not in connected or self._is_preferred_to_link(target.address, target.peer):
                 by_need[self.need(target)].append(target)
         return by_need[Need.LINK], by_need[Need.SEARCH] + by_need[Need.FALLBACK]
 
@@ -172,12 +175,11 @@ class TargetTable:
         """Forget earlier failures at this address."""
         target = self.by_address.get(address)
         if target is not None and not target.busy:
-            self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
-            self.by_address[address].peer = target.peer
-            self.by_address[address].eager_until = target.eager_until
-            self.by_address[address].has_accepted = target.has_accepted
+            fresh = self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
+            fresh.peer, fresh.eager_until = target.peer, target.eager_until
+            fresh.has_accepted = target.has_accepted
 
-    def _is_better(self, address: Address, peer: PeerName | None) -> bool:
+    def _is_preferred_to_link(self, address: Address, peer: PeerName | None) -> bool:
         """Whether a user prefers this address of a connected peer to the address of its current link.
 
         A link that only the peer needs stays as it is: after dialling, this host would close it as idle.

@@ -14,6 +14,10 @@
 A duplicate has a *name conflict* if its peer has the same name as the peer of the link, but is another
 process. Either the peer was restarted, or two hosts have the same name. The duplicate replaces the link if
 the old process no longer answers, and is refused otherwise.
+
+Liveness is separate from these states. A link becomes ``silent`` if a ``probe`` gets no reply in time, and is
+then ``stale``: its peer is dialled at other addresses. The probe's reasons add effects: with ``may_hang``,
+routes avoid the silent link, and with ``may_be_dropped``, it is dialled again. Any data clears all three.
 """
 
 import math
