@@ -154,6 +154,9 @@ class EchoMonitor:
         if now <= self.next_probe + _MAX_DELAY:
             self._update_rtt(now - probe.sent, age)
         self._slowest = max(self._slowest * _FORGETTING**age, min(now - probe.sent, _MAX_TIMEOUT))
+        if was_counted_lost:  # the open probes wait in the same queue
+            for other in self._waiting.values():
+                other.expires_at = max(other.expires_at, other.sent + self.timeout())
         self._last_answered = max(self._last_answered, sequence)
         self._consecutive_losses = 0
         self._suspected = False

@@ -319,3 +319,15 @@ def test_an_idle_path_does_not_keep_reporting_an_old_loss() -> None:
     while path.now < until:
         path.step()
     assert path.echoes.loss < 0.01
+
+
+def test_a_late_reply_gives_the_open_probes_more_time() -> None:
+    """An upload fills the uplink's buffer: the delay jumps to half a second, and then to a second."""
+    monitor, replies = EchoMonitor(0.0), {}
+    delays = iter([1] * 5 + [55])
+    for step in range(800):
+        for sequence in replies.pop(step, ()):
+            monitor.answered(sequence, step / 100)
+        for sequence, _ in monitor.due_probes(step / 100):
+            replies.setdefault(step + next(delays, 100), []).append(sequence)
+        assert monitor.healthy or step < 10
