@@ -81,7 +81,7 @@ class _World:
                 self.note(event)
             elif isinstance(event, UsePath):
                 assert SAFE <= event.size <= MAX_SIZE
-                assert event.group in (0, 4, 8, 16)
+                assert event.group in (0, 1, 4, 8, 16)
                 assert event.endpoint in self.answered_at, "frames go where nobody has answered"
         self.message_stream.status()
 

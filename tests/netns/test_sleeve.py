@@ -12,7 +12,9 @@ from netns.sleeve_lab import PORT, Eavesdropper, SleeveLab, index, path_id
 from netns.vxlan_lab import transfer
 from tulle.datapath.sleeve.commands import ClosePath, ReceivedMessage, SendMessage, UdpAddress
 from tulle.errors import UserError
+from tulle.host.sleeve import native
 from tulle.host.sleeve.datagram_format import HEADER
+from tulle.host.sleeve.sending import PathSender
 from tulle.host.sleeve.sleeve import Sleeve
 
 pytestmark = pytest.mark.slow
@@ -35,8 +37,11 @@ def test_bulk_tcp_passes_in_superframes(lab: Lab, sealed: bool, group: int) -> N
 
 
 @pytest.mark.parametrize("group", [0, 4])
-def test_datagrams_that_a_container_sends_by_the_dozen(lab: Lab, group: int) -> None:
+def test_datagrams_that_a_container_sends_by_the_dozen(
+    lab: Lab, group: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With UDP_SEGMENT, as QUIC does; they cross the network as one frame, or as a few."""
+    monkeypatch.setattr(native, "PathSender", lambda *arguments, may_be_slow: PathSender(*arguments))
     with SleeveLab(lab, 2, group=group) as sleeves:
         one, two = (node.container() for node in sleeves.nodes)
         assert one.pings("10.1.0.2")
@@ -122,7 +127,7 @@ def test_a_flood_of_forgeries_during_a_transfer(lab: Lab) -> None:
         assert one.pings("10.1.0.2")
 
 
-@pytest.mark.parametrize("group", [16, 4])
+@pytest.mark.parametrize("group", [16, 1])
 def test_a_wire_that_loses_one_in_a_hundred(lab: Lab, group: int) -> None:
     with SleeveLab(lab, 2, group=group) as sleeves:
         one, two = (node.container() for node in sleeves.nodes)
@@ -219,6 +224,26 @@ def test_frames_on_a_slow_wire_do_not_crowd_out_messages(lab: Lab) -> None:
         enough.set()
         bulk.join()
         wait_until(lambda: len(sleeves.reports[2]) >= 25, 10, "all but a few messages have come")
+
+
+def test_messages_are_sent_even_if_frames_fill_the_send_buffer(lab: Lab) -> None:
+    with SleeveLab(lab, 2) as sleeves:
+        one, two = sleeves.nodes
+        client, _server = one.container(), two.container()
+        assert client.pings("10.1.0.2")
+        one.host.run("tc", "-batch", "-", text="qdisc add dev eth0 root tbf rate 800bit burst 2kb limit 10mb")
+        sleeve, there = sleeves.sleeves[1], UdpAddress(two.ip, PORT)
+
+        def refused_messages() -> int:
+            while not sleeve.socket.send((bytes(1400),), there):
+                pass
+            before = sleeve.socket.unsent
+            for _ in range(30):
+                sleeve.do(SendMessage(path_id(2), there, b"are you there?"))
+            return sleeve.socket.unsent - before
+
+        assert sleeves.inside(refused_messages) == 0
+        assert sleeves.inside(lambda: sleeve.socket.send((bytes(1400),), there)), "frames get no reserve"
 
 
 def blast(source: Container, enough: threading.Event) -> None:

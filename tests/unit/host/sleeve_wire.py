@@ -111,10 +111,11 @@ def sender(
     group: int = 0,
     seal: Seal = Seal.AES_256_GCM,
     clock: Clock | None = None,
+    may_be_slow: bool = False,
 ) -> PathSender:
     """The sending end, aimed."""
     path = NativePath(PeerName(2), INDEX, 2, keys)
-    made = PathSender(path, wire, SealBuffers(), clock or Clock(), seal)  # type: ignore[arg-type]
+    made = PathSender(path, wire, SealBuffers(), clock or Clock(), seal, may_be_slow)  # type: ignore[arg-type]
     made.set_target(UsePath(PATH, ShortId(2), THERE, size, group))
     return made
 

@@ -262,3 +262,15 @@ def test_what_waits_is_a_copy() -> None:
     outward.flush()
     end.take(wire.datagrams)
     assert [frame[-1] for frame in end.frames] == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("megabits", "has_groups"), [(10, False), (100, True)])
+def test_groups_begin_when_a_path_has_been_fast(megabits: int, has_groups: bool) -> None:
+    clock, wire = Clock(), Wire()
+    outward, frame = sender(wire, clock=clock, may_be_slow=True), tcp_superframe(bytes(60_000))
+    for _ in range(30):
+        send(outward, frame)
+        clock.now += len(frame) * 8 / 1e6 / megabits
+    last_positions = [datagram[18] for datagram in wire.datagrams]
+    assert not last_positions[0]
+    assert any(last_positions) == has_groups

@@ -1,8 +1,8 @@
 """Measures packet loss, and limits how many datagrams are encrypted together.
 
 Datagrams that are encrypted as a group cost less CPU time, but one lost datagram loses the whole group. So
-the groups become smaller as the loss increases. Loss is computed from the receiver's counters, and only from
-samples that are large enough.
+the groups become smaller as the loss increases, and a slow path with any loss gets none. Loss is computed
+from the receiver's counters, and only from samples that are large enough.
 """
 
 _SAMPLE = 400
@@ -17,6 +17,11 @@ _SMOOTHING = 0.5
 _LEVELS = ((0.001, 0), (0.007, 16), (0.02, 8), (1.0, 4))
 """The size of groups up to each loss rate; 0: no limit."""
 
+_SLOW_RATE = 15_000
+"""Datagrams per second, about 175 Mbit/s, that one CPU can encrypt one by one. On faster paths, loss often
+means that the receiver lacks CPU time, and single datagrams would make that worse."""
+_DECAY = 0.9
+
 
 class LossMeter:
     """The loss in one direction. Times are monotonic seconds."""
@@ -25,6 +30,10 @@ class LossMeter:
         self.loss: float | None = None
         """The share of lost datagrams; None until there was a sample."""
         self.group = 0
+        self._fast_group = 0
+        """The size of groups for this loss on a fast path."""
+        self._recently_lost = 0.0
+        """Lost datagrams, decaying with each sample: on a slow path, one sample has too few."""
         self._sample_start = now
         self._received = 0
         self._expected = 0
@@ -48,25 +57,29 @@ class LossMeter:
         missing = sent - came - new_oversized - self._surplus
         max_surplus = _MIN_LOST + max(0, new_oversized)
         lost, self._surplus = max(0, missing), min(max(0, -missing), max_surplus)
+        is_slow = sent < _SLOW_RATE * (now - self._sample_start)
         self._start_sample(received, expected, oversized, now)
         share = min(1.0, lost / sent)
         self.loss = share if self.loss is None else self.loss + (share - self.loss) * _SMOOTHING
-        return self._choose(share, lost)
+        self._choose_fast_group(share, lost)
+        self._recently_lost = min(self._recently_lost * _DECAY + lost, 2 * _MIN_LOST)
+        before = self.group
+        is_lossy = self._recently_lost >= (1 if before == 1 else _MIN_LOST)
+        self.group = 1 if is_slow and is_lossy else self._fast_group
+        return self.group != before
 
     def _start_sample(self, received: int, expected: int, oversized: int, now: float) -> None:
         self._sample_start = now
         self._received, self._expected, self._oversized = received, expected, oversized
 
-    def _choose(self, share: float, lost: int) -> bool:
+    def _choose_fast_group(self, share: float, lost: int) -> None:
         """Reduce groups immediately, but increase them only when the loss is well below the limit."""
         assert self.loss is not None
-        before = self.group
         if lost >= _MIN_LOST:
-            self.group = _smaller(self.group, _group(share))
+            self._fast_group = _smaller(self._fast_group, _group(share))
         allowed = _group(min(1.0, self.loss * 2))
-        if _smaller(allowed, self.group) != allowed:
-            self.group = allowed
-        return self.group != before
+        if _smaller(allowed, self._fast_group) != allowed:
+            self._fast_group = allowed
 
 
 def _group(share: float) -> int:

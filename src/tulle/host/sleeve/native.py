@@ -57,7 +57,7 @@ class Native:
         self.index = format.receive_index
         self.prefix = INDEX.pack(self.index)
         self._outlets = outlets
-        self._sender = PathSender(format, outlets.socket, buffers, clock)
+        self._sender = PathSender(format, outlets.socket, buffers, clock, may_be_slow=True)
         self._clock = clock
         self._renewal: KeyRenewal | None = None
         keyring = None

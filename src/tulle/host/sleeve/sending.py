@@ -24,9 +24,16 @@ _LENGTH = LENGTH.size
 _MAX_EVEN = 48
 """Datagrams of a unit whose total padding, less than five bytes each, fits into the header's field."""
 
+_FAST_DATAGRAMS, _FAST_SECONDS = 700, 0.2
+"""A path is fast once it has sent so many datagrams in this time: about 40 Mbit/s."""
+
 
 class PathSender:
-    """The sending half of a path to a tulle peer."""
+    """The sending half of a path to a tulle peer.
+
+    ``may_be_slow``: use no groups until the path has been fast. A group gets a single TCP acknowledgement, so
+    slow start has too few delay samples to stop, and fills a slow line's buffer before probes can adapt.
+    """
 
     def __init__(
         self,
@@ -35,6 +42,7 @@ class PathSender:
         buffers: SealBuffers,
         clock: Callable[[], float] = time.monotonic,
         seal: Seal | None = None,
+        may_be_slow: bool = False,
     ) -> None:
         self._index = path.send_index
         self._socket = socket
@@ -51,7 +59,9 @@ class PathSender:
         self._endpoint = UdpAddress("0.0.0.0", 0)
         self._local = ""
         self._piece = 0
-        self._group = 0
+        self._group = self._allowed_group = 0
+        self._may_be_slow = may_be_slow
+        self._sample_until, self._sample_first = clock(), 0
         self._waiting: list[bytes] = []
         self._room = 0
 
@@ -60,7 +70,8 @@ class PathSender:
         self.flush()
         self._endpoint, self._local = order.endpoint, order.local
         self._piece = (max(order.size, MIN_PAYLOAD_SIZE) - HEADER.size) // ALIGN * ALIGN
-        self._group = order.group
+        self._allowed_group = order.group
+        self._group = 1 if self._may_be_slow else order.group
 
     def use_secret(self, secret: bytes) -> None:
         """Encrypt with this secret from now on. Epochs start again; datagram numbers continue."""
@@ -79,6 +90,8 @@ class PathSender:
                 self.flush()
             if self._group:
                 self._large(frame)
+                if self._may_be_slow:
+                    self._measure_speed()
             else:
                 self._whole(frame)
             return
@@ -152,6 +165,12 @@ class PathSender:
                 self._split(found, frame)
                 return
         self._whole(frame)
+
+    def _measure_speed(self) -> None:
+        if (now := self._clock()) >= self._sample_until:
+            self._sample_until, self._sample_first = now + _FAST_SECONDS, self.sent
+        elif self.sent - self._sample_first >= _FAST_DATAGRAMS:
+            self._may_be_slow, self._group = False, self._allowed_group
 
     def _whole(self, frame: memoryview) -> None:
         buffers, piece = self._buffers, self._piece

@@ -385,7 +385,8 @@ class Sleeve:
     def _send(self, order: SendMessage) -> None:
         path = self._paths.get(order.path)
         if path is not None:
-            path.message(order)
+            with self.socket.using_reserve():
+                path.message(order)
 
     def _set_short_ids(self, order: SetPeerNames) -> None:
         self._names = order.names

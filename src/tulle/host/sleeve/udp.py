@@ -31,6 +31,9 @@ SEND_BUFFER = 1 << 17
 """Bytes that may wait for the network interface; a longer queue would only increase the latency. The kernel
 doubles the value for its own overhead."""
 
+SEND_RESERVE = 1 << 18
+"""Further bytes for the daemon's own messages. Frames can exceed ``SEND_BUFFER`` by a whole superframe."""
+
 SEND_TIMEOUT = 0.005
 """Seconds for which sending, and so the daemon, waits for a slow interface; frames wait in the TAP device
 meanwhile. After that, datagrams are dropped without waiting until one can be sent again."""
@@ -184,6 +187,17 @@ class UdpSocket:
 
     def close(self) -> None:
         self._socket.close()
+
+    @contextlib.contextmanager
+    def using_reserve(self) -> Iterator[None]:
+        """Send even if frames for a slow uplink fill the buffer. Without probes, all paths fail."""
+        flags = self._sending.flags
+        set_buffer_size(self._socket, socket.SO_SNDBUF, SEND_BUFFER + SEND_RESERVE)
+        try:
+            yield
+        finally:
+            set_buffer_size(self._socket, socket.SO_SNDBUF, SEND_BUFFER)
+            self._sending.flags |= flags  # a success here does not mean that frames have room
 
     @contextlib.contextmanager
     def _without_df(self) -> Iterator[None]:

@@ -30,22 +30,28 @@ class Path:
 @pytest.mark.parametrize(("loss", "group"), [(0.0, 0), (0.003, 16), (0.01, 8), (0.05, 4)])
 def test_the_more_is_lost_the_smaller_the_group(loss: float, group: int) -> None:
     path = Path()
-    assert path.send(loss, 5, each=4000)[-1] == group
+    assert path.send(loss, 5, each=10_000)[-1] == group
     assert path.meter.loss == pytest.approx(loss, rel=0.3)
+
+
+@pytest.mark.parametrize("loss", [0.001, 0.01, 0.05])
+@pytest.mark.parametrize("each", [500, 4300], ids=["12 Mbit/s", "100 Mbit/s"])
+def test_a_slow_path_with_any_loss_has_no_groups(loss: float, each: int) -> None:
+    assert set(Path().send(loss, 30, each)[20:]) == {1}
 
 
 def test_loss_counts_at_once_and_is_forgiven_later() -> None:
     path = Path()
     path.send(0.0, 2)
-    assert path.send(0.05, 0.5) == [4]
+    assert path.send(0.05, 0.5) == [1]
     forgiven = path.send(0.0, 10)
-    assert forgiven[0] == 4
+    assert forgiven[0] == 1
     assert forgiven[-1] == 0
     assert path.send(0.0, 5) == [0] * 10
 
 
 def test_near_a_border_it_does_not_go_up_and_down() -> None:
-    groups = Path().send(0.007, 60, each=4000)
+    groups = Path().send(0.007, 60, each=10_000)
     changes = sum(1 for before, after in pairwise(groups) if before != after)
     assert changes <= 2
 
@@ -65,7 +71,7 @@ def test_little_traffic_is_judged_slowly() -> None:
     assert path.meter.loss is None
     path.send(0.5, 20, each=2)
     assert path.meter.loss is not None
-    assert path.meter.group == 4
+    assert path.meter.group == 1
 
 
 def test_what_was_too_large_on_purpose_is_no_loss() -> None:

@@ -211,10 +211,10 @@ def test_loss_makes_groups_small_and_its_end_makes_them_large() -> None:
     wire = linked()
     wire.loss = 0.01
     wire.run(10, flow=300)
-    assert [end.target.group for end in wire.ends if end.target is not None] == [8, 8]
+    assert [end.target.group for end in wire.ends if end.target is not None] == [1, 1]
     assert wire.ends[0].transport.status(LINK).loss == pytest.approx(0.01, abs=0.006)
     wire.loss = 0.0
-    wire.run(10, flow=300)
+    wire.run(25, flow=300)
     assert [end.target.group for end in wire.ends if end.target is not None] == [0, 0]
 
 
