@@ -14,7 +14,7 @@ import pytest
 from lab import Lab, Namespace, wait_until
 from lab.echo import UDP, ask, is_open, serve, socket_for
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
-from tulle.host.dns import reachability
+from tulle.host.dns import container_probes
 from tulle.host.firewall.pods_denied import NEW_FLOWS_BURST
 
 PORT = 5060
@@ -53,7 +53,7 @@ def test_an_idle_pod_has_no_denied_connections(nodes: Nodes) -> None:
     node = nodes[1]
     isolate(node, "idle", "Egress")
     node.pod("idle")
-    time.sleep(reachability.INTERVAL + 1)  # other hosts probe DNS in their containers that often
+    time.sleep(container_probes.INTERVAL + 1)  # other hosts probe DNS in their containers that often
     assert denied(node, "default/idle") == []
 
 
