@@ -50,6 +50,8 @@ def reported(mesh: Mesh) -> list[Problem]:
     core.runner.node.storage_error = core.disk.problem = core.host_routes.problem = None
     for part in (core.kernel, core.networks):
         part.problems.return_value = []
+    core.host_routes.overlaps.return_value = []
+    core.kernel.sleeve.end_to_end.undecryptable_peers.return_value = []
     return Reporter(core, None, None, MagicMock())._core_problems()
 
 
