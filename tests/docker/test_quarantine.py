@@ -6,13 +6,14 @@
 import pytest
 
 from e2e.test_released_version import released_host
-from e2e.test_rolling_upgrade import PREVIOUS_RELEASE
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, engines
 from problem_codes import provoked
 from tulle.problems import Code
 
 ON_NETWORK = "--network", "vault"
+
+VERSION_0_9 = "fa4e2010"
 
 
 def create_network(creator: Engine) -> None:
@@ -80,11 +81,11 @@ def test_a_partitioned_host_is_reached_when_it_returns_and_affects_no_other(lab:
 
 
 @pytest.mark.long
-def test_the_previous_release_as_peer_and_after_a_downgrade(
+def test_a_version_without_quarantine_as_peer_and_after_a_downgrade(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (creator,) = engines(lab, 1)
-    home, old, stopped = creator.host, released_host(lab, PREVIOUS_RELEASE), lab.host()
+    home, old, stopped = creator.host, released_host(lab, VERSION_0_9), lab.host()
     home.launch()
     old.launch(home)
     stopped.launch(home)
