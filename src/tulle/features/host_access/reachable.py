@@ -117,4 +117,4 @@ class ReachableContainers:
 def _isolated_addresses(endpoint: Endpoint | None) -> dict[int, Endpoint]:
     if endpoint is None or endpoint.engine != DOCKER_NETWORK or not endpoint.network.isolated:
         return {}
-    return dict.fromkeys(map(int, endpoint.ips), endpoint)
+    return {int(address.ip): endpoint for address in endpoint.addresses}
