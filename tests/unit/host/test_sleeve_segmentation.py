@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tulle.host.sleeve.segmentation import Superframe, ones_sum, packets
-from tulle.host.sleeve.vnet_header import PREFIX
+from tulle.host.sleeve.vnet_header import PREFIX, VNET, read_vnet
 from unit.host.sleeve_wire import ethernet_of, summed, tap_frame, tcp_superframe, udp_superframe
 
 PAYLOAD = random.Random(3).randbytes(40_001)
@@ -79,6 +79,19 @@ def test_smaller_superframes_are_whole_again_when_cut_further() -> None:
         )
     ]
     assert twice == list(packets(frame))
+
+
+@pytest.mark.parametrize("is_tcp", [False, True])
+def test_the_header_length_of_a_segment_does_not_exceed_its_size(is_tcp: bool) -> None:
+    """The kernel reports all of a small superframe as its header. A TAP device refuses a shorter frame."""
+    frame = bytearray((tcp_superframe if is_tcp else udp_superframe)(PAYLOAD[:3000]))
+    VNET.pack_into(frame, 0, *read_vnet(frame)._replace(header=len(frame) - VNET.size))
+    found = Superframe.read(frame)
+    assert found is not None
+    middle = found.payload + 2 * found.gso_size
+    for start, end in ((found.payload, middle), (middle, len(frame))):
+        segment = found.header(start, end) + frame[start:end]
+        assert read_vnet(segment).header <= len(segment) - VNET.size
 
 
 def test_a_tagged_frame_is_cut_as_well() -> None:

@@ -79,6 +79,8 @@ class Superframe(msgspec.Struct, frozen=True):
             self._set_tcp(made, start, first=start == self.payload, last=end == self.size)
         else:
             _U16.pack_into(made, self.transport + 4, length)
+        # The kernel's header length can include payload, and a TAP device refuses a frame that is shorter.
+        made[2:4] = min(self.payload - VNET.size, 0xFFFF).to_bytes(2, "little")
         if end - start <= self.gso_size:
             made[1] = 0
             made[4:6] = b"\0\0"
