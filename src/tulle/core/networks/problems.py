@@ -24,6 +24,7 @@ class NetworkProblems:
         return [
             *self._used_twice(),
             *self._created_twice(),
+            *self._created_twice_elsewhere(),
             *self._changed_on_some_hosts(),
             *self._too_small(),
             *(
@@ -81,6 +82,25 @@ class NetworkProblems:
                 "Stop all its containers on this host for 10 seconds, and start them again",
             )
         ]
+
+    def _created_twice_elsewhere(self) -> list[Problem]:
+        """A line for each network that other hosts report in ``_created_twice``."""
+        problems, users = [], self._channel.hosts.users
+        for network in self._channel.live.values():
+            preferred = self._channel.find(network.name)
+            if preferred is None or preferred.id == network.id or self._channel.is_superseded(network):
+                continue
+            apart = set(users(network)) - {*users(preferred), self._node.mesh.self_name}
+            if apart and users(preferred):
+                problems.append(
+                    Problem(
+                        Code.NETWORK_SPLIT,
+                        f"the network {network.name} was created twice, so its containers on"
+                        f" {', '.join(map(self._node.mesh.label, sorted(apart)))} do not reach the others",
+                        "stop all its containers there for 10 seconds, and start them again",
+                    )
+                )
+        return problems
 
     def _changed_on_some_hosts(self) -> list[Problem]:
         """A line for each changed network whose earlier definition still has containers, on any host."""

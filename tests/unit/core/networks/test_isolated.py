@@ -105,6 +105,21 @@ async def test_containers_on_two_networks_of_one_name_are_a_problem(networks: Is
     assert networks.problems() == []
 
 
+async def test_other_hosts_report_where_a_network_is_split(networks: IsolatedNetworks) -> None:
+    made = (networks.create(Network(name="shop", subnet=str(SMALL), engine=engine)) for engine in "ab")
+    preferred, other = sorted(made, key=lambda network: network.id)
+    networks.channel.hosts.known_peers({PeerName(77), PeerName(78)})
+    for peer, network in (PeerName(77), other), (PeerName(78), preferred):
+        assert networks.problems() == []
+        elsewhere = NetworkChannel(peer)
+        describe(elsewhere, [network], [])
+        for payload in elsewhere.hosts.encode_all("weave", now()):
+            networks.channel.hosts.merge("weave", payload, peer, True, now())
+    said = provoked_alone(Code.NETWORK_SPLIT, networks.problems())
+    assert "containers on 00:00:00:00:00:4d" in said
+    assert "00:4e" not in said
+
+
 async def test_an_address_that_was_chosen_on_two_hosts_is_a_problem(networks: IsolatedNetworks) -> None:
     """Each side of a partition may give it to a container."""
     shop = networks.create(Network(name="shop", subnet="10.9.0.0/24"))
