@@ -2,6 +2,7 @@
 
 import random
 import re
+from collections import Counter
 from collections.abc import Iterator
 
 from operations import workloads
@@ -91,7 +92,9 @@ class Generator:
         self._network_revisions[project] += 1
         members = [container for container in self._model.containers if container.project == project]
         for host in self._rng.sample(HOSTS, len(HOSTS)):
-            if services := sorted({member.service for member in members if member.host == host}):
+            # Compose fails if it removes a replica while it changes the network.
+            replicas = Counter(member.service for member in members if member.host == host)
+            if services := [f"--scale {service}={count} {service}" for service, count in replicas.items()]:
                 yield f"{self._compose(host, project)} up -d --force-recreate {' '.join(services)}"
 
     def _compose(self, host: str, project: str) -> str:

@@ -49,8 +49,14 @@ class Player:
             self._play_step(step)
         for step in self.cluster.repairs():
             self._play_step(step)
-        self._remove_everything()
-        asyncio.run(self._converge(self._leaks.checks, _PATIENCE))
+        self._remove_containers()
+        try:
+            self._remove_networks(_PATIENCE / 6)
+        except Finding as finding:
+            if finding.kind != "leak":
+                raise
+            # A network returns if its host had not yet heard that the other hosts' containers are gone.
+            self._remove_networks(_PATIENCE)
         self._check_logs()
 
     def _play_step(self, step: str) -> None:
@@ -86,7 +92,7 @@ class Player:
             raise Finding("hang", command) from None
         except CommandFailed as failure:
             error = " ".join(failure.stderr.split()) or f"exit status {failure.returncode}"
-            if attempt == _MAX_ATTEMPTS or not _REPEAT.search(error):
+            if attempt == _MAX_ATTEMPTS or " network rm " in command or not _REPEAT.search(error):
                 return error
             print(f"    repeating after: {error}", flush=True)
             time.sleep(attempt)
@@ -97,9 +103,9 @@ class Player:
 
     def _is_expected(self, command: str, error: str) -> bool:
         host, *words = command.split()
-        missing = re.search(r"network (\S+) not found", error)
+        missing = re.search(r"(?:No such network:|network(?= \S+ not found)) (\S+)", error)
         if missing and missing[1] in words:  # whether the host should have it is a check of its own
-            return missing[1] not in self.cluster.networks(host)
+            return "rm" in words or missing[1] not in self.cluster.networks(host)
         if "--ip" in words and self.cluster.has_fault:  # an absent host may own the address
             return True
         return bool(_OPERATOR_ERROR.search(error))
@@ -138,11 +144,14 @@ class Player:
             if error := re.search(r".*(Traceback|internal error).*(\n.*){0,30}", host.log.read_text()):
                 raise Finding("log", f"{host.short}: {error[0]}")
 
-    def _remove_everything(self) -> None:
+    def _remove_containers(self) -> None:
         removals = [f"{container.host} docker rm -f {container.name}" for container in self.model.containers]
         if removals:
             self._play_step(CONCURRENTLY.join(removals))
+
+    def _remove_networks(self, seconds: float) -> None:
         for host in HOSTS:
             networks = sorted(self.cluster.networks(host) - {SHARED_NETWORK})
             if networks:
                 self._play_step(THEN.join(f"{host} docker network rm {network}" for network in networks))
+        asyncio.run(self._converge(self._leaks.checks, seconds))
