@@ -206,7 +206,7 @@ class Resolver:
         endings = parents(name, self._domain)
         if not endings or self._could_exist(name):
             return False
-        return endings[-1] not in self._nameserver.expected and not self._directory.is_parent(endings[-1])
+        return not self._nameserver.may_arrive(endings[-1]) and not self._directory.is_parent(endings[-1])
 
     def is_external(self, query: bytes, _client: bytes = b"") -> bool:
         if self.answer_udp(query) is not Verdict.FORWARD or self.stays_inside() or self.may_learn(query):
@@ -286,7 +286,7 @@ class Resolver:
     ) -> bytes | AddressAnswer | Verdict | None:
         """``_find_name`` for a query that certainly means this name."""
         if (names := self.names) is not None:  # the answer must not come from the wrong network
-            if self._nameserver.is_learning and names.is_fallback(name, self._nameserver.expected):
+            if self._nameserver.is_learning and names.is_fallback(name, self._nameserver.may_arrive):
                 return Verdict.WAIT
             if names.view.undecided and names.is_ambiguous(name):
                 return Verdict.WAIT

@@ -12,7 +12,7 @@ network.
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
@@ -228,14 +228,14 @@ class VisibleNames:
         domains = (*self._zone_domains, *self._other_domains)
         return is_tasks(name) or name in self._links or any(is_inside(name, domain) for domain in domains)
 
-    def is_fallback(self, name: bytes, expected: Set[bytes]) -> bool:
+    def is_fallback(self, name: bytes, may_arrive: Callable[[bytes], bool]) -> bool:
         """Whether a container that is still unknown would take precedence for a name: the target of a link,
-        or a service of the client's project that is among the ``expected`` names."""
+        or a service of the client's project whose registered name ``may_arrive``."""
         if name in self._links and not self._linked(name).addresses:
             return bool(self.addresses(name))
         own = [zone.subnet for zone in self._zones if zone.own_project]
         candidates = self._candidates(name if self._has_one_label(name) else name.removeprefix(_TASKS))
-        is_expected = any(subnet in own and registered in expected for registered, subnet in candidates)
+        is_expected = any(subnet in own and may_arrive(registered) for registered, subnet in candidates)
         addresses = self.addresses(name) if is_expected else ()
         return bool(addresses) and not any(addresses[0] in subnet for subnet in own)
 

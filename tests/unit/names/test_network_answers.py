@@ -13,7 +13,7 @@ from names.builders import OTHER, Disk, entry, nameserver, write
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names import weave
-from tulle.names.nameserver import Nameserver
+from tulle.names.nameserver import SYNC_TIMEOUT, Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.names.resolver import Verdict
 from tulle.names.visible import View, Zone
@@ -259,15 +259,40 @@ def waits(made: NetworkAnswers, name: str) -> bool:
     return made.answer_udp(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) is Verdict.WAIT
 
 
+def test_names_created_while_the_daemon_was_down_are_neither_replaced_nor_denied() -> None:
+    server, made = restarted(View(OWN_AND_OTHER), [], "db.blog 10.2.0.1", "auth.shop 10.1.0.1")
+    assert ask(made, IN_SHOP, "auth") == {"10.1.0.1"}
+    assert not waits(made, "example.org")
+    assert [waits(made, name) for name in ("db", "tasks.db", "web.eu.tulle.internal")] == [True] * 3
+    server.extend_sync(NOW)
+    parts = [entry("web.eu", OTHER, "10.32.0.7"), entry("db.shop", OTHER, "10.1.0.2")]
+    for number, part in enumerate(parts, 1):
+        now = NOW.later(number * 0.9 * SYNC_TIMEOUT)
+        server.tick(now)
+        assert waits(made, "db")
+        server.merge("weave", weave.encode(0, {part.key: part}), OTHER, False, now)
+    assert ask(made, IN_SHOP, "db") == {"10.1.0.2"}
+    server.tick(now.later(SYNC_TIMEOUT))
+    assert ask(made, IN_SHOP, "web.eu.tulle.internal") == {"10.32.0.7"}
+
+
+def time_out_sync(server: Nameserver) -> None:
+    server.extend_sync(NOW)
+    assert server.next_deadline() == NOW.mono + SYNC_TIMEOUT
+    server.tick(NOW.later(SYNC_TIMEOUT))
+
+
 def test_a_local_name_waits_only_if_the_own_project_had_it_on_an_absent_host() -> None:
     remote = ["_unhealthy.DB.shop 10.1.0.1", "site 10.32.0.7"]
-    _, made = restarted(View(OWN_AND_OTHER), remote, "site 10.32.0.1", "db 10.32.0.2")
+    server, made = restarted(View(OWN_AND_OTHER), remote, "site 10.32.0.1", "db 10.32.0.2")
+    time_out_sync(server)
     assert [waits(made, name) for name in ("site", "db", "tasks.db")] == [False, True, True]
     assert ask(made, IN_SHOP, "site") == {"10.32.0.1"}
 
 
 def test_an_external_name_does_not_wait_in_the_search_list() -> None:
-    _, made = restarted(View(ON_SHOP), ["web.eu 10.32.0.7"], "web.us 10.32.0.1")
+    server, made = restarted(View(ON_SHOP), ["web.eu 10.32.0.7"], "web.us 10.32.0.1")
+    time_out_sync(server)
     assert not waits(made, "www.example.org.tulle.internal")
     for name in ("new", "new.shop", "tasks.new", "web.eu", "new.eu", "new.us"):
         assert waits(made, f"{name}.tulle.internal"), name

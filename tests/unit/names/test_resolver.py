@@ -376,6 +376,7 @@ def test_a_new_daemon_denies_names_at_last_if_nobody_tells() -> None:
         server.learn(START)
         server.tick(START)
     told.merge("weave", weave.encode(0, {}), OTHER, False, START)
+    told.tick(Instant(told.next_deadline(), START.wall))  # ends only the initial sync
     for server in (told, alone):
         assert server.is_learning
         server.tick(Instant(server.next_deadline(), START.wall))

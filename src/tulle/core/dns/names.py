@@ -49,6 +49,13 @@ def learn_from_others(node: Node, others_named: bool) -> None:
         node.names.learn(now())
 
 
+def start_sync_timeout(runner: NodeRunner) -> None:
+    """The daemon has dialled the other hosts, and begins to answer queries."""
+    if runner.node.names is not None:
+        runner.node.names.extend_sync(now())
+        runner.pump()
+
+
 class Names:
     """The nameserver for the HTTP API and for attached containers. With ``--no-dns``, most calls do
     nothing."""
