@@ -211,6 +211,15 @@ def test_the_default_gateway_offers_no_more_than_the_host(boxes: dict[str, Box])
     assert not exchange(Box(engine, "hermit"), (gateway, 99), engine.host, ("", 99))
 
 
+def test_other_networks_cannot_use_its_address_on_gwbridge(boxes: dict[str, Box]) -> None:
+    box = boxes["overlaid"]
+    box.engine.run("outsider", options=["--network", "tulle"])
+    outsider = Box(box.engine, "outsider")
+    wait_until(lambda: box.sees(outsider), what="the published port works")
+    address = box.engine.inside(box.name, "ip", "-4", "-o", "address", "show", "eth1").split()[3]
+    assert not exchange(outsider, (address.partition("/")[0], 82), box, ("", 82))
+
+
 def test_portainer_repeats_the_mac_address_from_a_bridge(boxes: dict[str, Box]) -> None:
     box = boxes["overlaid"]
     mac = box.engine.inspect("bridged")["NetworkSettings"]["Networks"]["bridged"]["MacAddress"]

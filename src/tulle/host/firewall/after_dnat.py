@@ -27,8 +27,8 @@ from tulle.host.firewall.expressions import (
     DROP,
     LOOPBACK,
     RETURN,
+    TRANSLATED,
     Expression,
-    bits,
     connection,
     field,
     match,
@@ -39,8 +39,6 @@ from tulle.host.firewall.expressions import (
 from tulle.host.firewall.nft import Rule
 
 STAND_IN = IPv4Address("169.254.53.54")
-_DESTINATION_REPLACED = 1 << 5
-TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
 
 
 def rules(

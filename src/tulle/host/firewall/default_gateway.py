@@ -6,7 +6,8 @@ packets are marked when they arrive (``marks``), and replies through connection 
 routes to containers, and no connections to them are possible from outside.
 
 The host does not forward from one container network to another. For other bridges, with containers or virtual
-machines of other processes, their own rules decide.
+machines of other processes, their own rules decide. But the containers on docker_gwbridge belong to container
+networks, so only their published ports are reachable.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,6 +20,7 @@ from tulle.host.firewall.expressions import (
     DROP,
     IS_LOCAL,
     MASQUERADE,
+    NOT_TRANSLATED,
     RETURN,
     any_of,
     connection,
@@ -28,6 +30,7 @@ from tulle.host.firewall.expressions import (
     prefix,
 )
 from tulle.host.firewall.nft import Rule
+from tulle.networks.docker_subnets import GWBRIDGE
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
 
 ROUTED, UNROUTED = "routed", "unrouted"
@@ -136,7 +139,11 @@ def _forwarding(gateway: Gateway, uplinks: Sequence[str]) -> list[Rule]:
     bridges = [match(meta("oifkind"), "bridge")]
     if uplinks:
         bridges.append(match(meta("oifname"), any_of(uplinks), "!="))
-    rules: list[Rule] = [("forward", "no routing between networks", [*leaving, to_bridge, DROP])]
+    to_gwbridge = [match(meta("oifname"), GWBRIDGE), match(connection("direction"), "original")]
+    rules: list[Rule] = [
+        ("forward", "no routing between networks", [*leaving, to_bridge, DROP]),
+        ("forward", f"only published ports on {GWBRIDGE}", [*leaving, *to_gwbridge, NOT_TRANSLATED, DROP]),
+    ]
     for protocol, inside in (("ip", gateway.inside), ("ip6", PREFIX)):
         if inside is not None:
             to_containers = match(field(protocol, "daddr"), prefix(inside))

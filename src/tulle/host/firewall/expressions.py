@@ -85,3 +85,6 @@ HAS_SOCKET = match({"socket": {"key": "transparent"}}, {"range": [0, 1]})
 """Match arriving packets that a local socket waits for. Some kernels lack it (``nft_socket``)."""
 
 TCP_UDP = match(meta("l4proto"), any_of(["tcp", "udp"]))
+_DESTINATION_REPLACED = 1 << 5
+TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
+NOT_TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), 0)

@@ -21,12 +21,12 @@ from typing import ClassVar, NamedTuple
 import msgspec
 
 from tulle.host.firewall import marks, nft
-from tulle.host.firewall.after_dnat import TRANSLATED
 from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
     MASQUERADE,
     TCP_UDP,
+    TRANSLATED,
     any_of,
     bits,
     connection,

@@ -20,6 +20,7 @@ from tulle.host.firewall.expressions import (
     MASQUERADE,
     NOTRACK,
     TCP_UDP,
+    TRANSLATED,
     Expression,
     any_of,
     connection,
@@ -139,7 +140,7 @@ of iptables (100) and firewalld (110).
 def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     """Every rule, in order: chain, comment, expressions."""
     selectors = [
-        after_dnat.TRANSLATED,
+        TRANSLATED,
         marks.has(marks.CONNECTION, marks.PUBLISHED),
         *(match(meta("iifname"), device) for device in (config.bridge, config.wireguard)),
         marks.has(marks.PACKET, 0, "!="),

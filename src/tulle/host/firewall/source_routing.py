@@ -13,8 +13,15 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Any, NamedTuple
 
 from tulle.host.firewall import nft
-from tulle.host.firewall.after_dnat import TRANSLATED
-from tulle.host.firewall.expressions import bits, connection, match, meta, put, tracked_destination
+from tulle.host.firewall.expressions import (
+    TRANSLATED,
+    bits,
+    connection,
+    match,
+    meta,
+    put,
+    tracked_destination,
+)
 from tulle.host.firewall.marks import PACKET
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink import requests as netlink
