@@ -254,3 +254,9 @@ def test_ports_follow_the_networks_even_after_a_crash(boxes: dict[str, Box], cli
         engine.docker("network", "disconnect", network, box.name)
         wait_until(lambda: box.default_interfaces() == ["eth0"])
         wait_served(box, client)
+
+
+def test_replies_fit_gwbridge_in_a_cluster_with_jumbo_frames(lab: Lab) -> None:
+    (engine,) = joined_engines(lab, 1, "--mtu", 8000)
+    box, client = start(engine, "tulle", "-p", "81/udp"), lab.host()
+    wait_until(lambda: box.sees(client, 81, UDP), what="a reply above 1500 bytes arrives")

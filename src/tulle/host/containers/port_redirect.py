@@ -166,7 +166,7 @@ class _Sandbox:
         with closing(self.programs().map(_SETTINGS)) as settings:
             settings.set(0, wanted)
         self._attach_egress(links)
-        self._inside.send([netlink.default_gateway(wanted.tulle_if, self._gateway)])
+        self._inside.send([self._default_route(wanted)])
         dockers = [
             route
             for route in routes
@@ -176,6 +176,14 @@ class _Sandbox:
         for index in (wanted.tulle_if, wanted.gwbridge_if):
             sysctl.write({f"ipv4/conf/{interfaces.name_of(index)}/rp_filter": _LOOSE})
         filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
+
+    def _default_route(self, redirect: Redirect) -> netlink.Request:
+        """Replies must also fit the interface on docker_gwbridge, because a redirect does not fragment."""
+        route = netlink.default_gateway(redirect.tulle_if, self._gateway)
+        mtu = self._mtu(redirect.gwbridge_if)
+        if mtu >= self._mtu(redirect.tulle_if):
+            return route
+        return replace(route, attributes=[*route.attributes, ("RTA_METRICS", {"attrs": [("RTAX_MTU", mtu)]})])
 
     def _attach_egress(self, links: Sequence[int]) -> None:
         """This program also tells later checks and daemons that the container was set up."""
@@ -203,7 +211,10 @@ class _Sandbox:
         """Before Linux 5.12, a redirect drops frames above the MTU. They stay on their interface instead."""
         if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (5, 12):
             return _ANY_LENGTH
-        return int(self._inside.get(netlink.existing_link(index)).get_attr("IFLA_MTU")) + _ETHERNET_HEADER
+        return self._mtu(index) + _ETHERNET_HEADER
+
+    def _mtu(self, index: int) -> int:
+        return int(self._inside.get(netlink.existing_link(index)).get_attr("IFLA_MTU"))
 
     def _routes(self) -> list[Any]:
         return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
