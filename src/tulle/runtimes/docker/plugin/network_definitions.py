@@ -87,6 +87,8 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
         found.append("tulle.ipv6")
     if wanted.subnet != existing.subnet and (subnet_is_chosen or _file_changed(wanted, existing)):
         found.append("--subnet")
+    if wanted.engine_ipv6_subnet != existing.engine_ipv6_subnet and _file_changed(wanted, existing):
+        found.append("IPv6 --subnet")
     # Networks from version 0.7 have not recorded their range, so a missing one alone is no difference.
     is_known = existing.ip_range is not None and (is_complete or wanted.ip_range is not None)
     if wanted.ip_range != existing.ip_range and (is_known or _file_changed(wanted, existing)):

@@ -584,3 +584,17 @@ async def test_a_subnet_outside_of_dockers_pools_is_chosen_even_with_a_gateway(
     engine.make("shop", "10.78.2.0/24")
     await engine.ours.synchronize()
     assert any("other settings (--subnet)" in str(problem) for problem in engine.ours.problems()) == is_chosen
+
+
+@pytest.mark.parametrize(("digest", "expected"), [("first", "fd00:1::/64"), ("second", "fd00:2::/64")])
+async def test_a_compose_file_changes_the_ipv6_subnet(engine: FakeEngine, digest: str, expected: str) -> None:
+    """If the file is unchanged, Docker has chosen the other subnet."""
+
+    async def up(ipv6_subnet: str, labels: dict[str, str]) -> Network:
+        ipam = {"Driver": "default", "Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": ipv6_subnet}]}
+        ident = engine.make("shop", "10.9.0.0/24", EnableIPv6=True, IPAM=ipam, Labels=labels)
+        return await engine.ours.publish(ident)
+
+    await up("fd00:1::/64", PROJECT)
+    network = await up("fd00:2::/64", {**PROJECT, "com.docker.compose.config-hash": digest})
+    assert str(network.engine_ipv6_subnet) == expected
