@@ -23,7 +23,7 @@ class Model:
         self.removed_networks: set[tuple[str, str]] = set()
         """Hosts, and the networks that ``network rm`` has taken from them."""
         self.orphans: set[str] = set()
-        """The IDs of stopped containers whose network an operator has removed."""
+        """The IDs of containers that cannot start, because an operator has removed their network."""
         self.created_apart: set[str] = set()
         """The networks that hosts may have created without knowing of each other."""
         self._established_networks: set[str] = set()
@@ -53,6 +53,15 @@ class Model:
                 self._note_orphans({network}, HOSTS)
             case [host, "compose", project, _, "down"]:
                 self._note_orphans({f"{project}_default", f"{project}_back"}, (host,))
+
+    def note_failure(self, command: str) -> None:
+        """Docker keeps the network of a failed ``connect`` in the container's settings, on a bridge too."""
+        removed = {network for _, network in list(self.removed_networks)}
+        match command.split():
+            case [host, "docker", "network", "connect", *_, network, name] if network in removed:
+                self.orphans |= {
+                    user.id for user in self.containers if (user.host, user.name) == (host, name)
+                }
 
     def _note_orphans(self, networks: set[str], hosts: tuple[str, ...]) -> None:
         for container in self.containers:

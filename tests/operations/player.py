@@ -84,6 +84,7 @@ class Player:
                 print(f"    {command}: {error}", flush=True)
                 if command.split()[0] not in impaired and not self._is_expected(command, error):
                     raise Finding("command", f"{command}: {error}")
+                self.model.note_failure(command)
 
     def _error_of(self, command: str, attempt: int = 1) -> str:
         try:
