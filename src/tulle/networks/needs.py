@@ -2,11 +2,11 @@
 
 Each host advertises its needs (``host_advertisements``), but its notes disappear with its daemon while its
 containers keep running. So all hosts store the last needs of the others. These apply until the host returns,
-or no longer owns addresses: then it has left or was removed.
+or is neither a member nor owns addresses: then it has left or was removed.
 """
 
 import math
-from collections.abc import Iterable, Set
+from collections.abc import Container, Iterable, Set
 
 import msgspec
 
@@ -43,6 +43,7 @@ class NetworkNeeds:
         self._last = {needs.peer: needs for needs in stored}
         self._connected: Set[PeerName] = frozenset()
         self._owners: Set[PeerName] | None = None
+        self._members: Container[PeerName] = ()
         self._awaited: dict[PeerName, float] = {}
         """The deadlines for the notes of hosts that have returned."""
         self._unsaved: list[Save] = []
@@ -69,17 +70,21 @@ class NetworkNeeds:
 
     # -- calls of the node
 
-    def update(self, connected: Set[PeerName], owners: Set[PeerName], now: Instant) -> list[Save]:
+    def update(
+        self, connected: Set[PeerName], owners: Set[PeerName], now: Instant, members: Container[PeerName] = ()
+    ) -> list[Save]:
         """Follow the notes and the hosts, and return the changed records. ``owners``: of the IPAM ring.
 
-        Both sets must be the same objects until they change.
+        ``members``: the permanent hosts of an encrypted cluster. They may own nothing while Docker chooses
+        their addresses. All three collections must be the same objects until they change.
         """
         changed = self._hosts.changed_needs()
-        if connected is not self._connected or owners is not self._owners:
+        if connected is not self._connected or owners is not self._owners or members is not self._members:
             changed |= connected - self._connected
-            self._connected, self._owners = connected, owners
+            self._connected, self._owners, self._members = connected, owners, members
             for peer in self._last.keys() - connected - owners:
-                self._remember(HostNeeds(peer))
+                if peer not in members:
+                    self._remember(HostNeeds(peer))
             self._awaited = {peer: deadline for peer, deadline in self._awaited.items() if peer in connected}
         for peer in sorted((changed & connected) - {self._me}):
             if self._hosts.has_notes(peer):

@@ -84,7 +84,8 @@ class SharedState:
         for ident, entry in self.networks.collect().items():
             self.write_ahead.keep(network_record(ident, entry))
         if self._ipam is not None:
-            for record in self.networks.needs.update(self._reachable, self._ipam.ring.owners, now):
+            members = self._members.view.keys if self._members is not None else ()
+            for record in self.networks.needs.update(self._reachable, self._ipam.ring.owners, now, members):
                 self.write_ahead.keep(record)
         for record in self._settings.collect():
             self.write_ahead.keep(record)

@@ -91,3 +91,11 @@ def test_a_pruned_network_is_not_restored_beside_a_new_one_of_its_name() -> None
     new = one.create(Network(name="shop", subnet="10.8.0.0/24"), NOW)
     one.restore(SHOP.id)
     assert list(one.live) == [new.id]
+
+
+def test_an_absent_member_needs_its_networks_before_the_ipam_bootstrap() -> None:
+    one, no_owners = with_absent_host(RUNNING), ALONE - BOTH
+    assert one.needs.update(ALONE, no_owners, NOW, members=BOTH) == []
+    assert one.needs.of(SHOP) == {TWO: Need.ABSENT}
+    assert [save.value for save in one.needs.update(ALONE, no_owners, NOW, members=ALONE)] == [None]
+    assert one.needs.of(SHOP) == {}
