@@ -17,7 +17,7 @@ another name (``name_here``), so containers can join either.
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from ipaddress import IPv4Network
 
 import msgspec
@@ -57,7 +57,8 @@ MAX_REPLACING = 4
 
 class IsolatedNetworkSync:
     """Synchronizes the engine's isolated networks with the cluster's networks. ``driver`` is the name of
-    tulle's driver.
+    tulle's driver. While this host ``is_leaving`` the cluster, its engine loses all networks, but other
+    hosts keep them.
     """
 
     def __init__(
@@ -68,11 +69,13 @@ class IsolatedNetworkSync:
         ipam: Ipam,
         driver: str,
         needs: EngineNeeds,
+        is_leaving: Callable[[], bool],
     ) -> None:
         self.networks = networks
         self._engine = engine
         self._records = known
         self._driver = driver
+        self._is_leaving = is_leaving
         self._suffix = f".{driver}"
         self._local_names: set[str] = set()
         """The names of the engine's local networks."""
@@ -173,7 +176,7 @@ class IsolatedNetworkSync:
 
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores errors of this, so there are none."""
-        if record.ident in self._removing:
+        if record.ident in self._removing or self._is_leaving():
             return
         listed = self._listed.get(record.ident)
         if listed is not None:

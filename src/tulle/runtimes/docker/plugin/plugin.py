@@ -111,7 +111,7 @@ class Plugin:
         if containers.addresses.default_subnet is not None:
             needs = EngineNeeds(isolated, self._networks, records, keep)
             self._isolated = IsolatedNetworkSync(
-                engine, isolated, self._networks, self._ipam, options.name, needs
+                engine, isolated, self._networks, self._ipam, options.name, needs, is_leaving
             )
             isolated.listeners.append(self._networks_changed)
         self._driver = Driver(

@@ -81,6 +81,7 @@ class FakeEngine(DockerClient):
         self.there: dict[str, dict[str, Any]] = {}
         self.busy = 0
         self.pruning = False
+        self.is_leaving = False
         self.stopped: list[str] = []
         self.address_pools: list[dict[str, object]] | None = None
         self.known: NetworkRecords
@@ -137,7 +138,9 @@ def engine() -> FakeEngine:
     ipam = cast(Any, SimpleNamespace(creating=None, covers=lambda subnet: False))
     here = cast(Any, Here())
     needs = EngineNeeds(here, made.known, (), lambda record: None)
-    made.ours = IsolatedNetworkSync(cast(Any, made), here, made.known, ipam, "tulle", needs)
+    made.ours = IsolatedNetworkSync(
+        cast(Any, made), here, made.known, ipam, "tulle", needs, lambda: made.is_leaving
+    )
     return made
 
 
@@ -598,3 +601,12 @@ async def test_a_compose_file_changes_the_ipv6_subnet(engine: FakeEngine, digest
     await up("fd00:1::/64", PROJECT)
     network = await up("fd00:2::/64", {**PROJECT, "com.docker.compose.config-hash": digest})
     assert str(network.engine_ipv6_subnet) == expected
+
+
+async def test_the_cluster_keeps_its_networks_when_a_host_leaves(engine: FakeEngine) -> None:
+    network = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    await engine.ours.synchronize()
+    (ident,) = engine.there
+    engine.is_leaving = True
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert engine.ours.networks.all() == [network]
