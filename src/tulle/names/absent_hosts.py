@@ -61,7 +61,9 @@ class AbsentHosts:
     def entries(self) -> list[Entry]:
         """The entries that resolve, sorted by name."""
         hosts = (host for host in self._hosts.values() if host.state.resolves)
-        return sorted((entry for host in hosts for entry in host.entries.values()), key=lambda one: one.key)
+        return sorted(
+            (entry for host in hosts for entry in host.entries.values()), key=lambda entry: entry.key
+        )
 
     def hostnames(self) -> set[str]:
         """All names, even if they do not resolve."""

@@ -31,7 +31,9 @@ class SavedHost(msgspec.Struct, omit_defaults=True):
 
     @classmethod
     def of(cls, entries: Iterable[Entry], ipv6: frozenset[int]) -> Self:
-        rows = ((one.key.hostname, one.key.container, one.key.address, one.version) for one in entries)
+        rows = (
+            (entry.key.hostname, entry.key.container, entry.key.address, entry.version) for entry in entries
+        )
         return cls(sorted(rows), ipv6)
 
     def entries(self, peer: PeerName) -> dict[Key, Entry]:

@@ -145,7 +145,9 @@ async def redirect_dns(
         return
     tasks = Tasks()
     cleanup.push_async_callback(tasks.stop)
-    probed = [port for port in (*server.ports, *(one.udp for one in ports)) if isinstance(port, UdpPort)]
+    probed = [
+        port for port in (*server.ports, *(endpoint.udp for endpoint in ports)) if isinstance(port, UdpPort)
+    ]
     domain = node.names.domain if options.dns_listen_address is None else None
     probes = ContainerProbes(redirects, probed, views.name_of, domain)
     kernel.veths.listeners.append(probes.changed)
