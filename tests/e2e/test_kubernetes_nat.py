@@ -15,11 +15,12 @@ from lab import Lab, wait_until
 from lab.cloud import Cloud, guide_commands, guide_firewall
 from lab.echo import TCP, UDP, ask, is_open, serve
 from lab.nat import Kind, Nat
+from lab.saved_firewall import assert_loads_at_boot
 from lab.small_api_server import ApiServer, SmallNode
 from problem_codes import provoked
 from tulle.problems import Code
 
-PORT, API_PORT, NODE_PORT, SSH = 10250, 8443, 30080, 22
+PORT, API_PORT, NODE_PORT, SSH, REGISTRY = 10250, 8443, 30080, 22, 5000
 SETTING = "--nodes-behind-nat"
 
 
@@ -217,6 +218,25 @@ def test_an_address_of_two_nodes_is_reported_and_not_routed(routed: Sites) -> No
         lambda: str(routed.second.address) not in public.run("ip", "route", "show", "table", "all").stdout
     )
     public.api.put(("nodes", "", "twin"), status={})
+
+
+def test_a_saved_ruleset_loads_at_boot(routed: Sites) -> None:
+    assert "tulle-nodes" in assert_loads_at_boot(routed.first)
+
+
+def test_a_node_without_its_daemon_reaches_a_registry_on_the_public_node(routed: Sites) -> None:
+    """A rolling update stops the daemon before it pulls the next image."""
+    public, first, _ = routed.nodes
+    public.nft(f"insert rule ip provider arriving tcp dport {REGISTRY} accept")
+    with contextlib.ExitStack() as cleanup:
+        serve(cleanup, public, REGISTRY)
+        first.stop()
+        try:
+            _, seen = wait_until(partial(ask, first, public.address, REGISTRY))
+        finally:
+            first.relaunch()
+        assert seen == str(routed.first_home.outside)
+    wait_until(partial(is_open, first, public.address, PORT), 60)
 
 
 def test_the_routes_are_restored_outlive_the_daemon_and_end_with_the_setting(routed: Sites) -> None:

@@ -141,6 +141,10 @@ class Kubernetes(Feature):
                 spawn(part.run())
             self._core.kernel.reconciler.add(self._policies)
 
+    async def stopping(self) -> None:
+        if self._routing is not None:
+            await self._routing.stop()
+
     async def _join_pod_network(self) -> None:
         await Check("the address of this node", self._pods.expose_node).finish()
         if self._routing is not None:

@@ -8,6 +8,7 @@ A kubelet can claim any InternalIP, so a public address is routed only if the me
 """
 
 import asyncio
+import logging
 import random
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Set
@@ -35,6 +36,8 @@ from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import EndpointSlice, KeyValues
 from tulle.resources.network_policy.ruleset import Address
 
+log = logging.getLogger(__name__)
+
 _INTERVAL = 10.0
 _ENDPOINT_SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 _USUAL_API_PORT = 6443
@@ -59,6 +62,7 @@ class NodeRouting:
         self._objects = KernelObjects(lambda: self._selection.kernel_objects() if self._selection else ())
         self._blocked: list[IPv4Address] = []
         self._repeat_at = 0.0
+        self._is_stopped = False
         self._refusals: list[Problem] = []
         self.check = Check("the routes to other nodes", self._reconcile, _INTERVAL, pace=1.0)
         self.watch = Watch(client, _ENDPOINT_SLICES, EndpointSlice, self.check.request, "kubernetes")
@@ -86,6 +90,17 @@ class NodeRouting:
             return []
         table = await self._table.differences(complete, partial(self._write, None))
         return [*await self._objects.differences(complete), *table]
+
+    async def stop(self) -> None:
+        """Return new connections to public nodes to the underlay. The overlay may need the daemon, and the
+        next daemon may need a registry or a load balancer on such a node."""
+        async with self._lock:
+            self._is_stopped = True
+            if self._selection is not None and self._selection.public:
+                try:
+                    await asyncio.to_thread(self._table.write, self._selection.without_public().table())
+                except OSError as error:
+                    log.warning("public nodes stay routed through the overlay: %s", error)
 
     def _holders(self) -> dict[Address, list[str]]:
         """The Nodes that have each InternalIP."""
@@ -202,7 +217,7 @@ class NodeRouting:
         """None: the last selection again. Routes come first, because marked packets need them."""
         async with self._lock:
             self._selection = selection or self._selection
-            if self._selection is not None:
+            if self._selection is not None and not self._is_stopped:
                 await asyncio.to_thread(restore, self._selection.kernel_objects())
                 await asyncio.to_thread(self._table.write, self._selection.table())
                 await asyncio.to_thread(self._selection.forget_misrouted_flows)

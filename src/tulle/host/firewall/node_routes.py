@@ -114,6 +114,10 @@ class Selection(NamedTuple):
         replies = NodeRoutes(_REPLY_TABLE, self.bridge, {node: node for node in self.nodes}, self.internal_ip)
         return [Sysctl(_source_check(self.bridge), "1"), routes, _RULES, replies, _REPLY_RULES]
 
+    def without_public(self) -> "Selection":
+        private = {address: self.next_hops[address] for address in self.next_hops.keys() - self.public}
+        return self._replace(next_hops=private, public=set())
+
     def table(self) -> list[nft.Command]:
         members = {"routed": self.next_hops.keys(), "public": self.public, "nodes": self.nodes}
         sets = [nft.Set(name, "ipv4_addr", list(map(str, sorted(members[name])))) for name in members]
