@@ -145,9 +145,7 @@ async def redirect_dns(
         return
     tasks = Tasks()
     cleanup.push_async_callback(tasks.stop)
-    probed = [
-        port for port in (*server.ports, *(endpoint.udp for endpoint in ports)) if isinstance(port, UdpPort)
-    ]
+    probed = [port for port in (*server.ports, *(pair.udp for pair in ports)) if isinstance(port, UdpPort)]
     domain = node.names.domain if options.dns_listen_address is None else None
     probes = ContainerProbes(redirects, probed, views.name_of, domain)
     kernel.veths.listeners.append(probes.changed)
