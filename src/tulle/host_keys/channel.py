@@ -8,7 +8,7 @@ decides who may connect, ``commands`` changes the members, and this module excha
 """
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Hashable, Iterable
 from random import Random
 
 from tulle.host_keys.change_reporter import ChangeReporter
@@ -160,6 +160,10 @@ class MembersChannel(MemberCommands):
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         return self._store.encode_some(keys)
+
+    def fingerprints(self) -> dict[Hashable, bytes]:
+        """See ``mesh.gossip.bucket_sync``. Removals stay, so the state grows with the cluster's age."""
+        return {place: statement.signature for place, statement in self._store.statements.all.items()}
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Store received statements. Raises BadMessage."""

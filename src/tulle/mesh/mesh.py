@@ -13,7 +13,7 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.connector import Connector
-from tulle.mesh.gossip import anti_entropy
+from tulle.mesh.gossip import anti_entropy, bucket_sync
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.mesh.inbound import Content, Inbound
 from tulle.mesh.link_lifecycle import DUPLICATE, IDLE, LinkLifecycle, SessionFactory
@@ -119,7 +119,7 @@ class Mesh:
             self._links, self._lifecycle, self._topology_updates, self._gossip, self._problems, emit, wake
         )
         self._accept_limit = AcceptLimit()
-        self._lifecycle.channel_names.append(anti_entropy.CHANNEL)  # says that digests can be requested
+        self._lifecycle.channel_names += anti_entropy.CHANNEL, bucket_sync.CHANNEL  # both take requests
         self._local_ips: frozenset[str] = frozenset()
         self._plan = self._connector.plan
         self._review_at = -math.inf

@@ -60,7 +60,7 @@ class Stage:
         self.mesh = Mesh(config(**{"name": 1, **settings}), Random(seed), self._session)
         for channel in channels:
             self.mesh.add_channel(channel)
-        self._channel_names = [channel.name for channel in channels]
+        self.peer_channels = [channel.name for channel in channels]
         self._number = 0
         self.mesh.tick(at(0))
         self.mesh.collect()
@@ -117,7 +117,7 @@ class Stage:
     ) -> None:
         """The other end says that it is ``peer``; ``conn_uid`` becomes ours xor ``conn_id``."""
         said = features(config(peer, **settings), peer, conn_id, "10.0.0.1")
-        said["Channels"] = " ".join(self._channel_names)
+        said["Channels"] = " ".join(self.peer_channels)
         if not is_tulle:
             del said["TopologyPush"]
         if preference is not None:

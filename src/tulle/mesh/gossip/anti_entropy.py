@@ -5,8 +5,8 @@ the short digest what that is, both send a detailed one first. So no host depend
 neighbour, which may have many others. While changes are in flight, digests differ although nothing was lost;
 ``DigestReplies`` handles that.
 
-Channels without digests (``Comparable``) are compared by a hash of their complete state, and send all of it
-if that differs. An empty state has a digest too: that is how a host that missed everything asks for it.
+Channels without digests (``Comparable``) are compared by a hash of their complete state, and send it if that
+differs (see ``bucket_sync``). An empty state has a digest too, so a host that missed everything gets it.
 
 A neighbour ignores the digests of a channel that it lacks, so it gets the complete state, which it forwards.
 Otherwise hosts that are connected only through an older version would never converge.
@@ -54,11 +54,13 @@ class AntiEntropy:
         links: LinkTable,
         load: Load,
         wake: Callable[[Link], None],
+        send_state: Callable[[Link, str], None],
     ) -> None:
         self._me = me
         self._channels = channels
         self._links = links
         self._wake = wake
+        self._send_state = send_state
         self._digest_replies: dict[str, DigestReplies] = {}
         self._changed_at: dict[str, float] = {}
         self._asked: dict[str, set[PeerName]] = {}
@@ -145,7 +147,7 @@ class AntiEntropy:
                 return
             link.queue.add_gossip(name, keys)
         elif self._must_reply(name, link.peer, theirs == _digest(channel, False, now), False, now):
-            link.queue.add_full(name)
+            self._send_state(link, name)
         self._wake(link)
 
     def _request_digests(self, link: Link) -> None:

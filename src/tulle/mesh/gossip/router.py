@@ -16,9 +16,10 @@ from random import Random
 from tulle.errors import BadMessage, Incompatible
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Channel, Gossip, Keys, Merged, Outgoing
-from tulle.mesh.gossip import anti_entropy
+from tulle.mesh.gossip import anti_entropy, bucket_sync
 from tulle.mesh.gossip.anti_entropy import AntiEntropy
 from tulle.mesh.gossip.backup_copies import BackupCopies, backup_recipients
+from tulle.mesh.gossip.bucket_sync import BucketSync
 from tulle.mesh.gossip.coalescing import Coalescing
 from tulle.mesh.gossip.duplicates import DuplicateFilter
 from tulle.mesh.gossip.unknown_channels import UnknownChannel
@@ -84,7 +85,8 @@ class GossipRouter:
         self._gossip_targets: dict[PeerName | None, list[PeerName]] = {}
         """By sender, until the next ``drain``: changes of several channels then share their packets."""
         self._duplicates = DuplicateFilter()
-        self._anti_entropy = AntiEntropy(me, self._channels, links, load, wake)
+        self._bucket_sync = BucketSync()
+        self._anti_entropy = AntiEntropy(me, self._channels, links, load, wake, self._bucket_sync.send_state)
         self.stalls = self._anti_entropy.stalls
         self._sizes: dict[str, int] = {}
         self._period_at: float | None = None
@@ -95,6 +97,7 @@ class GossipRouter:
         if channel.name in self._channels:
             raise ValueError(f"there is a channel {channel.name} already")
         self._channels[channel.name] = channel
+        self._bucket_sync.add_channel(channel)
 
     # -- receiving ---------------------------------------------------------------------------------------
 
@@ -103,6 +106,8 @@ class GossipRouter:
         try:
             if message.channel == anti_entropy.CHANNEL:
                 self._anti_entropy.receive_digest(link, message.payload, now)
+            elif message.channel == bucket_sync.CHANNEL:
+                self._bucket_sync.receive(link, message.payload)
             else:
                 self._merge_gossip(link, message, now)
         except BadMessage as error:
@@ -162,7 +167,7 @@ class GossipRouter:
         """Queue the state of all channels. A peer whose link was only replaced has nearly all of it."""
         is_same_process = link.replaces and link.hello and link.replaces.uid == link.hello.uid
         for channel in self._anti_entropy.repair(link) if is_same_process else self._channels:
-            link.queue.add_full(channel)
+            self._bucket_sync.send_state(link, channel)
 
     def drain(self) -> None:
         """Queue the messages in the channels' outboxes."""
@@ -178,6 +183,9 @@ class GossipRouter:
         """Encode this part of a channel's state."""
         if part.channel == anti_entropy.CHANNEL:
             return [*self._anti_entropy.encode(part.keys or NO_KEYS, now)]
+        if part.channel == bucket_sync.CHANNEL:
+            payloads = self._bucket_sync.encode(part.keys or NO_KEYS)
+            return [self._message(part, payload) for payload in payloads]
         channel = self._channels.get(part.channel) or self._unknown_channels[part.channel]
         if part.keys is None:
             payloads = channel.encode_all(link.session.dialect, now)

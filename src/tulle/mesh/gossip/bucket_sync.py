@@ -1,0 +1,89 @@
+"""Sends a neighbour only those parts of a large state in which it differs.
+
+A restarted host has nearly all of a stored channel, and so have its neighbours. Instead of the complete
+state, a peer sends a request. The neighbour replies with a hash for each bucket of its records, and gets the
+records of the buckets that differ. That takes a round trip, so small states are sent whole.
+
+Message format: the channel's name, a zero byte, and in a reply the hashes.
+"""
+
+from collections.abc import Hashable, Mapping
+from hashlib import blake2b
+from typing import Protocol, runtime_checkable
+
+from tulle.errors import BadMessage
+from tulle.mesh.channel import Channel, Keys
+from tulle.mesh.links.connection import Link
+
+CHANNEL = "tulle-buckets"
+BUCKETS, _HASH_SIZE = 64, 16
+_REQUEST, _REPLY = "request", "reply"
+
+
+@runtime_checkable
+class Fingerprinted(Protocol):
+    """An optional method of a channel."""
+
+    def fingerprints(self) -> Mapping[Hashable, bytes]:
+        """By key, a hash or signature of each record. All have the same length."""
+
+
+class BucketSync:
+    """The caller wakes the link after each call."""
+
+    def __init__(self) -> None:
+        self._channels: dict[str, Fingerprinted] = {}
+
+    def add_channel(self, channel: Channel) -> None:
+        if isinstance(channel, Fingerprinted):
+            self._channels[channel.name] = channel
+
+    def send_state(self, link: Link, name: str) -> None:
+        """Make sure that the neighbour gets all our records of this channel."""
+        channel = self._channels.get(name)
+        can_reply = link.hello is not None and {CHANNEL, name} <= link.hello.channels
+        if can_reply and channel is not None and len(channel.fingerprints()) > BUCKETS:
+            link.queue.add_gossip(CHANNEL, frozenset({(name, _REQUEST)}))
+        else:
+            link.queue.add_full(name)
+
+    def encode(self, queued: Keys) -> list[bytes]:
+        payloads = []
+        for name, channel in self._channels.items():
+            header = name.encode() + b"\0"
+            if (name, _REQUEST) in queued:
+                payloads.append(header)
+            if (name, _REPLY) in queued:
+                payloads.append(header + b"".join(_bucket_hashes(channel.fingerprints())))
+        return payloads
+
+    def receive(self, link: Link, payload: bytes) -> None:
+        """Raises BadMessage."""
+        raw_name, _, their_hashes = payload.partition(b"\0")
+        name = raw_name.decode(errors="replace")
+        if name not in self._channels or len(their_hashes) not in (0, BUCKETS * _HASH_SIZE):
+            raise BadMessage("bucket hashes have the wrong length, or are for a channel without buckets")
+        if not their_hashes:
+            link.queue.add_gossip(CHANNEL, frozenset({(name, _REPLY)}))
+        elif keys := _differing_keys(self._channels[name].fingerprints(), their_hashes):
+            link.queue.add_gossip(name, keys)
+
+
+def _differing_keys(fingerprints: Mapping[Hashable, bytes], their_hashes: bytes) -> Keys:
+    differing = {
+        bucket
+        for bucket, our_hash in enumerate(_bucket_hashes(fingerprints))
+        if not their_hashes.startswith(our_hash, bucket * _HASH_SIZE)
+    }
+    return frozenset(key for key, fingerprint in fingerprints.items() if _bucket(fingerprint) in differing)
+
+
+def _bucket_hashes(fingerprints: Mapping[Hashable, bytes]) -> list[bytes]:
+    hashers = [blake2b(digest_size=_HASH_SIZE) for _ in range(BUCKETS)]
+    for fingerprint in sorted(fingerprints.values()):
+        hashers[_bucket(fingerprint)].update(fingerprint)
+    return [hasher.digest() for hasher in hashers]
+
+
+def _bucket(fingerprint: bytes) -> int:
+    return fingerprint[0] % BUCKETS
