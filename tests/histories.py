@@ -19,11 +19,12 @@ from dataclasses import replace
 from functools import partial
 
 from tulle.sim.ephemeral_histories import EphemeralHistory, ephemeral_history
-from tulle.sim.histories import History, form_cluster, random_history
+from tulle.sim.histories import History, form_cluster, random_history, wan_history
 from tulle.sim.monitor import Monitor
 from tulle.sim.old_histories import OldHistory, old_history
 from tulle.sim.plan import Step
 from tulle.sim.promises import Violation
+from tulle.sim.settings import WAN
 from tulle.sim.shrink import drop_steps
 from tulle.sim.world import World
 
@@ -44,6 +45,7 @@ def parse_options() -> argparse.Namespace:
     add_kind = partial(parser.add_mutually_exclusive_group().add_argument, action="store_const", dest="make")
     add_kind("--ephemeral", const=ephemeral_history, help="most hosts are ephemeral")
     add_kind("--old", const=old_history, help="the cluster is five years old")
+    add_kind("--wan", const=wan_history, help="all paths have delay and loss")
     return parser.parse_args()
 
 
@@ -165,6 +167,8 @@ def explanation(history: History, steps: Sequence[Step]) -> str:
     ]
     lines += [*map(str, steps), f"{history.end:9.3f} s  all failures end"]
     flags = {EphemeralHistory: "--log --ephemeral", OldHistory: "--log --old"}.get(type(history), "--log")
+    if history.settings.quality == WAN:
+        flags += " --wan"
     lines.append(
         f"replay: .venv/bin/python tests/histories.py {flags} --seed {history.seed} --steps {numbers}"
     )

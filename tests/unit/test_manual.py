@@ -111,6 +111,7 @@ def test_the_promises_are_the_invariants_of_the_simulator() -> None:
     assert f"fail over within {promises.FAILOVER:g} seconds" in readme
     limits = (ROOT / "docs" / "limits.md").read_text()
     assert f"connections within {promises.FAILOVER:g} s" in limits
+    assert all(f"within {promises.WAN_FAILOVER:g} s" in page for page in (readme, limits))
     assert all(f"promises only {promises.OVERLOADED:g} s" in page for page in (readme, limits))
     assert Promise.NO_PLAINTEXT.value in " ".join((ROOT / "docs" / "security.md").read_text().split())
 

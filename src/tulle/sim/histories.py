@@ -26,7 +26,7 @@ from tulle.sim.operations import (
     Traffic,
 )
 from tulle.sim.plan import Plan, Step
-from tulle.sim.settings import Settings, Site
+from tulle.sim.settings import WAN, Settings, Site
 from tulle.sim.world import World
 
 FORMED_AT = 40.0
@@ -126,6 +126,12 @@ def random_history(seed: int) -> History:
     newcomers = frozenset({settings.hosts} if rng.random() < 0.25 else ())
     settings = replace(settings, seeds=tuple(host for host in settings.seeds if host not in newcomers))
     return random_schedule(seed, settings, ALL_FAULTS, newcomers)
+
+
+def wan_history(seed: int) -> History:
+    """The same history, with the worst line for which the promises hold between all hosts."""
+    history = random_history(seed)
+    return replace(history, settings=replace(history.settings, quality=WAN))
 
 
 def random_schedule(

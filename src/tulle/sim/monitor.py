@@ -182,7 +182,8 @@ class Monitor:
             elif is_promised and not (walk.arrives(first, second) and walk.arrives(second, first)):
                 raise Promise.UNINTERRUPTED_TRAFFIC.broken(self._describe(pair, walk))
             has_pinged = self._world.traffic.get(pair, math.inf) < self._now
-            if is_promised and has_pinged and last and last.ping_replies == replies:
+            expects_reply = is_promised and has_pinged and not self._world.settings.quality.loss
+            if expects_reply and last and last.ping_replies == replies:
                 raise Promise.UNINTERRUPTED_TRAFFIC.broken(f"h{pair[0]} pings h{pair[1]} in vain")
 
     def _is_narrow(self, pair: Pair) -> bool:

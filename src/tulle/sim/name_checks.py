@@ -12,7 +12,7 @@ from tulle.sim.dns_client import resolve
 from tulle.sim.faults import SERVICE
 from tulle.sim.isolation import answer_from_other_network
 from tulle.sim.promises import Promise
-from tulle.sim.settings import DOMAIN
+from tulle.sim.settings import DOMAIN, WAN
 from tulle.sim.world import World
 
 Record = tuple[str, int]
@@ -109,8 +109,9 @@ class NameChecks:
                     raise Promise.NO_FALSE_FAILOVER.broken(f"h{here} has failed h{number} over")
 
     def _expect_failover(self, here: int, host: int, action: str) -> None:
-        is_only_failure = self._only_failure_at == self._connectivity.changed_at
-        limit = promises.FAILOVER if is_only_failure else promises.MASS_FAILOVER
+        limit = promises.MASS_FAILOVER
+        if self._only_failure_at == self._connectivity.changed_at:
+            limit = promises.WAN_FAILOVER if self._world.settings.quality == WAN else promises.FAILOVER
         if self._deadlines.is_overdue(here, host, self._powered_at.get(host, 0.0), limit):
             raise Promise.FAILOVER.broken(f"h{here} still {action} h{host} (limit {limit:g} s)")
 

@@ -9,6 +9,7 @@ REPAIR = 5.0
 REDISCOVERY = 60.0
 """No host is told when a path returns. Finding it sooner would exceed the packet budget."""
 FAILOVER = 2.5
+WAN_FAILOVER = 3.0
 MASS_FAILOVER = 10.0
 SILENT_RESTART = 3.0
 """Added after a router has lost its connections but kept its address and ports. Only keep-alives show it."""
@@ -45,8 +46,8 @@ class Promise(Enum):
         "continues while daemons are down or hang."
     )
     FAILOVER = (
-        f"A host that loses power is failed over within {FAILOVER:g} s, or {MASS_FAILOVER:g} s if there are "
-        "other failures."
+        f"A host that loses power is failed over within {FAILOVER:g} s on a LAN and {WAN_FAILOVER:g} s on a "
+        f"WAN, or {MASS_FAILOVER:g} s if there are other failures."
     )
     CONTAINERS_START = "A host with free addresses starts containers, whichever hosts it reaches."
     UNIQUE_ADDRESSES = (

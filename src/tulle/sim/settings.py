@@ -16,6 +16,7 @@ PORT = 6783
 DOMAIN = "tulle.internal."
 UNIVERSE = IPv4Network("10.32.0.0/20")
 WIRES = Quality(latency=0.002, spread=0.004)
+WAN = Quality(latency=0.026, spread=0.004, loss=0.01)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from tulle.mesh.topology.dissemination import TopologyGossip
 from tulle.node.node import Node
 from tulle.sim import promises
 from tulle.sim.forwarding_walk import Walk, route_problem, uses_sleeve
-from tulle.sim.histories import SEEDS_PER_CLUSTER, form_cluster
+from tulle.sim.histories import SEEDS_PER_CLUSTER, form_cluster, random_history
 from tulle.sim.monitor import Monitor
 from tulle.sim.nat import Kind
 from tulle.sim.operations import (
@@ -86,9 +86,19 @@ def test_the_random_histories_cover_all_faults_and_sizes() -> None:
 @pytest.mark.timeout(1800)  # an hour of partition with 18 hosts takes minutes
 @pytest.mark.parametrize("cluster", sorted({seed // SEEDS_PER_CLUSTER for seed in ci_histories.SEEDS}))
 def test_random_histories(cluster: int) -> None:
+    _play_histories([seed for seed in ci_histories.SEEDS if seed // SEEDS_PER_CLUSTER == cluster])
+
+
+def test_random_histories_on_a_wan() -> None:
+    """The cheapest histories to which the shortest failover limit applies."""
+    histories = sorted(map(random_history, ci_histories.SEEDS), key=ci_histories.cpu_time)
+    seeds = [history.seed for history in histories if "single power loss" in history.kinds]
+    _play_histories(sorted(seeds[:5]), "--wan")
+
+
+def _play_histories(seeds: list[int], *options: str) -> None:
     """A fixed hash seed makes the result depend on the code alone."""
-    seeds = [str(seed) for seed in ci_histories.SEEDS if seed // SEEDS_PER_CLUSTER == cluster]
-    command = [sys.executable, RUNNER, "--seed", *seeds, "--shrink", "0", "--jobs", "1"]
+    command = [sys.executable, RUNNER, *options, "--seed", *map(str, seeds), "--shrink", "0", "--jobs", "1"]
     done = subprocess.run(
         command, env=os.environ | {"PYTHONHASHSEED": "0"}, capture_output=True, text=True, check=False
     )
