@@ -5,4 +5,4 @@ services:
 networks:
   default:
     driver_opts: {com.docker.network.bridge.name: br-mail}
-    ipam: {config: [{subnet: 10.77.2.0/28}]}
+    ipam: {config: [{subnet: 10.77.2.0/29}]}
