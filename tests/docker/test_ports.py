@@ -9,8 +9,9 @@ from typing import TypeVar
 
 import pytest
 
+from e2e.test_user_space_path import WITHOUT_BPF, launch
 from lab import Lab, wait_until
-from lab.engines import Engine, joined_engines
+from lab.engines import Engine, engines, joined_engines
 from lab.namespace import Namespace
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.host.containers.namespace import enter
@@ -228,6 +229,39 @@ def test_portainer_repeats_the_mac_address_from_a_bridge(boxes: dict[str, Box]) 
     wait_until(lambda: f"the MAC address {mac} of moved is ignored" in box.engine.host.view("status"))
 
 
+def test_ports_behind_a_router_container_are_reported(pair: list[Engine]) -> None:
+    engine, addresses = pair[1], ("--subnet", "10.77.0.0/24", "--gateway", "10.77.0.254")
+    engine.docker("network", "create", "-d", "tulle", *addresses, "routed")
+    engine.run("routed", options=["--network", "routed", "-p", "80"])
+    assert not engine.docker("port", "routed").stdout
+    wait_until(lambda: "`ports` of routed has no effect" in engine.host.view("status"))
+    engine.docker("network", "connect", "bridge", "routed")
+    assert engine.docker("port", "routed").stdout
+    wait_until(lambda: "`ports` of routed" not in engine.host.view("status"))
+
+
+def test_a_udp_peer_reaches_the_next_container_with_the_port(pair: list[Engine], client: Namespace) -> None:
+    """The server has sent first, as WireGuard and SIP servers do."""
+    engine, port = pair[1], 5060
+
+    def serve(name: str, address: str) -> socket.socket:
+        engine.run(name, options=["--network", "overlaid", "--ip", address, "-p", f"{port}:{port}/udp"])
+        wait_until(lambda: Box(engine, name).default_interfaces() == ["eth0"])
+        server = Box(engine, name).inside(lambda: socket.socket(type=UDP))
+        server.bind(("", port))
+        server.settimeout(0.2)
+        return server
+
+    with client.socket() as peer:
+        peer.bind((str(client.address), 0))
+        with serve("former", "172.29.1.10") as server:
+            server.sendto(b"hello", peer.getsockname())
+            _, published = peer.recvfrom(10)
+        engine.docker("rm", "--force", "former")
+        with serve("successor", "172.29.1.11") as server:
+            wait_until(lambda: peer.sendto(b"hello", published) and server.recv(10))
+
+
 def test_a_flushed_firewall_is_restored(boxes: dict[str, Box], client: Namespace) -> None:
     boxes["overlaid"].nft("flush ruleset")
     wait_until(lambda: boxes["overlaid"].sees(client), 90)
@@ -260,3 +294,20 @@ def test_replies_fit_gwbridge_in_a_cluster_with_jumbo_frames(lab: Lab) -> None:
     (engine,) = joined_engines(lab, 1, "--mtu", 8000)
     box, client = start(engine, "tulle", "-p", "81/udp"), lab.host()
     wait_until(lambda: box.sees(client, 81, UDP), what="a reply above 1500 bytes arrives")
+
+
+def test_later_daemons_report_ports_at_a_second_address(lab: Lab) -> None:
+    (engine,) = engines(lab, 1)
+    host, client = engine.host, lab.host()
+    launch(host, WITHOUT_BPF)
+    engine.wait_network()
+    engine.run("tulle", options=["--network", "tulle", "-p", "80", "-p", "81/udp"])
+    wait_until(lambda: Box(engine, "tulle").sees(client, 81, UDP))
+    wait_until(lambda: "use a kernel with eBPF" in host.view("status"))
+    for wrapper, remedy in ((WITHOUT_BPF, "use a kernel with eBPF"), ((), "restart it")):
+        host.kill()
+        launch(host, wrapper)
+        wait_until(lambda remedy=remedy: f"0.0.0.0, or {remedy}" in host.view("status"), what=remedy)
+    engine.docker("restart", "tulle")
+    wait_until(lambda: Box(engine, "tulle").sees(client))
+    wait_until(lambda: "second address" not in host.view("status"))

@@ -1,9 +1,9 @@
-"""Running containers with ``ports`` continue through an upgrade from version 0.10, and the downgrade."""
+"""Containers with ``ports``, and /29 networks, in an upgrade from version 0.10 and in the downgrade."""
 
 import pytest
 from test_ports import Box, exchange, start, wait_served
 
-from e2e.test_released_version import ReleasedHost, unpack_release
+from e2e.test_released_version import ReleasedHost, released_host, unpack_release
 from lab import Lab, wait_until
 from lab.engines import Engine, EngineHost
 
@@ -31,7 +31,24 @@ def test_upgrade_and_downgrade(lab: Lab) -> None:
         host.relaunch()
         if upgraded:
             start(engine, "tulle", "-p", "80", "-p", "81/udp", "-p", "91")
+            wait_until(lambda: "forward to a second address" in host.view("status"))
         wait_served(Box(engine, "tulle"), client)
         wait_until(lambda: exchange(client, (str(host.address), 8080), old, ("", 80)))
         assert old.default_interfaces() == ["eth1"]
         assert engine.api("GET", "/networks/docker_gwbridge")[1]["Id"] == gwbridge
+
+
+@pytest.mark.long
+def test_a_29_is_refused_while_a_host_runs_version_0_10(lab: Lab) -> None:
+    current, other = lab.host(), released_host(lab, VERSION_0_10)
+    other.upgraded = True
+    current.launch()
+    other.launch(current)
+    lab.wait_connected([current, other])
+    wait_until(lambda: current.tulle("network", "create", "--subnet", "10.77.0.0/29", "tiny"))
+    other.stop()
+    other.upgraded = False
+    other.relaunch()
+    wait_until(lambda: f"tiny is missing on {other.short}" in current.view("status"))
+    refusal = current.refuses("network", "create", "--subnet", "10.77.1.0/29", "second")
+    assert f"upgrade {other.short}" in refusal.stderr

@@ -59,8 +59,8 @@ class Code(Enum):
     )
     SETTING_IGNORED = (
         Severity.INFO,
-        "A network has an option for Docker's bridge device, which makes no difference to containers.",
-        "None, unless firewall rules on the host refer to that device.",
+        "A network has an option for Docker's bridge device, or a container's `ports` still use `eth1`.",
+        "None, unless firewall rules refer to that device. Restart such a container when convenient.",
     )
     HOST_DRAINED = (
         Severity.INFO,

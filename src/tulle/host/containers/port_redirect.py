@@ -50,6 +50,10 @@ _LOOSE = "2"
 """For ``rp_filter``: the route back to Docker's proxy uses another interface than its packets arrive on."""
 
 
+class NotRedirected(Exception):
+    """A container is on docker_gwbridge, but ``set_up`` has not run in it."""
+
+
 class Redirect(NamedTuple):
     """``struct port_redirect``."""
 
@@ -83,14 +87,17 @@ def set_up(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
 def reconcile(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
     """Follow changes of a container's networks, and restore what it has removed.
 
-    ``endpoints``: those that can have the default route to ``gateway``, best first. Returns False if
-    ``set_up`` has not run in the container. Needs a new thread. Raises OSError, UserError and BpfUnavailable.
+    ``endpoints``: those that can have the default route to ``gateway``, best first. Returns False if there
+    is nothing to follow. Needs a new thread. Raises OSError, UserError, BpfUnavailable and NotRedirected.
     """
     with _entered(endpoints, gateway) as sandbox:
-        if not any(filters.attached(index, Direction.EGRESS) for index in sandbox.links()):
+        if any(filters.attached(index, Direction.EGRESS) for index in sandbox.links()):
+            sandbox.reconcile()
+            return True
+        if not sandbox.is_on_gwbridge():
             return False
-        sandbox.reconcile()
-        return True
+        sandbox.programs()  # raises if missing eBPF is the cause
+        raise NotRedirected("it was started under an earlier version of tulle, or while the daemon stopped")
 
 
 @contextmanager
@@ -121,6 +128,10 @@ class _Sandbox:
         """The endpoints whose interface is in the container, by its index."""
         veths = ((find_link(self._host, endpoint.veth), endpoint) for endpoint in self._endpoints)
         return {veth.peer: endpoint for veth, endpoint in veths if veth and veth.peer_namespace is not None}
+
+    def is_on_gwbridge(self) -> bool:
+        routes = self._routes()
+        return any(self._wanted(index, endpoint, routes) for index, endpoint in self.links().items())
 
     def wait_for_docker(self) -> bool:
         """Wait until all interfaces have routes, and there is a default route. False after a timeout."""

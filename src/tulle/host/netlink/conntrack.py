@@ -62,6 +62,12 @@ def forget_udp(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
     _forget(_ONLY_UDP, is_wrong)
 
 
+def forget_udp_from(source: IPv4Address) -> None:
+    """Delete the UDP flows that this address has begun. Blocking. Raises OSError."""
+    content = re.compile(re.escape(source.packed))
+    _forget(_ONLY_UDP, lambda flow: flow.source.address == source, [socket.AF_INET], content)
+
+
 def forget_unanswered(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
     """Delete some of the entries that have seen no reply. Blocking. Raises OSError."""
     _forget(_ONLY_UNANSWERED, lambda connection: not connection.is_answered and is_wrong(connection))

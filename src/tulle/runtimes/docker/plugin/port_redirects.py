@@ -4,6 +4,7 @@ Containers that an earlier version has connected stay as they are: their process
 and addresses already.
 """
 
+import asyncio
 import time
 from functools import partial
 from ipaddress import IPv4Address
@@ -14,6 +15,7 @@ from tulle.errors import UserError
 from tulle.host import failures
 from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.containers import naming, port_redirect
+from tulle.host.netlink.conntrack import forget_udp_from
 from tulle.host.threads import run_in_new_thread
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Container, Endpoint
 from tulle.problems import Code
@@ -52,9 +54,10 @@ class PortRedirects:
     def _endpoint_changed(self, change: Change) -> None:
         for endpoint in change.endpoints:
             self._request(endpoint)
-        if change.before is not None and change.after is None:
-            self._since.pop(change.before.veth, None)
+        if change.before is not None and change.after is None and change.before.veth in self._since:
+            del self._since[change.before.veth]
             self._joining.discard(change.before.veth)
+            self._rechecks.request(_release_host_ports, change.before.addresses[0].ip)
 
     def _container_changed(self, _before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         if after is not None:
@@ -84,16 +87,17 @@ class PortRedirects:
         try:
             is_set_up = await run_in_new_thread(partial(work, endpoints, self._gateway))
         except BpfUnavailable as error:
-            effect = (
-                f"the `ports` of the container at {endpoints[0].addresses[0].ip} forward to a second address"
-            )
-            remedy = "let its servers listen on 0.0.0.0, or use a kernel with eBPF"
-            failures.report("ports", Code.SETTING_UNAPPLIED, effect, error, remedy, of=endpoints[0].veth)
+            _report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
+            return None
+        except port_redirect.NotRedirected as error:
+            _report(endpoints[0], Code.SETTING_IGNORED, error, "restart it")
             return None
         except UserError as error:
             if not naming.means_gone(error):
                 raise
             return None
+        for veth in veths:
+            failures.cured("ports", of=veth)
         if not is_set_up:
             return 0.0 if is_joining else None
         self._joining -= veths
@@ -105,6 +109,18 @@ class PortRedirects:
         interfaces = container.interfaces if container is not None else ()
         priority = next((each.gw_priority for each in interfaces if each.veth == endpoint.veth), 0)
         return -priority, endpoint.network.name or "tulle", endpoint.veth
+
+
+async def _release_host_ports(address: IPv4Address) -> None:
+    """A masqueraded flow keeps its host port for as long as the remote end sends, so the next container with
+    that port would get nothing. Docker deletes only the flows of the address on docker_gwbridge."""
+    await asyncio.to_thread(forget_udp_from, address)
+
+
+def _report(endpoint: Endpoint, code: Code, cause: Exception, remedy: str) -> None:
+    effect = f"the `ports` of the container at {endpoint.addresses[0].ip} forward to a second address"
+    remedy = f"let its servers listen on 0.0.0.0, or {remedy}"
+    failures.report("ports", code, effect, cause, remedy, of=endpoint.veth)
 
 
 def _can_have_route(endpoint: Endpoint) -> bool:

@@ -59,6 +59,8 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             yield Unapplied(
                 f"the gw_priority of {container.shown}", reason, "use the label tulle.publish instead"
             )
+        if container.has_port_bindings and len(ours) == len(container.interfaces):
+            yield from _of_ports(container.shown, inventory.endpoints_of(container))
         isolated = {
             endpoint.veth for endpoint in inventory.endpoints_of(container) if endpoint.network.isolated
         }
@@ -72,6 +74,17 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             if not name.startswith(_DOCKER_PREFIX):
                 subject = _subject("driver option", name, container.shown)
                 yield _no_effect(subject, name, "connect the container again without it")
+
+
+def _of_ports(container: str, endpoints: Iterable[Endpoint]) -> Iterator[Unapplied]:
+    """Docker publishes ports through docker_gwbridge, but connects only containers without a gateway."""
+    for endpoint in endpoints:
+        if (network := endpoint.network).gateway and not network.internal:
+            yield Unapplied(
+                f"the setting `ports` of {container}",
+                f"has no effect, because the network {network.name} has the gateway {network.gateway}",
+                "create the network again without `gateway`, or connect the container to a bridge too",
+            )
 
 
 def of_ip_ranges(dynamic: Iterable[Endpoint], inventory: Inventory) -> Iterator[Unapplied]:
