@@ -62,10 +62,12 @@ def rules(
     awaits_routing = marks.give(marks.PACKET, marks.AWAITS_ROUTING)
     to_outside = match(field("ip", "daddr"), f"@{ROUTED}", "!=")
     leaving = match(meta("oifname"), gateway.bridge, "!=")
+    unpublished = [marks.has(where, marks.PUBLISHED, "!=") for where in (marks.CONNECTION, marks.PACKET)]
     found: list[Rule] = [
         # For speed, both chains first accept the packets of external clients' connections.
         ("translated", "external clients", [external, begun, published, TRANSLATED, awaits_routing, ACCEPT]),
         ("translated", "answers", [arriving, reply, away, to_outside, ACCEPT]),
+        ("translated", "ports of other bridges", [external, *unpublished, to_outside, ACCEPT]),
         ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
         ("forward", "replies to external clients", [arriving, reply, published, leaving, ACCEPT]),
         *_clients_in_container_networks(gateway),
