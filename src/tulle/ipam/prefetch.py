@@ -107,8 +107,8 @@ class Prefetch:
             wanted = self._rng.choice([piece for piece in pieces if piece.size == largest])
             self._space_requests.request(wanted, self._owned.ring, now)
 
-    def request_share(self, now: Instant, min_free: int = MIN_SPARE) -> None:
-        """Ask a peer that has at least ``min_free`` addresses of the reserve.
+    def request_share(self, now: Instant, min_free: int = MIN_SPARE) -> bool:
+        """Ask a peer that has at least ``min_free`` addresses of the reserve. False if there is none.
 
         A peer gives its largest block, but at most half of what it has in the requested range. So a request
         for a small span would halve it, until no host has a block that is large enough for a small network.
@@ -126,6 +126,7 @@ class Prefetch:
             most = max(free[span.peer] for span in spans)
             donor = self._rng.choice([span.peer for span in spans if free[span.peer] == most])
             requests.send(donor, self.subnet, now)
+        return bool(spans)
 
     @property
     def max_delay(self) -> float:

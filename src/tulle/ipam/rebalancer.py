@@ -33,6 +33,8 @@ class Rebalancer:
         self._owned, self._space_requests, self._reserve, self._rng = owned, space_requests, reserve, rng
         self._ring, self._reachable = owned.ring, frozenset[PeerName]()
         self._check_at = self._request_at = math.inf
+        self._retry_delay = CHECK_DELAY
+        """From a request to the next check: a lost request changes nothing that would cause a check."""
 
     @property
     def due(self) -> float:
@@ -44,6 +46,7 @@ class Rebalancer:
         if ring is not self._ring or reachable is not self._reachable:
             self._ring, self._reachable = ring, reachable
             self._check_at = min(self._check_at, now.mono + CHECK_DELAY)
+            self._retry_delay = CHECK_DELAY
 
     def tick(self, now: Instant) -> None:
         if now.mono < self.due:
@@ -54,7 +57,9 @@ class Rebalancer:
             self._request_at = math.inf
         elif now.mono >= self._request_at:
             self._request_at = math.inf
-            self._reserve.request_share(now, min_free=self._reserve.fair_share + 1)
+            if self._reserve.request_share(now, min_free=self._reserve.fair_share + 1):
+                self._check_at = now.mono + self._retry_delay
+                self._retry_delay = min(2 * self._retry_delay, REQUEST_DELAY)
         else:
             delay = URGENT_REQUEST_DELAY if free < URGENT * share else REQUEST_DELAY
             delay = (delay + self._reserve.max_delay) * self._rng.uniform(0.25, 1)

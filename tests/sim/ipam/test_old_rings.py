@@ -53,6 +53,17 @@ def test_shares_recover_when_the_largest_owner_is_back_and_then_stay() -> None:
     assert len(cluster.sent) == sent
 
 
+def test_lost_requests_are_repeated_less_and_less_often() -> None:
+    cluster = uneven_cluster()
+    sent = len(cluster.sent)
+    for _ in range(360):
+        cluster.advance(10)
+        cluster.queue.clear()
+    assert len(cluster.sent) - sent <= 10 * len(OTHERS)
+    cluster.run(1900, 2)
+    assert min(own_addresses(cluster)) >= 1
+
+
 def test_a_requested_block_can_span_several_arcs() -> None:
     cluster = uneven_cluster()
     assert cluster[2].ipam.request_block(RESERVE, 2 * CRUMB, cluster.now)
