@@ -123,19 +123,67 @@ async def test_status_says_why_a_host_declines_and_whether_the_container_is_cut_
     assert "without eBPF it cannot be cut off" in text
 
 
-@pytest.mark.parametrize("obstacle", ["", "absent host", "refusal", "still running"])
+class JobHost(Creator):
+    """All hosts are connected, and stopped containers have had the addresses from 1 to ``count``."""
+
+    def __init__(self, count: int) -> None:
+        super().__init__()
+        self.members.remove(DEAD)
+        self.core.containers.endpoints.with_address.return_value = []
+        holders = (
+            msgspec.structs.replace(APP, address=number, sequence=number) for number in range(1, count + 1)
+        )
+        self.disk = {holder.key: msgspec.json.encode(holder) for holder in holders}
+        self.load()
+
+    def load(self) -> None:
+        self.former = self.feature._docker.plugin.former_addresses = FormerAddresses(
+            Mock(),
+            self.core.containers.endpoints,
+            [Record(KIND, key, value) for key, value in self.disk.items()],
+            lambda save: self.disk.update({save.key: save.value}),
+            lambda: [self.endpoint.network],
+        )
+
+
+@pytest.mark.parametrize(
+    "obstacle", ["", "absent host", "refusal", "still running", "still named", "ran meanwhile", "ran since"]
+)
 async def test_an_old_holder_causes_no_quarantine_once_all_hosts_have_confirmed(obstacle: str) -> None:
-    creator = Creator()
-    endpoints = creator.core.containers.endpoints
-    holders = (msgspec.structs.replace(APP, address=number, sequence=number) for number in range(1, 100))
-    records = [Record(KIND, holder.key, msgspec.json.encode(holder)) for holder in holders]
-    former = FormerAddresses(Mock(), endpoints, records, Mock(), lambda: [creator.endpoint.network])
-    creator.feature._docker.plugin.former_addresses = former
-    if obstacle != "absent host":
-        creator.members.remove(DEAD)
-    if obstacle != "still running":
-        endpoints.with_address.return_value = []
-    if obstacle == "refusal":
-        creator.core.rpc.call.side_effect = UserError("it still has the DNS name app")
-    await creator.feature._confirm_in_advance()
-    assert bool(former.displaced_by(creator.endpoint)) == bool(obstacle)
+    host = JobHost(100)
+    match obstacle:
+        case "absent host":
+            host.members.add(DEAD)
+        case "refusal":
+            host.core.rpc.call.side_effect = UserError("it still has the DNS name app")
+        case "still running":
+            host.core.containers.endpoints.with_address.return_value = [host.endpoint]
+        case "still named":
+            host.node.names.directory.at.return_value = [Mock(origin=ME, hostname="app")]
+        case "ran meanwhile":
+            host.core.rpc.call.side_effect = lambda *_: host.reuse_address()
+    await host.feature._confirm_in_advance()
+    if obstacle == "ran since":
+        host.reuse_address()
+    assert bool(host.former.displaced_by(host.endpoint)) == bool(obstacle)
+
+
+async def test_a_new_daemon_trusts_no_earlier_confirmation() -> None:
+    """The holder may have run again under version 0.10, which leaves its record unchanged."""
+    host = JobHost(100)
+    await host.feature._confirm_in_advance()
+    host.load()
+    assert host.former.displaced_by(host.endpoint)
+
+
+async def test_one_quarantine_spares_the_next_jobs_on_a_small_network() -> None:
+    host = JobHost(5)
+    check = host.feature._in_advance = Mock()
+    host.reuse_address()
+    check.request.assert_called_once()
+    await host.feature._confirm_in_advance()
+    for address in range(2, 6):
+        host.endpoint.addresses = [IPv4Interface(address)]
+        host.reuse_address()
+    assert [reuse.former.address for reuse in host.feature._reused] == [1]
+    check.request.assert_called_once()

@@ -55,6 +55,10 @@ class Confirmation:
             if not (is_older and error.kind is Kind.REFUSED):
                 raise
 
+    def has_names(self, address: int) -> bool:
+        """Whether this host still has names for an address. No confirmation covers these names."""
+        return bool(self._names(self._node.hosts.me, address))
+
     async def _respond(self, body: object) -> None:
         request = msgspec.convert(body, Request)
 

@@ -35,7 +35,9 @@ START_WAIT, _PAUSE = 2.0, 0.01
 REPORT_DELAY = 5.0
 """Seconds after which a quarantine is a problem in ``status``."""
 ADVANCE_BATCH = 64
-"""After so many containers have stopped, the hosts confirm in advance for all but as many latest holders."""
+"""The hosts confirm for all stopped containers after so many have stopped, and when a quarantine begins."""
+ADVANCE_DELAY = 0.5
+"""Seconds until they are asked, so that the requests of a starting container come first."""
 _MAX_SHOWN = 5
 
 
@@ -54,7 +56,9 @@ class Quarantine(Feature):
         """The connected hosts that have failed to confirm, with the reasons. No container waits for them."""
         self._since: dict[str, float] = {}
         """When the quarantine at each host-side veth began, unless that was under a previous daemon."""
-        self._in_advance = Check("the list of former containers", self._confirm_in_advance)
+        self._in_advance = Check(
+            "the list of former containers", self._confirm_in_advance, debounce=ADVANCE_DELAY
+        )
         self._stops = 0
         core.kernel.veths.wait_quarantine = self._before_start
         core.runner.subscribe(HostsChanged, lambda _: self._changed())
@@ -79,6 +83,7 @@ class Quarantine(Feature):
         elif change.before is None and endpoint.engine.moves_interface and former is not None:
             if (holder := former.displaced_by(endpoint)) is not None:
                 self._reused.begin(holder)
+                self._in_advance.request()
             self._since[endpoint.veth] = time.monotonic()
         self._changed()
 
@@ -178,16 +183,16 @@ class Quarantine(Feature):
         is_learning = self._node.names is not None and self._node.names.is_learning
         if former is None or is_learning or not hosts <= self._node.hosts.connected():
             return
-        holders = set(former.unconfirmed(ADVANCE_BATCH))
+        stopped = former.begin_confirmation()
+        holders = [holder for holder in stopped if not self._confirmation.has_names(holder.address)]
         try:
             for host in sorted(hosts) if holders else ():
                 await self._confirmation.ask(host, {holder.address for holder in holders})
         except UserError as error:
             log.debug("former containers stay unconfirmed until the next batch: %s", error)
             return
-        for holder in holders.intersection(former.unconfirmed(ADVANCE_BATCH)):  # unless they have run again
+        for holder in holders:
             former.mark_dropped(holder)
-        self._core.runner.pump()
 
     def _write(self) -> None:
         """Raises OSError."""

@@ -32,8 +32,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The last container with an address. ``service``: see ``_service``; "" outside of Compose.
 
     ``has_other_names``: it has aliases or a host name. ``published``: the entries of its ``tulle.publish``.
-    ``sequence``: greater for later holders. ``is_dropped``: it has stopped, and all hosts have confirmed that
-    they have dropped its names.
+    ``sequence``: greater for later holders.
     """
 
     address: int
@@ -44,7 +43,6 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_other_names: bool = False
     published: frozenset[str] = frozenset()
     sequence: int = 0
-    is_dropped: bool = False
 
     @property
     def key(self) -> str:
@@ -93,6 +91,9 @@ class FormerAddresses:
         self._sequence = count(max((holder.sequence for holder in stored), default=0) + 1)
         self._for_successors: set[str] = set()
         """The keys of the addresses that successors have got, until their endpoints exist."""
+        self._is_dropped: dict[str, bool] = {}
+        """For addresses unused since ``begin_confirmation``: whether all hosts have dropped their names.
+        It is not stored, because a holder can run again under a version that would not reset it."""
         inventory.listeners.append(self._container_changed)
 
     def holders(self, network: Network, subnet: IPv4Network) -> list[Holder]:
@@ -113,25 +114,29 @@ class FormerAddresses:
     def displaced_by(self, endpoint: Endpoint) -> Holder | None:
         """The last holder of a new endpoint's address, unless no host can mistake the endpoint for it."""
         key = _key(endpoint.network.id, endpoint.addresses[0].ip)
+        is_dropped = self._is_dropped.pop(key, False)
         if key in self._for_successors:
             self._for_successors.remove(key)
             return None
-        holder = self._holders.get(key)
-        return None if holder is None or holder.is_dropped else holder
+        return None if is_dropped else self._holders.get(key)
 
-    def unconfirmed(self, skip: int) -> list[Holder]:
-        """The stopped holders that other hosts may still know, oldest first, except the latest ``skip``."""
+    def begin_confirmation(self) -> list[Holder]:
+        """The stopped holders that other hosts may still know."""
         networks = self._network_ids()
-        return [
-            holder
-            for holder in list(self._holders.values())[:-skip]
-            if not holder.is_dropped
+        stopped = {
+            key: holder
+            for key, holder in self._holders.items()
+            if not self._is_dropped.get(key)
             and holder.network_id in networks
             and not self._endpoints.with_address(IPv4Address(holder.address))
-        ]
+        }
+        self._is_dropped |= dict.fromkeys(stopped, False)
+        return list(stopped.values())
 
     def mark_dropped(self, holder: Holder) -> None:
-        self._save(msgspec.structs.replace(holder, is_dropped=True))
+        """All hosts have confirmed. That is void if the address was used since ``begin_confirmation``."""
+        if holder.key in self._is_dropped:
+            self._is_dropped[holder.key] = True
 
     def remembers(self, holder: Holder) -> bool:
         """Whether its address still has a last holder, this or a later one."""
@@ -166,6 +171,7 @@ class FormerAddresses:
             self._put(holder)
 
     def _put(self, holder: Holder) -> None:
+        self._is_dropped.pop(holder.key, None)
         known = self._holders.pop(holder.key, None)
         if known is None or msgspec.structs.replace(known, sequence=0) != holder:
             self._renew(holder)
@@ -194,13 +200,12 @@ class FormerAddresses:
         return {SHARED.id, *(network.id for network in self._networks())}
 
     def _renew(self, holder: Holder) -> None:
-        self._save(msgspec.structs.replace(holder, sequence=next(self._sequence)))
-
-    def _save(self, holder: Holder) -> None:
+        holder = msgspec.structs.replace(holder, sequence=next(self._sequence))
         self._holders[holder.key] = holder
         self._keep(Save(KIND, holder.key, msgspec.json.encode(holder)))
 
     def _remove(self, key: str) -> None:
+        self._is_dropped.pop(key, None)
         if self._holders.pop(key, None) is not None:
             self._keep(Save(KIND, key, None))
 
