@@ -156,5 +156,15 @@ def test_names() -> None:
     assert (made.domain, made.upstream) == ("tulle.internal.", ["9.9.9.9"])
 
 
+def test_removed_names_are_listed_only_on_request() -> None:
+    world = World()
+    names = world.add(1).names
+    names.add("c1", "job", IPv4Address("10.40.0.1"), world.now)
+    names.container_gone("c1", world.now)
+    assert dns_report(names, "", 1, []).entries == []
+    (entry,) = dns_report(names, "", 1, [], with_tombstones=True).entries
+    assert entry.tombstone
+
+
 def test_moments_are_in_utc() -> None:
     assert timestamp(0.9) == "1970-01-01T00:00:00Z"

@@ -144,8 +144,10 @@ def dns_report(
     ttl: int,
     upstream: Sequence[str],
     upstream_reason: str = "",
+    with_tombstones: bool = False,
 ) -> DnsReport:
     """DNS server and names."""
+    entries = [entry for entry in names.entries() if with_tombstones or entry.live]
     return DnsReport(
         domain=names.domain,
         upstream=list(upstream),
@@ -161,7 +163,7 @@ def dns_report(
                 version=entry.version,
                 tombstone=entry.tombstone,
             )
-            for entry in (*names.entries(), *names.absent.entries())
+            for entry in (*entries, *names.absent.entries())
         ],
         failed_hosts=sorted(map(format_name, names.directory.failed)),
         drained_hosts=sorted(map(format_name, names.directory.drained)),
