@@ -1,4 +1,7 @@
-"""The daemon's CPU time with full tables, against a new host. ``make test-age`` fails above ``MAX_RATIO``."""
+"""The daemon's CPU time with full tables, against a new host. ``make test-age`` fails above ``MAX_RATIO``.
+
+Of the census's bounded tables, it leaves out former pods and empty notes, which a daemon does not store.
+"""
 
 import socket
 import sys
@@ -10,15 +13,23 @@ from statistics import median
 
 import msgspec
 
+from census.counting import open_ids
 from lab import Host, Lab, wait_until
 from lab.engines import Engine, engines
 from tulle.events import Save
+from tulle.host.bpf.map import RawMap
+from tulle.host.maps.connections import TRACKED
+from tulle.host.maps.policy import REFUSALS
 from tulle.host.store import Store
 from tulle.host.userspace.switch import MAX_MACS
+from tulle.host.vxlan.programs import maps_of_programs
 from tulle.instant import Instant
 from tulle.ipam.released import MAX_RELEASED
 from tulle.ipam.stored_addresses import RELEASED, released_record
 from tulle.mesh.peername import PeerName
+from tulle.names import stored_names
+from tulle.names.entry import Entry, Key
+from tulle.names.tombstones import KEPT_FOR
 from tulle.networks.channel import MAX_REMOVED, NetworkChannel
 from tulle.networks.mac_address import SHARED_PREFIX
 from tulle.networks.network import SHARED, Network
@@ -26,6 +37,9 @@ from tulle.networks.stored_networks import network_record
 from tulle.runtimes.docker.plugin.former_addresses import KIND, MAX_REMEMBERED, Holder
 
 MAX_RATIO = 2.0
+REMOVED_NAMES = int(KEPT_FOR)
+"""Their tombstones expire, so the rate is the bound: one name a second."""
+_FLOW_MAPS = TRACKED, "exchanges", REFUSALS.name, "ipv6_users"
 _EXPERIMENTAL_ETHERTYPE = b"\x88\xb5"
 
 
@@ -40,7 +54,8 @@ def run() -> dict[str, tuple[float, float]]:
             engine.run(f"web{number}", options=["--network", "tulle"])
         host.stop()
         new = _measure(engine)
-        _fill_maps(host)
+        _fill_macs(host)
+        _fill_flows(host)
         host.stop()
         store = Store(host.state / "tulle.db")
         store.commit(_full_records())
@@ -83,13 +98,23 @@ def _is_ready(host: Host) -> bool:
         return False
 
 
-def _fill_maps(host: Host) -> None:
+def _fill_macs(host: Host) -> None:
     """A broadcast from each address fills the MAC table and the pair counters."""
     with host.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
         host.inside(lambda: raw.bind(("tulle", 0)))
         for number in range(MAX_MACS):
             raw.send(b"\xff" * 6 + SHARED_PREFIX + number.to_bytes(4) + _EXPERIMENTAL_ETHERTYPE + bytes(46))
     assert len(host.report()["Router"]["MACs"]) > 0.9 * MAX_MACS
+
+
+def _fill_flows(host: Host) -> None:
+    assert host.process is not None
+    with maps_of_programs(open_ids(host, host.process.pid, "prog_id")) as maps:
+        for name in _FLOW_MAPS:
+            table, shape = RawMap(maps[name].fd), maps[name].shape
+            used = sum(1 for _ in table.raw_items(shape.key_size, shape.value_size))
+            for number in range(shape.max_entries - used):
+                table.set_raw(number.to_bytes(shape.key_size, "little"), bytes(shape.value_size))
 
 
 def _full_records() -> Iterator[Save]:
@@ -104,6 +129,9 @@ def _full_records() -> Iterator[Save]:
             name=f"job{number}",
         )
         yield Save(KIND, holder.key, msgspec.json.encode(holder))
+    for number in range(REMOVED_NAMES):
+        key = Key(f"job{number}.tulle.internal.", PeerName(1), f"{number:064x}", int(first + number))
+        yield stored_names.save(Entry(key, version=1, tombstone=1))
     for number in range(MAX_REMOVED):
         networks.remove(networks.create(Network(name=f"ci{number}", subnet="172.30.0.0/24"), now), now)
     for ident, entry in networks.collect().items():

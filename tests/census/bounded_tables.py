@@ -13,7 +13,7 @@ BOUNDED = {
         "names.tombstones.Tombstones._spreading",
         "records name",
     ),
-    "32,768 network tombstones and 16,384 empty notes (networks/channel.py, host_advertisements.py)": (
+    "8,192 network tombstones and 16,384 empty notes (networks/channel.py, host_advertisements.py)": (
         "mesh.gossip.removed_records.RemovedRecords._known",
         "networks.host_advertisements.AdvertisementKey",
         "records network",

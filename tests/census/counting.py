@@ -42,18 +42,20 @@ def count_everything(host: Host) -> Counter[str]:
     return counts + _map_entries(host, pid)
 
 
+def open_ids(host: Host, pid: int, field: str) -> set[int]:
+    """The IDs of the eBPF objects that a process has open. ``field``: "map_id" or "prog_id"."""
+    lines = host.run("grep", "-rhs", f"^{field}:", f"/proc/{pid}/fdinfo", check=False).stdout
+    return set(map(int, lines.split()[1::2]))
+
+
 def _map_entries(host: Host, pid: int) -> Counter[str]:
     """The maps that the daemon has open, and the maps of its programs."""
 
     def bpftool(*words: object) -> Any:
         return json.loads(host.run("bpftool", "--json", *map(str, words)).stdout)
 
-    def open_ids(field: str) -> set[int]:
-        lines = host.run("grep", "-rhs", f"^{field}:", f"/proc/{pid}/fdinfo", check=False).stdout
-        return set(map(int, lines.split()[1::2]))
-
-    maps = open_ids("map_id")
-    for program in open_ids("prog_id"):
+    maps = open_ids(host, pid, "map_id")
+    for program in open_ids(host, pid, "prog_id"):
         maps.update(bpftool("prog", "show", "id", program).get("map_ids", ()))
     counts: Counter[str] = Counter()
     for shown in (bpftool("map", "show", "id", ident) for ident in maps):
