@@ -201,10 +201,13 @@ class Resolver:
     def _could_exist(self, name: bytes) -> bool:
         return name in self._nameserver.expected or (self.names is not None and self.names.could_exist(name))
 
+    def _is_awaited(self, name: bytes) -> bool:
+        return self.names is not None and self.names.is_awaited(name, self._nameserver.expected)
+
     def _is_from_search_list(self, name: bytes) -> bool:
         """Whether this looks like ``example.org`` with our domain appended: no known name ends like it."""
         endings = parents(name, self._domain)
-        if not endings or self._could_exist(name):
+        if not endings or self._could_exist(name) or self._is_awaited(name):
             return False
         return not self._nameserver.may_arrive(endings[-1]) and not self._directory.is_parent(endings[-1])
 
@@ -275,6 +278,8 @@ class Resolver:
         if self.names is not None and self.names.is_reserved(full) and not self.names.addresses(full):
             # Docker's resolver would answer with the other project's container.
             return Verdict.WAIT if self._nameserver.is_learning else self._replies.nxdomain(question, False)
+        if question.rtype in (A, AAAA, MX) and self._is_awaited(full):
+            return Verdict.WAIT  # other servers would deny it, or answer with a namesake
         if len(name) == name[0] + 2:
             return self._find_own(question, full, limit) or self._find_unknown_label(question)
         if question.rtype in (A, AAAA, MX) and self.names is not None and self.names.precedes_others(full):

@@ -228,6 +228,20 @@ class VisibleNames:
         domains = (*self._zone_domains, *self._other_domains)
         return is_tasks(name) or name in self._links or any(is_inside(name, domain) for domain in domains)
 
+    def is_awaited(self, name: bytes, expected: Set[bytes]) -> bool:
+        """Whether a name has no address yet, but takes precedence over other DNS servers as soon as the
+        ``expected`` registered names arrive."""
+        if not expected or self.addresses(name):
+            return False
+        service = name if self._has_one_label(name) else name.removeprefix(_TASKS)
+        return any(
+            (self.view.shared and self._has_one_label(registered))
+            or any(is_inside(registered, domain) for domain in self._zone_domains)
+            for target in (name, service, *self._links.get(name, ()))
+            for registered, _ in self._candidates(target)
+            if registered in expected
+        )
+
     def is_fallback(self, name: bytes, may_arrive: Callable[[bytes], bool]) -> bool:
         """Whether a container that is still unknown would take precedence for a name: the target of a link,
         or a service of the client's project whose registered name ``may_arrive``."""

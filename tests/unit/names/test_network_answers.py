@@ -8,12 +8,13 @@ import dns.flags
 import dns.message
 import dns.rcode
 import dns.reversename
+import pytest
 
 from names.builders import OTHER, Disk, entry, nameserver, write
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names import weave
-from tulle.names.nameserver import SYNC_TIMEOUT, Nameserver
+from tulle.names.nameserver import LEARNING, SYNC_TIMEOUT, Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.names.resolver import Verdict
 from tulle.names.visible import View, Zone
@@ -237,7 +238,9 @@ def test_the_network_of_the_own_project_comes_first_even_if_its_container_is_not
     assert (ask(made, IN_SHOP, "proxy"), ask(made, IN_SHOP, "mail")) == ({"10.2.0.2"}, {"10.32.0.3"})
 
 
-def restarted(view: View, remote: list[str], *local: str) -> tuple[Nameserver, NetworkAnswers]:
+def restarted(
+    view: View, remote: list[str], *local: str, first: bool = False
+) -> tuple[Nameserver, NetworkAnswers]:
     """After a power cut. The host with the ``remote`` names is still off."""
     before, disk = nameserver(), Disk()
     for name, address in map(str.split, local):
@@ -250,7 +253,7 @@ def restarted(view: View, remote: list[str], *local: str) -> tuple[Nameserver, N
     server = nameserver(restored=disk.records())
     server.learn(NOW)
     server.tick(NOW)
-    made = NetworkAnswers(server, 1, Random(1))
+    made = NetworkAnswers(server, 1, Random(1), first)
     made.set_views([SHOP, BLOG], {IN_SHOP: view})
     return server, made
 
@@ -288,6 +291,31 @@ def test_a_local_name_waits_only_if_the_own_project_had_it_on_an_absent_host() -
     time_out_sync(server)
     assert [waits(made, name) for name in ("site", "db", "tasks.db")] == [False, True, True]
     assert ask(made, IN_SHOP, "site") == {"10.32.0.1"}
+
+
+REMOTE = ["db.shop 10.1.0.1", "api.example.org.shop 10.1.0.1", "far 10.32.0.7", "example.com 10.32.0.7"]
+
+
+@pytest.mark.parametrize(
+    "name", ["db", "db.shop", "tasks.db", "link", "far", "api.example.org", "api.example.org.tulle.internal"]
+)
+def test_a_stored_name_is_neither_forwarded_nor_denied_while_learning(name: str) -> None:
+    """Docker's resolver fails on an internal network, and may know a namesake on a bridge or outside."""
+    server, made = restarted(View(ON_SHOP, links=(("link", "db"),)), REMOTE, first=True)
+    time_out_sync(server)
+    assert waits(made, name)
+    server.tick(NOW.later(LEARNING))
+    assert not waits(made, name)
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_stored_names_delay_neither_local_replicas_nor_external_names(shared: bool) -> None:
+    remote = [*REMOTE, "cache.blog 10.2.0.1"]
+    _, made = restarted(View(ON_SHOP, shared), remote, "db.shop 10.1.0.2", first=True)
+    assert ask(made, IN_SHOP, "db") == {"10.1.0.2"}
+    for name in ("example.org", "example.com", "shop", "cache", "cache.blog"):
+        assert not waits(made, name), name
+    assert waits(made, "far") == shared
 
 
 def test_an_external_name_does_not_wait_in_the_search_list() -> None:
