@@ -17,6 +17,8 @@ from tulle.mesh.peer_addresses import Address
 from tulle.mesh.peername import PeerName
 
 _MAX_PEERS = 4096
+_STALL = 1.0
+"""Seconds by which a running daemon does not miss a deadline."""
 
 
 class Outage(msgspec.Struct):
@@ -139,9 +141,11 @@ class Outages:
         )
 
     def allow_for_stall(self, silent: Container[ShortId], now: float) -> None:
-        """If a host's time is over although it has missed no echoes, this daemon was not running."""
+        """If a host's time is over although it has missed no echoes, or has been over for a while, this
+        daemon was not running. The kernel may be using the path, so the host gets time to reply."""
         for short_id, host in self.known.items():
-            if host.answers and short_id not in silent and now >= host.heard + SILENCE:
+            overdue = now - (host.heard + SILENCE)
+            if overdue >= _STALL or (overdue >= 0 and host.answers and short_id not in silent):
                 host.heard, host.answers = now - RESTART, False
 
     def expire(self, now: float) -> bool:

@@ -287,6 +287,13 @@ def test_a_kernel_path_is_not_given_up_for_a_stale_route(failures: str, transpor
     assert Walk(list(machines.values())).arrives(machines[2], machines[3])
 
 
+@pytest.mark.parametrize("transport", [{}, WIREGUARD], ids=["fastdp", "wireguard"])
+def test_a_path_that_returns_during_a_long_hang_is_kept(transport: Any) -> None:
+    cluster = Cluster(2, **transport)
+    cluster.play(Traffic(1, 2), 8, Partition(((1,),)), 7, Stall(2, 90), 30, Heal(), 70)
+    assert cluster.path(2, 1) == [2, 1]
+
+
 def test_a_stalled_daemon_that_relays_nothing_keeps_its_routes() -> None:
     cluster = Cluster(4)
     cluster.play(Stall(1, 7), Crash(4, power=True), 6)
