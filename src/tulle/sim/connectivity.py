@@ -51,6 +51,10 @@ class Connectivity:
         """Whether a link between these hosts counts."""
         return self._counts_from.get(pair, math.inf) <= self._world.clock.mono
 
+    def with_early_neighbours(self, hosts: frozenset[int]) -> frozenset[int]:
+        """Adds the hosts to which they may have found a link before it counts."""
+        return hosts.union(*(pair for pair in self._counts_from if not hosts.isdisjoint(pair)))
+
     def update(self) -> None:
         world, now = self._world, self._world.clock.mono
         running = {

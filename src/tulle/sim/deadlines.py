@@ -42,7 +42,8 @@ class Deadlines:
             return self._has_passed(max(since, self._connectivity.pair_changed_at[pair]), limit, pair, ())
         component = self._connectivity.component[first]
         changed_at = max(self._connectivity.host_changed_at[host] for host in component)
-        return self._has_passed(max(since, changed_at), limit, pair, component)
+        relays = self._connectivity.with_early_neighbours(component)
+        return self._has_passed(max(since, changed_at), limit, pair, relays)
 
     def _has_passed(self, since: float, limit: float, ends: Pair, relays: Collection[int]) -> bool:
         for host, restarted_at in self._world.silently_restarted_at.items():
