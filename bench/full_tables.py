@@ -3,6 +3,7 @@
 Of the census's bounded tables, it leaves out former pods and empty notes, which a daemon does not store.
 """
 
+import errno
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -112,9 +113,12 @@ def _fill_flows(host: Host) -> None:
     with maps_of_programs(open_ids(host, host.process.pid, "prog_id")) as maps:
         for name in _FLOW_MAPS:
             table, shape = RawMap(maps[name].fd), maps[name].shape
-            used = sum(1 for _ in table.raw_items(shape.key_size, shape.value_size))
-            for number in range(shape.max_entries - used):
-                table.set_raw(number.to_bytes(shape.key_size, "little"), bytes(shape.value_size))
+            try:
+                for number in range(shape.max_entries):
+                    table.set_raw(number.to_bytes(shape.key_size, "little"), bytes(shape.value_size))
+            except OSError as error:
+                if error.errno != errno.E2BIG:  # real flows have the remaining entries
+                    raise
 
 
 def _full_records() -> Iterator[Save]:
