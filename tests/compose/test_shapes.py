@@ -22,5 +22,5 @@ def comparison() -> Generator[Comparison]:
 def test_it_behaves_as_on_a_bridge(comparison: Comparison, name: str) -> None:
     differences = comparison.differences(name, reduce(load(SHAPES / f"{name}.yaml")))
     if name == "host-mode":  # a host reaches only its own containers on an isolated network
-        del differences["two hosts"]
+        assert "has network_mode: host" in "".join(differences.pop("two hosts"))
     assert not any(differences.values()), differences

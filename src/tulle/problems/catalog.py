@@ -62,6 +62,11 @@ class Code(Enum):
         "A network has an option for Docker's bridge device, or a container's `ports` still use `eth1`.",
         "None, unless firewall rules refer to that device. Restart such a container when convenient.",
     )
+    HOST_NETWORK_LIMITED = (
+        Severity.INFO,
+        "A service with `network_mode: host` cannot reach its project's isolated networks on other hosts.",
+        "If it needs those containers, run them on its host, or publish their ports.",
+    )
     HOST_DRAINED = (
         Severity.INFO,
         "A host is drained: other backends and egress gateways get the new connections.",

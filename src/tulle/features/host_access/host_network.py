@@ -1,0 +1,27 @@
+"""Reports Compose services in the host's network whose project is split over several hosts."""
+
+from collections.abc import Iterator
+
+from tulle.core.containers.inventory import Inventory
+from tulle.names.short_names import some_of
+from tulle.node.node import Node
+from tulle.problems import Code, Problem
+
+_HOST_NETWORK = "host"
+
+
+def split_projects(inventory: Inventory, node: Node) -> Iterator[Problem]:
+    """This is no warning, because many such services never connect to the others by address."""
+    if node.networks is None:
+        return
+    for container in inventory.active():
+        if _HOST_NETWORK not in container.networks or not (project := container.labels.project):
+            continue
+        advertised = node.networks.hosts.project_words(project)
+        if hosts := sorted(node.hosts[peer].display_name for peer, words in advertised.items() if words):
+            yield Problem(
+                Code.HOST_NETWORK_LIMITED,
+                f"{container.shown} has network_mode: host, so it cannot reach the containers that its"
+                f" project has on isolated networks of {some_of(hosts)}",
+                "if it needs them, run them on this host, or publish their ports with tulle.publish",
+            )
