@@ -36,6 +36,7 @@ async def test_the_busiest_container_loses_its_queries(
 ) -> None:
     """The other server's socket must not overflow, so held queries are paced, and never sent again."""
     monkeypatch.setattr(upstream, "NEXT_AFTER", NEVER)
+    monkeypatch.setattr(fair_queue, "ABANDONED_AFTER", NEVER)
     raise_file_limit()
     port = free_port()
     async with (
@@ -110,3 +111,19 @@ async def test_containers_take_turns() -> None:
         queue.add(client, b"", lambda _: None, lambda client=client: forward(client))
     await until(lambda: len(order) == 52)
     assert {"quiet", "other"} <= set(order[:3])
+
+
+async def test_an_abandoned_query_makes_room_for_the_same_container(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a start, queries for the names of an absent host wait much longer than their clients."""
+    clock = Mock(return_value=0.0)
+    monkeypatch.setattr(fair_queue, "time", Mock(monotonic=clock))
+    monkeypatch.setattr(fair_queue, "MAX_PENDING", 1)
+    queue, send, forward = FairQueue(), Mock(), AsyncMock()
+    queue.add("web", query("db."), send, lambda: asyncio.sleep(NEVER))
+    await asyncio.sleep(0)
+    assert queue.add("web", query("example.org."), Mock(), forward) is not None
+    clock.return_value = 6.0
+    assert queue.add("web", query("example.org."), Mock(), forward) is None
+    await until(lambda: queue.is_idle)
+    forward.assert_awaited_once()
+    assert dns.message.from_wire(send.call_args.args[0]).rcode() == dns.rcode.SERVFAIL

@@ -24,6 +24,8 @@ MAX_PENDING = 1024
 """Each pending query has a socket, so the limit is lower if this process may open few files."""
 REMEMBERED_FOR = 60.0
 """Seconds for which ``refusals`` reports a container after its last refused query."""
+ABANDONED_AFTER = 5.0
+"""Seconds after which clients repeat a query or give up. A new daemon holds some queries much longer."""
 
 _STARTS = 4
 """Queries to start before the event loop looks for other events."""
@@ -33,6 +35,7 @@ class _Query(msgspec.Struct, eq=False):
     query: bytes
     send: Send
     forward: Callable[[], Coroutine[Any, Any, None]]
+    since: float
     task: "asyncio.Task[None] | None" = None
 
 
@@ -63,7 +66,7 @@ class FairQueue:
         """
         if self._count >= self._limit and not self._make_room(client):
             return self._refuse(client, query)
-        pending = _Query(query, send, forward)
+        pending = _Query(query, send, forward, time.monotonic())
         self._pending.setdefault(client, {})[pending] = None
         self._count += 1
         if not self._waiting:
@@ -91,11 +94,15 @@ class FairQueue:
         await self._tasks.stop()
 
     def _make_room(self, client: str) -> bool:
-        """Refuse the oldest query of the client with the most. Returns False if that is ``client``."""
-        own = len(self._pending.get(client, ()))
-        if own * len(self._pending) >= self._count:  # at least an equal share
+        """Refuse the oldest query of the client with the most. Returns False if that is ``client``,
+        unless it has abandoned its oldest query."""
+        own = self._pending.get(client, {})
+        if len(own) * len(self._pending) < self._count:  # less than an equal share
+            busiest = max(self._pending, key=lambda waiting_client: len(self._pending[waiting_client]))
+        elif time.monotonic() - next(iter(own)).since > ABANDONED_AFTER:
+            busiest = client
+        else:
             return False
-        busiest = max(self._pending, key=lambda waiting_client: len(self._pending[waiting_client]))
         query = next(iter(self._pending[busiest]))
         if query.task is not None:
             query.task.cancel()
