@@ -167,6 +167,7 @@ def test_the_line_for_resolv_conf(tmp_path: Path) -> None:
         file.write_text(f"nameserver 127.0.53.53\nnameserver {ROUTER}\n")
         wait_until(lambda: f"OnThisHost: through {file}" in host.view("status"))
         assert host.report()["DNS"]["Upstream"] == [ROUTER], "it does not ask itself"
+        assert host.report()["DNS"]["OnThisHost"] == f"through {file}"
 
 
 def test_a_container_with_the_address_of_a_machine_is_reported() -> None:
