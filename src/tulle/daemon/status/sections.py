@@ -147,7 +147,6 @@ def dns_report(
     with_tombstones: bool = False,
 ) -> DnsReport:
     """DNS server and names."""
-    entries = [entry for entry in names.entries() if with_tombstones or entry.live]
     return DnsReport(
         domain=names.domain,
         upstream=list(upstream),
@@ -163,7 +162,7 @@ def dns_report(
                 version=entry.version,
                 tombstone=entry.tombstone,
             )
-            for entry in (*entries, *names.absent.entries())
+            for entry in (*names.entries(with_tombstones), *names.absent.entries())
         ],
         failed_hosts=sorted(map(format_name, names.directory.failed)),
         drained_hosts=sorted(map(format_name, names.directory.drained)),
