@@ -38,7 +38,6 @@ def test_upgrade_and_downgrade(lab: Lab) -> None:
         assert engine.api("GET", "/networks/docker_gwbridge")[1]["Id"] == gwbridge
 
 
-@pytest.mark.long
 def test_a_29_is_refused_while_a_host_runs_version_0_10(lab: Lab) -> None:
     current, other = lab.host(), released_host(lab, VERSION_0_10)
     other.upgraded = True
