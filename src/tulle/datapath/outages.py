@@ -18,7 +18,7 @@ from tulle.mesh.peername import PeerName
 
 _MAX_PEERS = 4096
 _STALL = 1.0
-"""Seconds by which a running daemon does not miss a deadline."""
+"""A daemon that misses a deadline by this many seconds has stalled."""
 
 
 class Outage(msgspec.Struct):

@@ -52,7 +52,7 @@ class Connectivity:
         return self._counts_from.get(pair, math.inf) <= self._world.clock.mono
 
     def with_early_neighbours(self, hosts: frozenset[int]) -> frozenset[int]:
-        """Adds the hosts to which they may have found a link before it counts."""
+        """These hosts, and all hosts that they can connect to, even if that link is not promised yet."""
         return hosts.union(*(pair for pair in self._counts_from if not hosts.isdisjoint(pair)))
 
     def update(self) -> None:
