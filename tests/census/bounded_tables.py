@@ -1,4 +1,4 @@
-"""The only tables that may grow with each job. ``bench/full_tables.py`` measures the large ones."""
+"""The only tables that may grow with age. ``bench/full_tables.py`` measures the large ones."""
 
 BOUNDED = {
     "1,024 released addresses (ipam/released.py)": (
@@ -29,4 +29,21 @@ BOUNDED = {
     "the stored records, which are counted by kind": ("host.store.Store._known",),
     "the kernel forgets a silent MAC address after 5 minutes": ("bridge fdb",),
 }
-"""Each bound, with the patterns of its counts."""
+"""What grows with each job: each bound, with the patterns of its counts."""
+
+BOUNDED_PER_HOST = {
+    "the statements of members, and what follows from them (host_keys/statement_store.py)": (
+        "host_keys.*",
+        "node.host_states.Evidence.removed",
+    ),
+    "131,072 entries of the ring (ipam/ring.py)": ("ipam.ring.Ring.entries",),
+    "the blocks of the address range": ("networks.host_advertisements.HostAdvertisements._notes_of_block",),
+    "4,096 short IDs": ("datapath.forwarding.Forwarding._last_trees",),
+    "4,096 hosts (datapath/outages.py, node/host_states.py)": (
+        "datapath.outages.Outages._given_up",
+        "node.host_states.HostStates._failed_earlier",
+    ),
+    "4,096 links (mesh/topology/link_failures.py)": ("mesh.topology.link_failures.LinkFailures._failed_at",),
+    "1,024 hosts (mesh/links/peer_timeouts.py)": ("mesh.links.peer_timeouts.PeerTimeouts._given_up",),
+}
+"""The same for each replaced host: see ``sim/whole/test_replaced_hosts.py``."""

@@ -222,7 +222,6 @@ class Host:
             case CloseLink():
                 self.closed.append(event)
             case PeersGone(names):
-                self.ipam.peers_gone(names, self.now)
                 self.names.peers_gone(names)
             case TopologyChanged():
                 peers = self.mesh.peers()

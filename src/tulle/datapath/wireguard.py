@@ -8,7 +8,7 @@ On the underlay, WireGuard shares the mesh's UDP port with the sleeve (``host.fi
 port must be open, and the endpoints that the sleeve finds for peers behind NAT are valid for both.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
@@ -174,6 +174,11 @@ class WireguardTransport(VxlanTransport):
     def outside(self, inside: str) -> str:
         """The last address outside WireGuard of the host with this address inside; "" if unknown."""
         return self._last_outside.get(inside, "")
+
+    def forget_addresses(self, former_members: Iterable[str]) -> None:
+        """No host has these addresses inside WireGuard any more."""
+        for inside in former_members:
+            self._last_outside.pop(inside, None)
 
     def changed_peers(self, *, again: bool = False) -> frozenset[WireguardPeer] | None:
         """The WireGuard peers needed for all links; None if there is no change, unless ``again``."""

@@ -335,10 +335,6 @@ class Allocator:
             self._pending.retry(now)
             self._update_prefetches(now)
 
-    def peers_gone(self, names: Iterable[PeerName], now: Instant) -> None:
-        """Forget peers that the mesh forgot, unless they own ranges."""
-        self._directory.forget(names, self._owned.ring.owners)
-
     # -- the channel
 
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:

@@ -49,11 +49,17 @@ class Directory:
         self._mesh_names = {peer: clean_nickname(text) for peer, text in nicknames.items()}
 
     def track_owners(self, owners: frozenset[PeerName], mono: float) -> None:
-        """Update ``unreachable_owners`` after a change of the owners or of the reachable peers."""
+        """Follow a change of the owners or of the peers.
+
+        A peer that is neither an owner nor in the mesh is forgotten, because no message mentions it.
+        """
         before = self.unreachable_owners
         self.unreachable_owners = {
             peer: before.get(peer, mono) for peer in owners - self.reachable if peer != self._me
         }
+        for table in (self._learned, self._away_since):
+            for peer in table.keys() - owners - self._mesh_names.keys():
+                del table[peer]
 
     def learn(self, nicknames: Mapping[PeerName, str]) -> None:
         """Add host names that another peer sent."""
@@ -79,13 +85,6 @@ class Directory:
             return None
         self._stored = names
         return names
-
-    def forget(self, names: Iterable[PeerName], owners: frozenset[PeerName]) -> None:
-        """Forget these peers. Owners of ranges keep their host names, because messages still mention them."""
-        for name in set(names) - owners:
-            self._away_since.pop(name, None)
-            self._learned.pop(name, None)
-            self._mesh_names.pop(name, None)
 
     def advice(self, away: Iterable[PeerName], mono: float) -> str:
         """How to free the addresses of these unreachable peers; "" if they may only be restarting.

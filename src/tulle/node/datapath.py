@@ -268,8 +268,10 @@ class NodeDatapath:
 
     def _expects(self, address: str) -> bool:
         """Whether a link with the host at this address of a hop may come back."""
-        outside = self._wireguard.outside(address) if is_inside(address) else address
-        return not outside or self._mesh.expects(outside)
+        if not is_inside(address):
+            return self._mesh.expects(address)
+        outside = self._wireguard.outside(address)
+        return self._mesh.expects(outside) if outside else self._is_allowed(address)
 
     # -- addresses of hosts, and direct paths ----------------------------------------------------------
 
@@ -328,6 +330,7 @@ class NodeDatapath:
         members = self._wireguard_keys.addresses
         peers = self._wireguard.changed_peers(again=members != self._wireguard_members)
         if peers is not None:
+            self._wireguard.forget_addresses(self._wireguard_members - members)
             self._wireguard_members = members
             self._events.append(UseWireguard(peers, members))
 

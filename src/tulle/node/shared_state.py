@@ -145,8 +145,6 @@ class SharedState:
 
     def peers_gone(self, names: tuple[PeerName, ...], now: Instant) -> None:
         """The mesh has forgotten these peers."""
-        if self._ipam is not None:
-            self._ipam.peers_gone(names, now)
         self.names.peers_gone(names, now)
         self.networks.hosts.peers_gone(names)
         if self._pods is not None:

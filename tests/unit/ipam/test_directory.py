@@ -37,9 +37,11 @@ def test_owners_keep_their_names_when_they_are_gone() -> None:
     known = directory()
     known.learn({C: "h3"})
     known.update(frozenset(), {A: "h1"}, 0.0)
-    known.forget([B, C], frozenset({B}))
+    known.track_owners(frozenset({B}), 0.0)
     assert known.nickname(B) == "h2"
     assert known.nickname(C) == ""
+    known.track_owners(frozenset({A}), 0.0)
+    assert known.nickname(B) == "", "it was removed"
 
 
 def test_known_is_here_or_reachable() -> None:

@@ -125,7 +125,6 @@ class Leases(OnlyUnicasts):
             is_back = view.key_of(name) is not None
             if not is_back:
                 self._forget(name)
-                self._ipam.peers_gone([name], now)
             if is_back or name not in self._mesh.peers():
                 self._removed.remove(name)
 
