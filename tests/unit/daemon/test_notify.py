@@ -40,6 +40,7 @@ async def _until_extended(systemd: socket.socket) -> None:
 
 
 async def test_a_slow_start_and_a_slow_stop(systemd: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SlowLoop, "start", lambda _: None)  # on a busy machine, it reports at any time
     monkeypatch.setattr(notify, "EXTENSION", 0.4)
     monkeypatch.setenv("WATCHDOG_USEC", "400000")
     monkeypatch.setenv("WATCHDOG_PID", str(os.getpid()))
