@@ -3,6 +3,7 @@
 import json
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -207,13 +208,18 @@ async def test_everything_held_is_listed(ask: Ask) -> None:
     }
 
 
-async def test_names_are_dumped(ask: Ask) -> None:
+async def test_names_are_dumped_with_tombstones_but_without_reading_the_mac_table(
+    ask: Ask, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    report = AsyncMock(wraps=daemon.report)
+    monkeypatch.setattr(daemon, "report", report)
     got = await ask("GET", "/name", headers={"Accept": "application/json"})
     assert [entry["Hostname"] for entry in json.loads(got.text)] == [
         "DB.weave.local.",
         "web.weave.local.",
         "web.weave.local.",
     ]
+    report.assert_awaited_once_with(with_tombstones=True)
 
 
 async def test_a_name_is_looked_up(ask: Ask) -> None:
