@@ -178,6 +178,27 @@ def test_a_rebooted_host_reaches_a_host_without_a_daemon(lab: Lab) -> None:
     assert served.pings(own)
 
 
+def test_a_rebooted_host_announces_no_dead_container(lab: Lab) -> None:
+    """Both daemons end, so that the second host resolves only what the first one announces anew."""
+    one, two = lab.cluster(2)
+    dead = one.container("dead")
+    one.attach(dead, "--hostname", "web")
+    survivor = one.attach(one.container("survivor"), "--hostname", "web").ip
+    of_docker = "/name/docker:0123456789abcdef/10.32.0.250?fqdn=web.tulle.internal"  # as the driver stores it
+    assert one.http("PUT", of_docker)[0] == 204
+    wait_until(lambda: len(two.knows("web")) == 3)
+    two.kill()
+    one.reboot()
+    dead.delete()
+    wait_until(lambda: one.run("ip", "link", "show").stdout.count("tulle/2 ") == 1, what="one veth is left")
+    two.relaunch()
+    one.begin_launch(two)
+    deadline = time.monotonic() + 60
+    while not (announced := two.knows("web")) and time.monotonic() < deadline:
+        pass  # a pause could miss the first announcement
+    assert announced == {survivor}
+
+
 def test_a_restarted_daemon_finds_the_relay_to_a_host_without_a_daemon(lab: Lab) -> None:
     one, two, three = hosts = lab.cluster(3)
     client = one.container("client")

@@ -247,15 +247,22 @@ class AttachmentReconciler:
     async def end_if_gone(self, container_id: str) -> bool:
         """If a container no longer runs, remove all but what its engine needs to start it again. Returns
         whether it was gone."""
+        if not await self.is_gone(container_id):
+            return False
+        await self.end_or_pause(container_id)
+        return True
+
+    async def is_gone(self, container_id: str) -> bool:
+        """Whether the network namespace of a container's records no longer exists."""
         records = self.attachments.of(container_id)
         known = next((record.container for record in records if record.container.namespace), None)
-        if known is not None and await naming.exists(known):
-            return False
-        if any(record.kind.keeps_addresses for record in records):
+        return known is None or not await naming.exists(known)
+
+    async def end_or_pause(self, container_id: str) -> None:
+        if any(record.kind.keeps_addresses for record in self.attachments.of(container_id)):
             await self.pause(container_id)
         else:
             await self.end(container_id)
-        return True
 
     async def end(self, container_id: str) -> None:
         """Remove everything of a container that has exited. The caller holds its lock."""

@@ -4,7 +4,7 @@ The endpoints are found in the kernel and compared with the records. Addresses i
 """
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -17,10 +17,24 @@ from tulle.core.networks.anti_spoofing import report_unprotected
 from tulle.errors import UserError
 from tulle.host.containers import naming
 from tulle.host.containers.applied_settings import AppliedSettings
-from tulle.networks.container_reference import parse_container
+from tulle.networks.container_reference import DOCKER_HOLDER, parse_container
 from tulle.networks.endpoints import Endpoint
 
 log = logging.getLogger(__name__)
+
+
+async def remove_exited(containers: AttachmentReconciler, survivors: Sequence[Endpoint]) -> None:
+    """Before ``take_over``: remove the names of exited containers. ``survivors``: the kernel's endpoints."""
+    connected = {record.container.id for record in containers.attachments if record.container.reference}
+    connected.difference_update(endpoint.container.id for endpoint in survivors)
+    gone = [container_id for container_id in connected if await containers.is_gone(container_id)]
+    # The first removal starts the node, which may dial. Nothing below suspends, as no endpoint is known yet.
+    for container_id in gone:
+        await containers.end_or_pause(container_id)
+    in_use = {address.ip for endpoint in survivors for address in endpoint.addresses}
+    for holder in [holder for holder in containers.names.holders() if holder.startswith(DOCKER_HOLDER)]:
+        if in_use.isdisjoint(address for _, address in containers.names.records_of(holder)):
+            containers.names.container_gone(holder)  # the driver frees the address
 
 
 async def take_over(

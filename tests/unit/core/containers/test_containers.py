@@ -21,7 +21,7 @@ from tulle.errors import StorageError, UserError
 from tulle.host.containers.veth import Wiring
 from tulle.host.store import Record
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
-from tulle.networks.container_reference import parse_container
+from tulle.networks.container_reference import EXTERNAL, parse_container
 from tulle.networks.endpoints import PODMAN, Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED, Network
 
@@ -299,6 +299,24 @@ async def test_a_start_adopts_what_is_attached_and_buries_what_is_not(rig: Rig) 
     assert set(rig.addresses.held()) == {"api-user"}
     assert rig.names.holders() == []
     assert rig.files.updated == [BOX]
+
+
+async def test_only_exited_containers_lose_their_names_before_the_takeover(rig: Rig) -> None:
+    rig.alive |= {"netns:dead", "netns:unplugged"}
+    for ident in sorted(rig.alive):
+        await rig.attach(ident=ident)
+    rig.alive.remove("netns:dead")
+    survivors = [rig.veths.there[BOX], rig.veths.add("", "10.40.0.8/16")]
+    rig.veths.endpoints = Endpoints()
+    rig.containers.endpoints = rig.veths.endpoints
+    for holder, address in (
+        ("docker:runs", "10.40.0.8"),
+        ("docker:dead", "10.40.0.9"),
+        (EXTERNAL, "10.9.0.1"),
+    ):
+        rig.names.add_derived(holder, "web", [IPv4Address(address)])
+    await takeover.remove_exited(rig.containers, survivors)
+    assert set(rig.names.holders()) == {BOX, "netns:unplugged", "docker:runs", EXTERNAL}
 
 
 async def test_a_start_without_state_adopts_the_addresses_on_all_networks(rig: Rig) -> None:
