@@ -32,9 +32,16 @@ class Project(msgspec.Struct, frozen=True):
 
         Attached containers and manual records have no short ID, and their project is unknown.
         """
-        names = [hostname.lower().removeprefix(f"{UNHEALTHY}.") for hostname in hostnames]
-        stems = (_REPLICA.sub("", name.partition(".")[0]) for name in names)
-        return any(map(is_short_id, names)) and self.members.isdisjoint(stems)
+        names = list(map(_plain, hostnames))
+        return any(map(is_short_id, names)) and not self.includes(names)
+
+    def includes(self, hostnames: Iterable[str]) -> bool:
+        """Whether these are the records of a container of the project."""
+        return any(_REPLICA.sub("", _plain(name).partition(".")[0]) in self.members for name in hostnames)
+
+
+def _plain(hostname: str) -> str:
+    return hostname.lower().removeprefix(f"{UNHEALTHY}.")
 
 
 def words_for(

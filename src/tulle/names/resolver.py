@@ -291,7 +291,8 @@ class Resolver:
     ) -> bytes | AddressAnswer | Verdict | None:
         """``_find_name`` for a query that certainly means this name."""
         if (names := self.names) is not None:  # the answer must not come from the wrong network
-            if self._nameserver.is_learning and names.is_fallback(name, self._nameserver.may_arrive):
+            server = self._nameserver
+            if server.is_learning and names.is_fallback(name, server.expected, server.is_syncing):
                 return Verdict.WAIT
             if names.view.undecided and names.is_ambiguous(name):
                 return Verdict.WAIT

@@ -12,7 +12,7 @@ network.
 
 import re
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
@@ -242,16 +242,28 @@ class VisibleNames:
             if registered in expected
         )
 
-    def is_fallback(self, name: bytes, may_arrive: Callable[[bytes], bool]) -> bool:
-        """Whether a container that is still unknown would take precedence for a name: the target of a link,
-        or a service of the client's project whose registered name ``may_arrive``."""
+    def is_fallback(self, name: bytes, expected: Set[bytes], is_syncing: bool) -> bool:
+        """Whether a container that is still unknown could take precedence for a name: the target of a link,
+        a service of the client's project with an ``expected`` name, or, while syncing, a new service."""
         if name in self._links and not self._linked(name).addresses:
             return bool(self.addresses(name))
         own = [zone.subnet for zone in self._zones if zone.own_project]
-        candidates = self._candidates(name if self._has_one_label(name) else name.removeprefix(_TASKS))
-        is_expected = any(subnet in own and may_arrive(registered) for registered, subnet in candidates)
-        addresses = self.addresses(name) if is_expected else ()
-        return bool(addresses) and not any(addresses[0] in subnet for subnet in own)
+        addresses = self.addresses(name) if own else ()
+        if not addresses or any(addresses[0] in subnet for subnet in own):
+            return False
+        service = name if self._has_one_label(name) else name.removeprefix(_TASKS)
+        if any(subnet in own and registered in expected for registered, subnet in self._candidates(service)):
+            return True
+        return is_syncing and not self._is_explicit(service) and not all(map(self._is_in_project, addresses))
+
+    def _is_explicit(self, name: bytes) -> bool:
+        """Whether a name specifies its network, or is a container's ID. So it means no other service."""
+        if self._has_one_label(name):
+            return is_short_id(f"{name[1 : 1 + name[0]].decode('latin-1')}.")
+        return any(is_inside(name, domain) for domain in (*self._zone_domains, *self._other_domains))
+
+    def _is_in_project(self, address: IPv4Address) -> bool:
+        return self.view.project.includes(key.hostname for key in self._all.at(int(address)))
 
     def is_ambiguous(self, name: bytes) -> bool:
         """Whether several networks have this name."""

@@ -16,6 +16,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names import weave
 from tulle.names.nameserver import LEARNING, SYNC_TIMEOUT, Nameserver
 from tulle.names.network_answers import NetworkAnswers
+from tulle.names.projects import Project
 from tulle.names.resolver import Verdict
 from tulle.names.visible import View, Zone
 
@@ -277,6 +278,31 @@ def test_names_created_while_the_daemon_was_down_are_neither_replaced_nor_denied
     assert ask(made, IN_SHOP, "db") == {"10.1.0.2"}
     server.tick(now.later(SYNC_TIMEOUT))
     assert ask(made, IN_SHOP, "web.eu.tulle.internal") == {"10.32.0.7"}
+
+
+def test_a_local_name_that_cannot_replace_a_new_service_does_not_wait_for_the_sync() -> None:
+    view = View(OWN_AND_OTHER, project=Project.of({"@shop-mail"}))
+    own = "mail 10.32.0.1", "shop-mail-1 10.32.0.1"
+    others = (
+        "db.blog 10.2.0.1",
+        "site 10.32.0.2",
+        "0123456789ab 10.32.0.2",
+        "blog 10.32.0.2",
+        "a.b.blog 10.2.0.1",
+    )
+    _, made = restarted(view, [], *own, *others)
+    for name in ("mail", "tasks.mail", "shop-mail-1", "db.blog", "site.tulle.tulle.internal", "0123456789ab"):
+        assert not waits(made, name), name
+        assert ask(made, IN_SHOP, name), name
+    for name in ("db", "site", "site.tulle.internal", "tasks.site", "blog", "a.b"):
+        assert waits(made, name), name
+
+
+def test_only_the_same_stored_name_of_the_own_project_delays_a_local_name() -> None:
+    remote = ["eu.site.shop 10.1.0.1", "db.blog.shop 10.1.0.1"]
+    server, made = restarted(View(OWN_AND_OTHER), remote, "site 10.32.0.1", "db.blog 10.2.0.1")
+    time_out_sync(server)
+    assert [waits(made, name) for name in ("site", "db.blog")] == [False, True]
 
 
 def time_out_sync(server: Nameserver) -> None:
