@@ -29,7 +29,7 @@ from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, Wiring
 from tulle.host.containers.veths import Veths
-from tulle.host.dns import container_probes, redirect_rules, redirects
+from tulle.host.dns import container_probes, fair_queue, redirect_rules, redirects
 from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.fair_queue import MAX_PENDING
 from tulle.host.dns.redirect_rules import MARK, TABLE
@@ -107,10 +107,12 @@ def other_server(space: Namespace, address: str, knows: IPv4Address) -> Iterator
 
 @asynccontextmanager
 async def daemon(
-    wiring: VethConfig, resolv_conf: Path, domain: str = "tulle.internal"
+    wiring: VethConfig, resolv_conf: Path, domain: str = "tulle.internal", is_new: bool = False
 ) -> AsyncIterator[tuple[Veths, RedirectedQueries]]:
     """The part of a daemon that has to do with this."""
     names = Nameserver(PeerName(1), domain)
+    if is_new:
+        names.learn(Instant(0, 0))
     names.add("c", "web", WEB, Instant(0, 0))
     names.add("c", f"web.1.{domain}", WEB, Instant(0, 0))
     for address in (HERE, WEB):
@@ -407,6 +409,28 @@ def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
     with other_server(container, ENGINES, OWN), loud.socket() as silent:
         silent.bind((ENGINES, 53))
         serve(work)
+
+
+@pytest.mark.parametrize("name", ["far.tulle.internal", "far"])
+def test_queries_that_wait_for_other_hosts_displace_no_external_name(
+    run: Run, wiring: VethConfig, container: Space, asks: Callable[[str], None], tmp_path: Path, name: str
+) -> None:
+    """A name without dots is held only after the container's own server has denied it."""
+
+    async def work() -> None:
+        async with daemon(wiring, tmp_path / "resolv.conf", is_new=True) as (veths, _):
+            await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+            with container.socket() as client:
+                client.connect((ENGINES, 53))
+                client.setblocking(False)
+                for asked in [name] * 20 + ["www.example"]:
+                    client.send(dns.message.make_query(asked, "A").to_wire())
+                reply = dns.message.from_wire(await asyncio.get_running_loop().sock_recv(client, 512))
+            assert [answer.name.to_text() for answer in reply.answer] == ["www.example."]
+
+    asks(ENGINES)
+    with other_server(container, ENGINES, OWN), patch.object(fair_queue, "MAX_PENDING", 4):
+        run(work())
 
 
 @pytest.mark.parametrize("transport", ["+notcp", "+tcp"])

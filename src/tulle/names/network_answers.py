@@ -84,6 +84,10 @@ class NetworkAnswers:
     def stays_inside(self, client: bytes) -> bool:
         return self._by_client.get(client, self._default).stays_inside()
 
+    def may_wait(self, query: bytes, client: bytes) -> bool:
+        resolver = self._by_client.get(client, self._default)
+        return resolver.may_wait(query) or self._forwarded(client) is Verdict.WAIT
+
     def may_learn(self, query: bytes, client: bytes) -> bool:
         return self._by_client.get(client, self._default).may_learn(query)
 

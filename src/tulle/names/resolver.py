@@ -81,6 +81,9 @@ class Answers(Protocol):
     def stays_inside(self, client: bytes) -> bool:
         """Whether the client is only on internal networks, so its queries may not leave this host."""
 
+    def may_wait(self, query: bytes, client: bytes) -> bool:
+        """Whether the answer may be held until this host knows more: ``Verdict.WAIT``, or ``may_learn``."""
+
 
 class AnswersBeforeOthers(Answers, Protocol):
     """The same where the client's own DNS server gets all queries that are not answered."""
@@ -191,6 +194,9 @@ class Resolver:
 
     def stays_inside(self, _client: bytes = b"") -> bool:
         return self.names is not None and self.names.view.internal_only
+
+    def may_wait(self, query: bytes, _client: bytes = b"") -> bool:
+        return self.answer_udp(query) is Verdict.WAIT or (self._first and self.may_learn(query))
 
     def may_learn(self, query: bytes, _client: bytes = b"") -> bool:
         if not self._nameserver.is_learning:

@@ -2,20 +2,25 @@
 
 import asyncio
 import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
+from random import Random
 from unittest.mock import AsyncMock, Mock
 
 import dns.message
 import dns.rcode
 import pytest
-from fake_dns import asking, free_port, resolv_conf, resolver, says, serving, until, world
+from fake_dns import NOW, asking, free_port, named, resolv_conf, resolver, says, serving, until, world
 
 from problem_codes import provoked_alone
 from tulle.host.client_limit import raise_file_limit
 from tulle.host.dns import fair_queue, tcp, upstream
 from tulle.host.dns.fair_queue import MAX_PENDING, FairQueue
 from tulle.host.dns.server import DnsServer
+from tulle.names.nameserver import Nameserver
+from tulle.names.resolver import Resolver
 from tulle.problems import Code
 
 HELD = b"held"
@@ -36,7 +41,6 @@ async def test_the_busiest_container_loses_its_queries(
 ) -> None:
     """The other server's socket must not overflow, so held queries are paced, and never sent again."""
     monkeypatch.setattr(upstream, "NEXT_AFTER", NEVER)
-    monkeypatch.setattr(fair_queue, "ABANDONED_AFTER", NEVER)
     raise_file_limit()
     port = free_port()
     async with (
@@ -113,17 +117,49 @@ async def test_containers_take_turns() -> None:
     assert {"quiet", "other"} <= set(order[:3])
 
 
-async def test_an_abandoned_query_makes_room_for_the_same_container(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a start, queries for the names of an absent host wait much longer than their clients."""
-    clock = Mock(return_value=0.0)
-    monkeypatch.setattr(fair_queue, "time", Mock(monotonic=clock))
-    monkeypatch.setattr(fair_queue, "MAX_PENDING", 1)
-    queue, send, forward = FairQueue(), Mock(), AsyncMock()
-    queue.add("web", query("db."), send, lambda: asyncio.sleep(NEVER))
-    await asyncio.sleep(0)
-    assert queue.add("web", query("example.org."), Mock(), forward) is not None
-    clock.return_value = 6.0
-    assert queue.add("web", query("example.org."), Mock(), forward) is None
-    await until(lambda: queue.is_idle)
-    forward.assert_awaited_once()
-    assert dns.message.from_wire(send.call_args.args[0]).rcode() == dns.rcode.SERVFAIL
+@asynccontextmanager
+async def learning(tmp_path: Path) -> AsyncIterator[tuple[DnsServer, Nameserver]]:
+    """The server of a new daemon, which holds the queries for unknown names."""
+    port, names = free_port(), named()
+    names.learn(NOW)
+    path = resolv_conf(tmp_path, "127.0.0.2")
+    server = DnsServer(Resolver(names, 1, Random(1)), ("127.0.0.1", 0), path, NEVER, port)
+    async with world(port, only=says("hello")):
+        await server.start()
+        try:
+            yield server, names
+        finally:
+            await server.stop()
+
+
+async def test_queries_that_wait_for_other_hosts_are_not_refused_and_displace_no_external_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fair_queue, "MAX_PENDING", 4)
+    waiting = [dns.message.make_query("far", "A", id=number) for number in range(20)]
+    async with learning(tmp_path) as (server, names), asking() as (client, received):
+        for message in waiting:
+            client.sendto(message.to_wire(), server.listen)
+        client.sendto(query("www.example."), server.listen)
+        reply = dns.message.from_wire((await received.replies.get())[0])
+        assert reply.answer[0].name.to_text() == "www.example."
+        assert server.problems() == []
+        names.add("far", "far", IPv4Address("10.32.0.7"), NOW)
+        replies = [dns.message.from_wire((await received.replies.get())[0]) for _ in range(4)]
+        assert {reply.id for reply in replies if reply.answer} == {16, 17, 18, 19}
+
+
+async def test_a_connection_that_waits_for_other_hosts_makes_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tcp, "MAX_CONNECTIONS", 1)
+    async with learning(tmp_path) as (server, _):
+        _, waiting = await asyncio.open_connection(*server.listen)
+        waiting.write(tcp.framed(dns.message.make_query("far", "A").to_wire()))
+        await until(lambda: any(port.queries for port in server.ports))
+        reader, writer = await asyncio.open_connection(*server.listen)
+        writer.write(tcp.framed(query("www.example.")))
+        assert dns.message.from_wire(await tcp.receive(reader)).answer
+        for one in (waiting, writer):
+            one.close()
+        await until(lambda: server.is_idle)

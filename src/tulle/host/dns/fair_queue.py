@@ -3,6 +3,8 @@
 Queries of one container must not delay the queries of others. So containers take turns, and each query is
 started between the answers that need no other server. The number of pending queries is limited. If it is
 reached, the container with the most pending queries loses one.
+
+Queries that may wait for other hosts have a queue of their own, so that they never displace external names.
 """
 
 import asyncio
@@ -24,8 +26,6 @@ MAX_PENDING = 1024
 """Each pending query has a socket, so the limit is lower if this process may open few files."""
 REMEMBERED_FOR = 60.0
 """Seconds for which ``refusals`` reports a container after its last refused query."""
-ABANDONED_AFTER = 5.0
-"""Seconds after which clients repeat a query or give up. A new daemon holds some queries much longer."""
 
 _STARTS = 4
 """Queries to start before the event loop looks for other events."""
@@ -35,7 +35,6 @@ class _Query(msgspec.Struct, eq=False):
     query: bytes
     send: Send
     forward: Callable[[], Coroutine[Any, Any, None]]
-    since: float
     task: "asyncio.Task[None] | None" = None
 
 
@@ -66,7 +65,7 @@ class FairQueue:
         """
         if self._count >= self._limit and not self._make_room(client):
             return self._refuse(client, query)
-        pending = _Query(query, send, forward, time.monotonic())
+        pending = _Query(query, send, forward)
         self._pending.setdefault(client, {})[pending] = None
         self._count += 1
         if not self._waiting:
@@ -94,15 +93,16 @@ class FairQueue:
         await self._tasks.stop()
 
     def _make_room(self, client: str) -> bool:
-        """Refuse the oldest query of the client with the most. Returns False if that is ``client``,
-        unless it has abandoned its oldest query."""
-        own = self._pending.get(client, {})
-        if len(own) * len(self._pending) < self._count:  # less than an equal share
-            busiest = max(self._pending, key=lambda waiting_client: len(self._pending[waiting_client]))
-        elif time.monotonic() - next(iter(own)).since > ABANDONED_AFTER:
-            busiest = client
-        else:
+        """Refuse the oldest query of the client with the most. Returns False if that is ``client``."""
+        if len(self._pending.get(client, ())) * len(self._pending) >= self._count:  # an equal share, or more
             return False
+        busiest, query = self._drop_oldest()
+        query.send(self._refuse(busiest, query.query))
+        return True
+
+    def _drop_oldest(self) -> tuple[str, _Query]:
+        """Drop the oldest query of the client with the most. Returns both."""
+        busiest = max(self._pending, key=lambda client: len(self._pending[client]))
         query = next(iter(self._pending[busiest]))
         if query.task is not None:
             query.task.cancel()
@@ -111,8 +111,7 @@ class FairQueue:
             if not self._waiting[busiest]:
                 del self._waiting[busiest]
         self._remove(busiest, query)
-        query.send(self._refuse(busiest, query.query))
-        return True
+        return busiest, query
 
     def _refuse(self, client: str, query: bytes) -> bytes:
         now = time.monotonic()
@@ -148,3 +147,14 @@ class FairQueue:
         self._count -= 1
         if not queries:
             del self._pending[client]
+
+
+class HoldingQueue(FairQueue):
+    """The queries that may wait for other hosts. It refuses none, because their names may exist.
+
+    If it is full, an old query gets no reply. Its client has probably repeated it, or will do so.
+    """
+
+    def _make_room(self, _client: str) -> bool:
+        self._drop_oldest()
+        return True

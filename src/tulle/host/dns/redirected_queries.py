@@ -94,7 +94,7 @@ class RedirectedQueries:
     @property
     def is_idle(self) -> bool:
         """Whether no query is pending."""
-        return self._relay.is_idle and self._upstream.queue.is_idle and (not self.tcp or self.tcp.is_idle)
+        return self._relay.is_idle and self._upstream.is_idle and (not self.tcp or self.tcp.is_idle)
 
     async def stop(self) -> None:
         """Close the port. Pending queries get no answer."""
@@ -103,7 +103,7 @@ class RedirectedQueries:
         if self.tcp is not None:
             await self.tcp.close()
         await self._relay.stop()
-        await self._upstream.queue.stop()
+        await self._upstream.stop()
         if self.udp is not None:
             self.udp.close()
         self.udp = self.tcp = None
@@ -129,9 +129,9 @@ class RedirectedQueries:
         return self._resolver.version == 4 and self._scope.resolvers_of(member.container) == ALWAYS
 
     def _enqueue(self, query: bytes, send: Send, client: Address) -> bytes | None:
-        return self._upstream.queue.add(
-            client[0], query, send, lambda: self._forward_over_udp(query, send, client)
-        )
+        may_wait = self._answers.may_wait(query, address_of(client).packed)
+        queue = self._upstream.held if may_wait else self._upstream.queue
+        return queue.add(client[0], query, send, lambda: self._forward_over_udp(query, send, client))
 
     async def _forward_over_udp(self, query: bytes, send: Send, client: Address) -> None:
         if await self._is_foreign(query, client, socket.SOCK_DGRAM):
@@ -406,6 +406,9 @@ class _AnswersOverIpv6:
 
     def stays_inside(self, client: bytes) -> bool:
         return self._answers.stays_inside(self._ipv4_address(client))
+
+    def may_wait(self, query: bytes, client: bytes) -> bool:
+        return self._answers.may_wait(query, self._ipv4_address(client))
 
     def may_learn(self, query: bytes, client: bytes) -> bool:
         return self._answers.may_learn(query, self._ipv4_address(client))

@@ -113,7 +113,7 @@ class DnsServer:
     @property
     def is_idle(self) -> bool:
         """Whether no query is pending."""
-        return self.upstream.queue.is_idle and all(tcp.is_idle for _, tcp in self._ports)
+        return self.upstream.is_idle and all(tcp.is_idle for _, tcp in self._ports)
 
     @property
     def is_open(self) -> bool:
@@ -146,7 +146,7 @@ class DnsServer:
 
     async def stop(self) -> None:
         """Close the port. Pending queries get no answer. May be called repeatedly."""
-        await self.upstream.queue.stop()
+        await self.upstream.stop()
         ports, self._ports = self._ports, []
         for udp, tcp in ports:
             udp.close()
@@ -154,9 +154,9 @@ class DnsServer:
         await self.resolver_port.leave(is_needed=self.upstream.names(FOR_HOST) or kept_sockets.has_any())
 
     def _forward(self, query: bytes, send: Send, client: Address) -> bytes | None:
-        return self.upstream.queue.add(
-            client[0], query, send, lambda: self._forward_over_udp(query, send, client)
-        )
+        may_wait = self._resolver.may_wait(query, address_of(client).packed)
+        queue = self.upstream.held if may_wait else self.upstream.queue
+        return queue.add(client[0], query, send, lambda: self._forward_over_udp(query, send, client))
 
     async def _forward_over_udp(self, query: bytes, send: Send, client: Address) -> None:
         reply = await when_known(self._resolver.answer_udp, query, client)

@@ -1,7 +1,8 @@
 """DNS over TCP, for answers that are too long for UDP (RFC 7766).
 
 Queries of one connection are answered one after another. Idle connections are closed after a timeout. If
-there are too many, the container with the most loses one.
+there are too many, the container with the most loses one. A connection whose query may wait for other hosts
+is treated as idle for that, so that it never keeps out a query for an external name.
 """
 
 import asyncio
@@ -89,7 +90,14 @@ class TcpPort:
 
     async def _admit(self, connection: socket.socket, client: Address) -> None:
         reader, writer = await asyncio.open_connection(sock=connection)
-        if self._limit.enter(writer, connection.fileno(), writer.transport.abort, owner=client[0]):
+        task = asyncio.current_task()
+        assert task is not None
+
+        def drop() -> None:
+            writer.transport.abort()
+            task.cancel()  # a held query would not notice the closed connection
+
+        if self._limit.enter(writer, connection.fileno(), drop, owner=client[0]):
             await self._serve(reader, writer, client)
         else:
             writer.transport.abort()
@@ -117,7 +125,8 @@ class TcpPort:
             writer.close()
 
     async def _send_forwarded(self, query: bytes, client: Address, writer: asyncio.StreamWriter) -> None:
-        self._limit.busy(writer)
+        if not self._resolver.may_wait(query, address_of(client).packed):
+            self._limit.busy(writer)
         try:
             async for message in self._forward(query, client):
                 await _send(writer, message)

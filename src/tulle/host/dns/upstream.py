@@ -17,7 +17,7 @@ import dns.rcode
 import dns.rdatatype
 
 from tulle.host.dns.exchange import Exchange
-from tulle.host.dns.fair_queue import FairQueue
+from tulle.host.dns.fair_queue import FairQueue, HoldingQueue
 from tulle.host.dns.resolv_conf import ResolvConf, ResolvConfFile
 from tulle.names.question import answer_to, bare_error
 
@@ -43,13 +43,14 @@ class Upstream:
     """The servers of a resolv.conf, which may change at any time.
 
     ``timeout`` is the limit for one query in seconds; ``is_self`` returns whether an address belongs to our
-    server. ``queue`` has the queries of all containers that are forwarded, here or to other servers.
+    server. ``queue`` has the queries of all containers that are forwarded, here or to other servers, except
+    the queries that may first wait in ``held``.
     """
 
     def __init__(
         self, resolv_conf: Path, timeout: float, is_self: Callable[[str], bool], port: int = PORT
     ) -> None:
-        self.queue = FairQueue()
+        self.queue, self.held = FairQueue(), HoldingQueue()
         self.path = resolv_conf
         self._file = ResolvConfFile(resolv_conf)
         self._timeout = timeout
@@ -59,6 +60,16 @@ class Upstream:
         self._silent: set[str] = set()
         self._last_reply: dict[str, float] = {}
         self._turns = itertools.count()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no query is pending."""
+        return self.queue.is_idle and self.held.is_idle
+
+    async def stop(self) -> None:
+        """Drop all pending queries."""
+        await self.queue.stop()
+        await self.held.stop()
 
     def servers(self) -> list[str]:
         """The addresses, in the order of the next queries."""
