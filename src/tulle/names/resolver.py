@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 import dns.rcode
 
 from tulle.names.hostname import is_inside, parents, reverse_address, wire_form
+from tulle.names.learning import Learning
 from tulle.names.nameserver import Nameserver
 from tulle.names.negative_answers import NegativeAnswers
 from tulle.names.question import (
@@ -205,17 +206,22 @@ class Resolver:
         return is_single_label(query) or self._could_exist(full)
 
     def _could_exist(self, name: bytes) -> bool:
-        return name in self._nameserver.expected or (self.names is not None and self.names.could_exist(name))
+        if (learning := self._nameserver.learning) is not None and name in learning.expected:
+            return True
+        return self.names is not None and self.names.could_exist(name)
 
     def _is_awaited(self, name: bytes) -> bool:
-        return self.names is not None and self.names.is_awaited(name, self._nameserver.expected)
+        learning = self._nameserver.learning
+        return (
+            learning is not None and self.names is not None and self.names.is_awaited(name, learning.expected)
+        )
 
-    def _is_from_search_list(self, name: bytes) -> bool:
+    def _is_from_search_list(self, name: bytes, learning: Learning) -> bool:
         """Whether this looks like ``example.org`` with our domain appended: no known name ends like it."""
         endings = parents(name, self._domain)
         if not endings or self._could_exist(name) or self._is_awaited(name):
             return False
-        return not self._nameserver.may_arrive(endings[-1]) and not self._directory.is_parent(endings[-1])
+        return not learning.may_arrive(endings[-1]) and not self._directory.is_parent(endings[-1])
 
     def is_external(self, query: bytes, _client: bytes = b"") -> bool:
         if self.answer_udp(query) is not Verdict.FORWARD or self.stays_inside() or self.may_learn(query):
@@ -273,7 +279,8 @@ class Resolver:
             if len(name) == len(self._domain):
                 return self._find_domain(question)
             result = self._find_own(question, name, limit)
-            if result is None and self._nameserver.is_learning and not self._is_from_search_list(name):
+            learning = self._nameserver.learning
+            if result is None and learning is not None and not self._is_from_search_list(name, learning):
                 return Verdict.WAIT
             return result or self._replies.nxdomain(question, True)
         if self.names is not None and self.names.view.starting:
@@ -297,8 +304,8 @@ class Resolver:
     ) -> bytes | AddressAnswer | Verdict | None:
         """``_find_name`` for a query that certainly means this name."""
         if (names := self.names) is not None:  # the answer must not come from the wrong network
-            server = self._nameserver
-            if server.is_learning and names.is_fallback(name, server.expected, server.is_syncing):
+            learning = self._nameserver.learning
+            if learning is not None and names.is_fallback(name, learning.expected, learning.is_syncing):
                 return Verdict.WAIT
             if names.view.undecided and names.is_ambiguous(name):
                 return Verdict.WAIT

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tulle.names.nameserver import REST
+from tulle.names.learning import REST
 from tulle.sim.histories import form_cluster
 from tulle.sim.operations import Launch
 from tulle.sim.settings import Settings, name_of

@@ -14,6 +14,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names import nameserver as module
 from tulle.names import weave
 from tulle.names.entry import Entry, Key
+from tulle.names.learning import LEARNING
 from tulle.names.nameserver import Nameserver
 from tulle.names.tombstones import KEPT_FOR, SPREAD_FOR
 
@@ -690,7 +691,7 @@ def test_after_a_crash_the_names_of_a_host_without_a_daemon_return_when_learning
     again = crashed_with(entry("web"), entry("db", THIRD))
     again.host_alive(OTHER, LONG_AFTER)
     assert again.lookup("web") == (), "its daemon may still connect"
-    again.tick(LONG_AFTER.later(module.LEARNING))
+    again.tick(LONG_AFTER.later(LEARNING))
     assert (again.is_learning, again.lookup("web")) == (False, (A,))
     assert again.lookup("db") == (), "its host is off"
 
@@ -699,7 +700,7 @@ def test_a_snapshot_does_not_replace_what_a_running_daemon_announces() -> None:
     again = crashed_with(entry("web"))
     again.host_alive(OTHER, LONG_AFTER)
     again.known_peers({OTHER})
-    later = LONG_AFTER.later(module.LEARNING)
+    later = LONG_AFTER.later(LEARNING)
     again.tick(later)
     again.known_peers(frozenset())
     again.peers_gone([OTHER], later)

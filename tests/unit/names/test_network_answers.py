@@ -14,7 +14,8 @@ from names.builders import OTHER, Disk, entry, nameserver, write
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names import weave
-from tulle.names.nameserver import LEARNING, SYNC_TIMEOUT, Nameserver
+from tulle.names.learning import LEARNING, SYNC_TIMEOUT
+from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.names.projects import Project
 from tulle.names.resolver import Verdict
@@ -268,7 +269,7 @@ def test_names_created_while_the_daemon_was_down_are_neither_replaced_nor_denied
     assert ask(made, IN_SHOP, "auth") == {"10.1.0.1"}
     assert not waits(made, "example.org")
     assert [waits(made, name) for name in ("db", "tasks.db", "web.eu.tulle.internal")] == [True] * 3
-    server.extend_sync(NOW)
+    server.learning.extend_sync(NOW)
     parts = [entry("web.eu", OTHER, "10.32.0.7"), entry("db.shop", OTHER, "10.1.0.2")]
     for number, part in enumerate(parts, 1):
         now = NOW.later(number * 0.9 * SYNC_TIMEOUT)
@@ -306,7 +307,7 @@ def test_only_the_same_stored_name_of_the_own_project_delays_a_local_name() -> N
 
 
 def time_out_sync(server: Nameserver) -> None:
-    server.extend_sync(NOW)
+    server.learning.extend_sync(NOW)
     assert server.next_deadline() == NOW.mono + SYNC_TIMEOUT
     server.tick(NOW.later(SYNC_TIMEOUT))
 
