@@ -3,7 +3,7 @@
 ``python -m bench.docker_ports`` prints the ratios. Above 1, ``-p`` on this version is faster.
 """
 
-from bench.load import PORT, Ends, Load, Ratios, compile_load
+from bench.load import PORT, Comparison, Ends, Load, compile_load
 from bench.previous import previous_engine
 from bench.published import MILLISECONDS, ROUNDS
 from bench.rivals import use_newest_docker
@@ -13,7 +13,7 @@ from lab.lab import Lab
 from lab.mode import Mode
 
 
-def run() -> dict[str, Ratios]:
+def run() -> dict[str, Comparison]:
     """By rival."""
     use_newest_docker()
     with Lab(mode=Mode.BARE) as lab:
@@ -34,5 +34,6 @@ def run() -> dict[str, Ratios]:
 
 
 if __name__ == "__main__":
-    for rival, ratios in run().items():
-        print(f"against {rival}:", ", ".join(f"{measure} {ratio:.2f}" for measure, ratio in ratios.items()))
+    for rival, comparison in run().items():
+        ratios = (f"{measure} {found['ratio']:.2f}" for measure, found in comparison.items())
+        print(f"against {rival}:", ", ".join(ratios))

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from bench import paths
 from bench.effort import effort
-from bench.load import Ends, Load, Ratios, compile_load
+from bench.load import Comparison, Ends, Load, compile_load
 from bench.previous import previous_hosts
 from lab.host import Host
 from lab.lab import Lab
@@ -14,7 +14,7 @@ from lab.wait import wait_until
 ROUNDS, MILLISECONDS = effort(100, 2), 20
 
 
-def run() -> dict[str, Ratios]:
+def run() -> dict[str, Comparison]:
     """The ratios of each setup to hosts without tulle, and to the previous release."""
     with Lab(mode=Mode.BARE) as lab:
         pairs: dict[str, Sequence[Host]] = {"bare": lab.make_hosts(2)}

@@ -5,6 +5,7 @@ hosts. The paths take turns.
 """
 
 import os
+import statistics
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -19,8 +20,8 @@ PORT = 7100
 """The server's port, as in ``load.c``."""
 MEASURES = "stream", "round_trips", "connections"
 
-Ratios = dict[str, float]
-"""By measure."""
+Comparison = dict[str, dict[str, float]]
+"""By measure, the result of ``summarize``."""
 
 
 class Ends(NamedTuple):
@@ -31,9 +32,13 @@ class Ends(NamedTuple):
     address: str
 
 
+def compile_program(name: str, directory: Path) -> Path:
+    command(["clang", "-O2", "-o", directory / name, Path(__file__).with_name(f"{name}.c")])
+    return directory / name
+
+
 def compile_load(directory: Path) -> Path:
-    command(["clang", "-O2", "-o", directory / "load", Path(__file__).with_name("load.c")])
-    return directory / "load"
+    return compile_program("load", directory)
 
 
 class Load:
@@ -51,32 +56,36 @@ class Load:
         self._rounds, self._milliseconds, self._paths = rounds, milliseconds, paths
         for server in {ends.server for ends in paths.values()}:
             server.start(*self._command, "serve")
-        for name, ends in paths.items():
-            wait_until(partial(self._rate, ends, "round_trips"), 60, f"the path {name} works")
+        for name in paths:
+            wait_until(
+                partial(self.rate, name, "round_trips", milliseconds=100), 60, f"the path {name} works"
+            )
 
-    def against_each_rival(self, measures: Sequence[str] = MEASURES) -> dict[str, Ratios]:
-        """The ratios of the path "tulle" to each other path."""
+    def against_each_rival(self, measures: Sequence[str] = MEASURES) -> dict[str, Comparison]:
+        """Compares the path "tulle" with each other path."""
         return self.compare({rival: ("tulle", rival) for rival in self._paths if rival != "tulle"}, measures)
 
     def compare(
         self, cases: Mapping[str, tuple[str, str]], measures: Sequence[str] = MEASURES
-    ) -> dict[str, Ratios]:
-        """For each case, the ratios of its first path to its second."""
-        rates = self._rates(measures)
-        return {case: _ratios(rates, path, baseline) for case, (path, baseline) in cases.items()}
-
-    def _rates(self, measures: Sequence[str]) -> dict[str, dict[str, list[float]]]:
-        """By measure and path, one rate for each round."""
-        return {
-            measure: in_turns(
-                {name: partial(self._rate, ends, measure) for name, ends in self._paths.items()}, self._rounds
-            )
+    ) -> dict[str, Comparison]:
+        """For each case, compares its first path with its second."""
+        rates = {
+            measure: in_turns({name: partial(self.rate, name, measure) for name in self._paths}, self._rounds)
             for measure in measures
         }
+        return {
+            case: {measure: summarize(by_path[path], by_path[baseline]) for measure, by_path in rates.items()}
+            for case, (path, baseline) in cases.items()
+        }
 
-    def _rate(self, ends: Ends, measure: str) -> float:
-        return float(ends.client.run(*self._command, measure, ends.address, str(self._milliseconds)).stdout)
+    def rate(self, path: str, measure: str, *congestion_control: str, milliseconds: int = 0) -> float:
+        """One turn. Megabytes, round trips or connections per second."""
+        ends, duration = self._paths[path], str(milliseconds or self._milliseconds)
+        done = ends.client.run(*self._command, measure, ends.address, duration, *congestion_control)
+        return float(done.stdout)
 
 
-def _ratios(rates: Mapping[str, Mapping[str, list[float]]], path: str, baseline: str) -> Ratios:
-    return {measure: median_ratio(by_path[path], by_path[baseline]) for measure, by_path in rates.items()}
+def summarize(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, float]:
+    """The medians of the ratios within each round, and of both rates."""
+    rates = {"tulle": statistics.median(ours), "rival": statistics.median(theirs)}
+    return {"ratio": median_ratio(ours, theirs)} | {name: round(rate, 3) for name, rate in rates.items()}

@@ -5,6 +5,8 @@ its ``rivals()`` then returns their versions.
 """
 
 PARTS = {
+    "bare_wire": 2,
+    "sleeve_wan": 9,
     "sleeve": 3,
     "wireguard": 12,
     "swarm_partitions": 7,

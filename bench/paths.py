@@ -27,6 +27,11 @@ def like_a_docker_host(host: Host) -> None:
     host.run("iptables-restore", "--noflush", text=_DOCKER_RULES)
 
 
+def block_kernel_transports(host: Host) -> None:
+    """Drop VXLAN, even inside WireGuard, so that only the sleeve works."""
+    host.nft("table inet bench { chain in { type filter hook input priority -300; udp dport 6784 drop; }; }")
+
+
 def through_tulle(near: Host, far: Host, name: str) -> Ends:
     client, server = near.container(f"{name}-client"), far.container(f"{name}-server")
     near.attach(client)

@@ -9,7 +9,7 @@ import sys
 
 from bench import ROOT
 from bench.effort import effort
-from bench.load import Ends, Load, Ratios, compile_load
+from bench.load import Comparison, Ends, Load, compile_load
 from bench.rivals import use_kubernetes, version_of
 from lab import Lab, Mode, wait_until
 from lab.kubernetes import Cluster
@@ -31,7 +31,7 @@ def rivals() -> dict[str, str]:
     return {"kube-proxy": version_of("kube-proxy", "--version")}
 
 
-def run() -> Ratios:
+def run() -> Comparison:
     use_kubernetes()
     subprocess.run([sys.executable, ROOT / "scripts" / "build-image"], check=True)
     with Lab(mode=Mode.BARE) as lab:

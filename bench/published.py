@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from bench import paths
 from bench.effort import effort
-from bench.load import PORT, Ends, Load, Ratios, compile_load
+from bench.load import PORT, Comparison, Ends, Load, compile_load
 from bench.previous import previous_engine
 from bench.rivals import docker_version, use_newest_docker
 from bench.swarm import DockerContainer
@@ -24,7 +24,7 @@ DOCKER_NETWORKS = {"user_defined": "shop", "default_bridge": "bridge"}
 rivals = docker_version
 
 
-def run() -> dict[str, Ratios]:
+def run() -> dict[str, Comparison]:
     """tulle's ratios, by rival."""
     use_newest_docker()
     ratios = {}

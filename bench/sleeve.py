@@ -1,15 +1,18 @@
 """Encrypted traffic without kernel WireGuard: the sleeve against wireguard-go, on the same two hosts.
 
 tulle is measured from container to container, and wireguard-go from host to host, which is a shorter path.
+The wire has 1,500-byte packets and no rate limit, so the CPUs are the limit.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 
 from bench import paths
 from bench.effort import effort
-from bench.load import Ends, Load, Ratios, compile_load
+from bench.load import Comparison, Ends, Load, compile_load
 from bench.rivals import use_newest_wireguard_go, version_of
+from bench.wire import segment_packets
 from lab.host import Host
 from lab.lab import Lab
 from lab.mode import Mode
@@ -17,29 +20,32 @@ from lab.namespace import run as command
 from lab.wait import wait_until
 
 ROUNDS, MILLISECONDS = effort(7, 2), 700
-_BLOCK_KERNEL_TRANSPORTS = (
-    "table inet bench { chain in { type filter hook input priority -300; udp dport 6784 drop; }; }"
-)
 
 
 def rivals() -> dict[str, str]:
     return {"wireguard-go": version_of("wireguard-go", "--version")}
 
 
-def run() -> Ratios:
+def run() -> Comparison:
+    with sleeve_and_wireguard_go() as (lab, compared):
+        segment_packets(lab)
+        load = Load(compile_load(lab.directory), ROUNDS, MILLISECONDS, compared, real_time=False)
+        return load.against_each_rival()["rival"]
+
+
+@contextmanager
+def sleeve_and_wireguard_go() -> Iterator[tuple[Lab, dict[str, Ends]]]:
+    """Both paths go from the lab's first host to its second."""
     use_newest_wireguard_go()
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.README) as lab:
         first, second = hosts = lab.make_hosts(2)
         for host in hosts:
-            host.nft(_BLOCK_KERNEL_TRANSPORTS)
-        first.launch(*paths.PASSWORD)
-        second.launch(*paths.PASSWORD, first)
+            paths.block_kernel_transports(host)
+        first.launch()
+        second.launch(first)
         lab.wait_connected(hosts)
-        compared = {"tulle": paths.through_tulle(first, second, "direct"), "rival": _wireguard_go(hosts)}
-        load = Load(compile_load(lab.directory), ROUNDS, MILLISECONDS, compared, real_time=False)
-        ratios = load.against_each_rival()["rival"]
+        yield lab, {"tulle": paths.through_tulle(first, second, "direct"), "rival": _wireguard_go(hosts)}
         assert " sleeve " in first.view("connections"), "another transport was measured"
-        return ratios
 
 
 def _wireguard_go(hosts: Sequence[Host]) -> Ends:
