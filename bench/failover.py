@@ -10,7 +10,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 
 from bench.effort import effort
@@ -25,6 +25,9 @@ WATCH, PACE, PATIENCE = 5.0, 0.05, 0.9
 """Seconds: of watching after an event, between attempts, and for the result of one."""
 FAR, RESOLVER = "198.51.100.1", "169.254.53.53"
 QUERY = b"\0\1\1\0\0\1\0\0\0\0\0\0\3web\5tulle\10internal\0\0\1\0\1"
+
+Seconds = dict[str, dict[str, list[float]]]
+"""Of each round, by event and client: see ``Cluster.measure``."""
 
 
 class Attempts:
@@ -86,9 +89,9 @@ class Attempts:
 class Cluster:
     """The hosts, with their clients running until ``cleanup`` ends them."""
 
-    def __init__(self, lab: Lab, cleanup: ExitStack) -> None:
+    def __init__(self, lab: Lab, hosts: Sequence[Host], cleanup: ExitStack) -> None:
         self.lab = lab
-        self.observer, self.victim, self.other = lab.cluster(3)
+        self.observer, self.victim, self.other = hosts
         client = self.observer.container("client")
         self.observer.attach(client)
         client.ip(f"route add default via {RESOLVER} dev tulle0 onlink")
@@ -192,12 +195,16 @@ def _serve_name(site: Container, name: str, cleanup: ExitStack) -> None:
     cleanup.callback(stopped.set)
 
 
-def run() -> dict[str, dict[str, list[float]]]:
-    """The seconds of each round, by event and client: see ``Cluster.measure``."""
-    found: dict[str, dict[str, list[float]]] = {}
-    with Lab(mode=Mode.BARE) as lab, ExitStack() as cleanup:
-        cluster = Cluster(lab, cleanup)
-        for event in EVENTS:
+def run() -> Seconds:
+    with Lab(mode=Mode.BARE) as lab:
+        return measure_events(lab, lab.cluster(3), EVENTS)
+
+
+def measure_events(lab: Lab, hosts: Sequence[Host], events: Sequence[str]) -> Seconds:
+    found: Seconds = {}
+    with ExitStack() as cleanup:
+        cluster = Cluster(lab, hosts, cleanup)
+        for event in events:
             for client, seconds in cluster.measure(event).items():
                 found.setdefault(event, {}).setdefault(client, []).append(round(seconds, 2))
     return found

@@ -8,6 +8,8 @@ PARTS = {
     "bare_wire": 2,
     "sleeve_wan": 9,
     "sleeve": 3,
+    "relay": 8,
+    "wan_failover": 6,
     "wireguard": 12,
     "swarm_partitions": 7,
     "overlay": 3,

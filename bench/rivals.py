@@ -14,6 +14,10 @@ def use_newest_wireguard_go() -> None:
     _put_on_path("unpack-debian", "sid", "wireguard-go", "wireguard-go", "libc6")
 
 
+def use_newest_nebula() -> None:
+    _put_on_path("unpack-debian", "sid", "nebula", "nebula", "libc6")
+
+
 def use_newest_etcd() -> None:
     _put_on_path("unpack-debian", "sid", "etcd", "etcd-server", "libc6")
 
