@@ -1,8 +1,10 @@
 """Sleeves between real TAPs and sockets: what is sent arrives, and nothing else does."""
 
+import errno
 import random
 import socket
 import threading
+from contextlib import closing
 
 import pytest
 
@@ -16,6 +18,7 @@ from tulle.host.sleeve import native
 from tulle.host.sleeve.datagram_format import HEADER
 from tulle.host.sleeve.sending import PathSender
 from tulle.host.sleeve.sleeve import Sleeve
+from tulle.host.sleeve.udp import UdpSocket
 
 pytestmark = pytest.mark.slow
 
@@ -244,6 +247,33 @@ def test_messages_are_sent_even_if_frames_fill_the_send_buffer(lab: Lab) -> None
 
         assert sleeves.inside(refused_messages) == 0
         assert sleeves.inside(lambda: sleeve.socket.send((bytes(1400),), there)), "frames get no reserve"
+
+
+def test_a_flood_on_a_slow_interface_is_dropped_instead_of_waited_for(lab: Lab) -> None:
+    """Waiting would slow the daemon's event loop to the rate of the interface."""
+    host, there = lab.host(), UdpAddress(str(lab.host().address), PORT)
+    host.run("ping", "-c", "1", there.ip)
+    host.run("tc", "-batch", "-", text="qdisc add dev eth0 root tbf rate 10mbit burst 2kb limit 10mb")
+    with closing(host.inside(lambda: UdpSocket(PORT))) as out:
+
+        def drops_most() -> bool:
+            return sum(out.send((bytes(1400),), there) == errno.EAGAIN for _ in range(2000)) > 1500
+
+        wait_until(drops_most, 30, "most of a flood is dropped")
+
+
+def test_a_burst_waits_for_a_fast_interface(lab: Lab) -> None:
+    host, there = lab.host(), UdpAddress(str(lab.host().address), PORT)
+    host.run("ping", "-c", "1", there.ip)
+    host.run("tc", "-batch", "-", text="qdisc add dev eth0 root tbf rate 400mbit burst 70kb limit 10mb")
+    with closing(host.inside(lambda: UdpSocket(PORT))) as out:
+
+        def drops_none() -> bool:
+            before = out.unsent
+            out.send_alike(bytes(1400 * 1000), 1400, there)
+            return out.unsent == before
+
+        wait_until(drops_none, 30, "a burst is sent completely")
 
 
 def blast(source: Container, enough: threading.Event) -> None:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.host import socket_addresses
 from tulle.host.sleeve import control_messages
+from tulle.host.sleeve.backpressure import Backpressure
 from tulle.host.sleeve.control_messages import SPACE, Source, source_at
 from tulle.host.sleeve.msghdr import (
     VECTOR,
@@ -77,15 +78,16 @@ class QueuedData(NamedTuple):
 class Sending:
     """Sends ``COUNT`` messages per call by one socket. ``failed`` is called for messages not sent."""
 
-    def __init__(self, bound: socket.socket, failed: Callable[[int, QueuedData], None]) -> None:
+    def __init__(
+        self, bound: socket.socket, backpressure: Backpressure, failed: Callable[[int, QueuedData], None]
+    ) -> None:
         self._descriptor, self._family = bound.fileno(), bound.family
+        self._backpressure = backpressure
         self._failed = failed
         self._slots = _Slots()
         self._written: list[QueuedData | None] = [None] * COUNT
         """The content of each slot, which is often the same in the next call."""
         self.waiting: list[QueuedData] = []
-        self.flags = 0
-        """Flags for every call: after the network interface has blocked once, the next calls do not wait."""
 
     def post(self, post: QueuedData) -> None:
         """Send this now, or with others, or at ``flush``.
@@ -108,11 +110,11 @@ class Sending:
         done = 0
         while done < len(waiting):
             at, count = self._slots.address + done * _SIZE, len(waiting) - done
-            sent = sendmmsg(self._descriptor, at, count, self.flags)
-            problem = ctypes.get_errno() if sent <= 0 else 0
-            self.set_result(problem)
-            if problem:
-                self._failed(problem, waiting[done])
+            sent = sendmmsg(self._descriptor, at, count, 0)
+            if sent <= 0 and ctypes.get_errno() == errno.EAGAIN and self._backpressure.wait_for_room():
+                sent = sendmmsg(self._descriptor, at, count, 0)
+            if sent <= 0:
+                self._failed(ctypes.get_errno(), waiting[done])
             done += sent if sent > 0 else 1
 
     def _write(self, number: int, post: QueuedData) -> None:
@@ -123,10 +125,6 @@ class Sending:
         slots.names.data[number * NAME_SIZE : (number + 1) * NAME_SIZE] = name
         slots.controls.data[number * SPACE : number * SPACE + len(control)] = control
         self._written[number] = post
-
-    def set_result(self, problem: int) -> None:
-        """Set the result of a call of this socket."""
-        self.flags = socket.MSG_DONTWAIT if problem == errno.EAGAIN else 0
 
 
 Received = tuple[int, int, UdpAddress]

@@ -15,6 +15,7 @@ from typing import Protocol
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import UserError
 from tulle.host.sleeve import control_messages, socket_filter
+from tulle.host.sleeve.backpressure import Backpressure
 from tulle.host.sleeve.control_messages import SPACE, UDP_GRO, Source, send_from, source_at
 from tulle.host.sleeve.msghdr import Vectors
 from tulle.host.sleeve.sendmsg import QueuedData, Received, Receiving, Sending
@@ -33,10 +34,6 @@ doubles the value for its own overhead."""
 
 SEND_RESERVE = 1 << 18
 """Further bytes for the daemon's own messages. Frames can exceed ``SEND_BUFFER`` by a whole superframe."""
-
-SEND_TIMEOUT = 0.005
-"""Seconds for which sending, and so the daemon, waits for a slow interface; frames wait in the TAP device
-meanwhile. After that, datagrams are dropped without waiting until one can be sent again."""
 
 MAX_SEGMENTS = 64
 MAX_BYTES = 65507
@@ -75,10 +72,9 @@ class UdpSocket:
             raise UserError(text, 409) from error
         self._family = self._socket.family
         self._configure()
-        self._sending, self._receiving = (
-            Sending(self._socket, self._send_failed),
-            Receiving(self.fileno()),
-        )
+        self._backpressure = Backpressure(self.fileno())
+        self._sending = Sending(self._socket, self._backpressure, self._send_failed)
+        self._receiving = Receiving(self.fileno())
 
     def fileno(self) -> int:
         """The file descriptor, to wait on."""
@@ -102,7 +98,7 @@ class UdpSocket:
     def receive_one(self, buffer: memoryview) -> Received | None:
         """Receive datagrams of one source that the kernel has combined; None if none wait."""
         try:
-            size, control, _, name = self._socket.recvmsg_into([buffer], SPACE, socket.MSG_DONTWAIT)
+            size, control, _, name = self._socket.recvmsg_into([buffer], SPACE)
         except (BlockingIOError, InterruptedError):
             return None
         except OSError as error:
@@ -130,25 +126,28 @@ class UdpSocket:
 
         ``local``: the source address. If it is "" or this host has lost it, the routing table chooses.
         """
-        sending = self._sending
-        if sending.waiting:
-            sending.flush()
+        if self._sending.waiting:
+            self._sending.flush()
+        problem = self._send_now(pieces, endpoint, df, local)
+        if problem == errno.EAGAIN and self._backpressure.wait_for_room():
+            problem = self._send_now(pieces, endpoint, df, local)
+        if local and problem in _SOURCE_ERRORS:
+            return self.send(pieces, endpoint, df)
+        if problem:
+            self.unsent += 1
+        return problem
+
+    def _send_now(self, pieces: Sequence[Buffer], endpoint: UdpAddress, df: bool, local: str) -> int:
         try:
             name = for_socket(endpoint, self._family)
             control = (send_from(local, self._family),) if local else ()
             if df:
-                self._socket.sendmsg(pieces, control, sending.flags, name)
+                self._socket.sendmsg(pieces, control, 0, name)
             else:
                 with self._without_df():
-                    self._socket.sendmsg(pieces, control, sending.flags, name)
+                    self._socket.sendmsg(pieces, control, 0, name)
         except OSError as error:
-            if local and error.errno in _SOURCE_ERRORS:
-                return self.send(pieces, endpoint, df)
-            self.unsent += 1
-            problem = error.errno or errno.EIO
-            sending.set_result(problem)
-            return problem
-        sending.flags = 0
+            return error.errno or errno.EIO
         return 0
 
     def send_many(
@@ -191,13 +190,11 @@ class UdpSocket:
     @contextlib.contextmanager
     def using_reserve(self) -> Iterator[None]:
         """Send even if frames for a slow uplink fill the buffer. Without probes, all paths fail."""
-        flags = self._sending.flags
         set_buffer_size(self._socket, socket.SO_SNDBUF, SEND_BUFFER + SEND_RESERVE)
         try:
             yield
         finally:
             set_buffer_size(self._socket, socket.SO_SNDBUF, SEND_BUFFER)
-            self._sending.flags |= flags  # a success here does not mean that frames have room
 
     @contextlib.contextmanager
     def _without_df(self) -> Iterator[None]:
@@ -228,9 +225,7 @@ class UdpSocket:
         own.setsockopt(socket.IPPROTO_UDP, UDP_GRO, 1)
         if own.getsockname()[0] in ("0.0.0.0", "::"):
             control_messages.request_local_addresses(own)
-        seconds, rest = divmod(SEND_TIMEOUT, 1)
-        timeout = struct.pack("@ll", int(seconds), int(rest * 1e6))
-        own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeout)
+        own.setblocking(False)
         set_buffer_size(own, socket.SO_SNDBUF, SEND_BUFFER)
         set_buffer_size(own, socket.SO_RCVBUF, RECEIVE_BUFFER)
 

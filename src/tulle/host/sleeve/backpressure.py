@@ -1,0 +1,31 @@
+"""Decides whether the daemon waits when the sleeve's send buffer is full.
+
+A fast interface has room again soon, and frames wait in the TAP device meanwhile. Waiting for a slow
+interface would slow the whole event loop to its rate, so its datagrams are dropped, as in any full queue.
+"""
+
+import select
+import time
+
+_TIMEOUT_MS = 5
+"""In this time, the interface must send half of the buffer: that takes 100 to 200 Mbit/s."""
+_SLOW_FOR = 0.25
+"""Seconds after a timeout in which nothing waits."""
+
+
+class Backpressure:
+    """For one non-blocking socket."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._writable = select.poll()
+        self._writable.register(descriptor, select.POLLOUT)
+        self._slow_until = 0.0
+
+    def wait_for_room(self) -> bool:
+        """Call this after EAGAIN. Returns whether to send again."""
+        if time.monotonic() < self._slow_until:
+            return False
+        if any(events & select.POLLOUT for _, events in self._writable.poll(_TIMEOUT_MS)):
+            return True
+        self._slow_until = time.monotonic() + _SLOW_FOR
+        return False
