@@ -1,8 +1,9 @@
 """Measure, save the results in bench/results, and write the pages. Run it as root, on an idle machine.
 
-    python -m bench            the parts that have no result for the current src/, so it resumes a run
-    python -m bench PART...    these parts, even if they have a result
+    python -m bench            one more run of each part; after an interruption, of those that lack it
+    python -m bench PART...    one more run of these parts
 
+A run is not saved if the machine is busy before or after it.
 With SMOKE=1, the parts make few rounds, and results and pages go to build/bench-smoke.
 A part that fails keeps its previous result, and the others still run. The exit status is 2 if a part failed,
 and otherwise 1 if a result misses a requirement.
@@ -17,7 +18,9 @@ import time
 from contextlib import suppress
 
 from bench import page, requirements, results
-from bench.parts import ON_REQUEST, PARTS
+from bench.effort import SMOKE
+from bench.idle import is_idle
+from bench.parts import PARTS
 
 CLEANUP_SECONDS = 30
 
@@ -29,24 +32,17 @@ def main() -> int:
         sys.exit("bench: this creates network namespaces; run it as root")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("bench: terminated"))  # the parts inherit it
     began = time.monotonic()
-    failed = [part for part in sys.argv[1:] or _outstanding() if not _measure_in_process(part)]
+    failed = [part for part in sys.argv[1:] or results.outstanding() if not _measure_in_process(part)]
     written = page.write_pages()
     print(f"bench: wrote {' and '.join(written)} after {(time.monotonic() - began) / 60:.1f} minutes")
-    missed = list(requirements.missed(results.figures(results.load())))
+    runs = [(part, run) for part, entry in results.load().items() for run in entry["runs"]]
+    missed = [requirement for part, run in runs for requirement in requirements.missed(part, run)]
     for requirement in missed:
         print(f"bench: MISSED: {requirement}", file=sys.stderr)
     if failed:
         print(f"bench: FAILED, so any previous result remains: {' '.join(failed)}", file=sys.stderr)
         return 2
     return 1 if missed else 0
-
-
-def _outstanding() -> list[str]:
-    source = results.source_digest()
-    current = [part for part, entry in results.load().items() if entry["source"] == source]
-    if current:
-        print(f"bench: already measured with this source: {' '.join(current)}")
-    return [part for part in PARTS if part not in {*ON_REQUEST, *current}]
 
 
 def _measure_in_process(part: str) -> bool:
@@ -69,9 +65,16 @@ def _measure_in_process(part: str) -> bool:
 def _measure(part: str) -> None:
     os.setsid()
     module, origin = importlib.import_module(f"bench.{part}"), results.origin()
+    _require_idle()
     result = module.run()
+    _require_idle()
     rivals = module.rivals() if hasattr(module, "rivals") else {}
-    results.save(part, origin | {"rivals": rivals, "result": result})
+    results.add_run(part, origin | {"rivals": rivals}, result)
+
+
+def _require_idle() -> None:
+    if not SMOKE and not is_idle():
+        sys.exit("bench: the machine is busy, so nothing is recorded; stop other work, or use SMOKE=1")
 
 
 def _kill_session(session: int | None) -> None:

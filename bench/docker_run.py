@@ -4,7 +4,8 @@ import time
 from functools import partial
 
 from bench.effort import effort
-from bench.interleave import in_turns, median_ratio
+from bench.interleave import in_turns
+from bench.load import summarize
 from bench.rivals import docker_version, use_newest_docker
 from lab.engines import Engine, joined_engines
 from lab.lab import Lab
@@ -21,7 +22,7 @@ def run() -> dict[str, float]:
         variants = {network: partial(_seconds, engine, network) for network in ("tulle", "bridge")}
         in_turns(variants, 1)  # warms the caches
         seconds = in_turns(variants, ROUNDS)
-    return {"ratio": median_ratio(seconds["tulle"], seconds["bridge"])}
+    return summarize(seconds["tulle"], seconds["bridge"])
 
 
 def _seconds(engine: Engine, network: str) -> float:

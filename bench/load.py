@@ -86,6 +86,6 @@ class Load:
 
 
 def summarize(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, float]:
-    """The medians of the ratios within each round, and of both rates."""
-    rates = {"tulle": statistics.median(ours), "rival": statistics.median(theirs)}
-    return {"ratio": median_ratio(ours, theirs)} | {name: round(rate, 3) for name, rate in rates.items()}
+    """The medians of the ratios within each round, and of both sides' figures."""
+    medians = {"tulle": statistics.median(ours), "rival": statistics.median(theirs)}
+    return {"ratio": median_ratio(ours, theirs)} | {side: round(value, 3) for side, value in medians.items()}

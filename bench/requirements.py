@@ -1,35 +1,45 @@
 """What the results of a release must meet."""
 
 from collections.abc import Iterator
+from typing import Any
 
-from bench.results import NO_PARTITION, Figures
-from tulle.sim.promises import FAILOVER
+from bench.results import NO_PARTITION
+from bench.wire import WAN
+from tulle.sim.promises import FAILOVER, WAN_FAILOVER
 
-AGAINST_PREVIOUS = (
-    ("published", "previous"),
-    ("host_traffic", "previous_containers"),
-    ("host_traffic", "previous_forwarding"),
-)
-"""Parts and cases. These paths pay for passing the host's firewall, and that price must not rise."""
+AGAINST_PREVIOUS = {
+    "published": ("previous",),
+    "host_traffic": ("previous_containers", "previous_forwarding"),
+}
+"""Cases, by part. These paths pay for passing the host's firewall, and that price must not rise."""
 NOISE = 0.03
 """The largest difference between two paths of one run that counts as noise."""
 FAILURES = "power", "udp"
-"""The events of the part ``failover`` that must cause a failover. No other may."""
+"""The events that must cause a failover. No other may."""
+_FAILOVER_SECONDS = {"failover": FAILOVER, "wan_failover": WAN_FAILOVER}
 
 
-def missed(figures: Figures) -> Iterator[str]:
-    """One line for each requirement that is not met. Parts without a result are ignored."""
-    for part, case in AGAINST_PREVIOUS:
-        for measure, ratio in figures.get(part, {}).get(case, {}).items():
-            if round(1 - ratio, 2) > NOISE:
-                yield f"{part}, {case}, {measure}: {ratio:.2f} of the previous release"
-    for event, clients in figures.get("failover", {}).items():
-        worst, limit = max(map(max, clients.values())), FAILOVER if event in FAILURES else 0
-        if worst > limit:
-            yield f"failover, {event}: {worst} s, limit {limit} s"
-    for part in ("swarm_partitions", "etcd_partitions"):
-        for situation, systems in figures.get(part, {}).items():
+def missed(part: str, run: Any) -> Iterator[str]:
+    """One line for each requirement that this run does not meet."""
+    for case in AGAINST_PREVIOUS.get(part, ()):
+        for measure, found in run.get(case, {}).items():
+            if round(1 - found["ratio"], 2) > NOISE:
+                yield f"{part}, {case}, {measure}: {found['ratio']:.2f} of the previous release"
+    if part in _FAILOVER_SECONDS:
+        for event, clients in run.items():
+            worst, limit = (
+                max(map(max, clients.values())),
+                _FAILOVER_SECONDS[part] if event in FAILURES else 0,
+            )
+            if worst > limit:
+                yield f"{part}, {event}: {worst} s, limit {limit} s"
+    if part in ("swarm_partitions", "etcd_partitions"):
+        for situation, systems in run.items():
             for system, counts in systems.items():
                 must_succeed = system == "tulle" or situation == NO_PARTITION
                 if must_succeed and counts["succeeded"] < counts["tried"]:
                     yield f"{part}, {situation}: {counts['tried'] - counts['succeeded']} failures of {system}"
+    if part == "bare_wire" and (
+        run["headroom_megabits"] < 3 * WAN.megabits or run["round_trip_ms"] > 1.05 * WAN.round_trip_ms
+    ):
+        yield f"{part}: the wire is a bottleneck on this machine: {run}"

@@ -1,4 +1,4 @@
-"""The results: one JSON file for each part, with the figures and their origin."""
+"""The results: one JSON file for each part, with the figures of its runs and their origin."""
 
 import hashlib
 import json
@@ -11,17 +11,21 @@ from typing import Any
 
 from bench import ROOT
 from bench.effort import effort
-from bench.parts import PARTS
+from bench.parts import ON_REQUEST, PARTS
+from bench.spread import merge
 from tulle import __version__
 
 DIRECTORY = effort(ROOT / "bench" / "results", ROOT / "build" / "bench-smoke")
+MIN_RUNS = 3
+"""Separate runs that make a range. A headline with fewer says so."""
+_MEASURED = "src", "bench", ":!bench/results"
 NO_PARTITION = "no partition"
 """The control in the results of partitions."""
 
 Entries = dict[str, dict[str, Any]]
-"""By part: the keys of ``origin``, ``rivals`` and ``result``."""
+"""By part: the keys of ``origin``, ``rivals``, and ``runs``: what each call of ``run()`` returned."""
 Figures = dict[str, Any]
-"""By part, what its ``run()`` returned."""
+"""By part, its merged runs: each number is a ``Spread``."""
 
 
 def load() -> Entries:
@@ -30,10 +34,22 @@ def load() -> Entries:
 
 
 def figures(entries: Entries) -> Figures:
-    return {part: entry["result"] for part, entry in entries.items()}
+    return {part: merge(entry["runs"]) for part, entry in entries.items()}
 
 
-def save(part: str, entry: dict[str, Any]) -> None:
+def outstanding() -> list[str]:
+    """The parts with the fewest runs of the current source: an interrupted round is completed first."""
+    source = source_digest()
+    done = {part: len(entry["runs"]) for part, entry in load().items() if entry["source"] == source}
+    runs = {part: done.get(part, 0) for part in PARTS if part not in ON_REQUEST}
+    return [part for part, count in runs.items() if count == min(runs.values())]
+
+
+def add_run(part: str, conditions: dict[str, Any], result: Any) -> None:
+    """``conditions``: ``origin`` and ``rivals``. Runs under other conditions are replaced."""
+    before = load().get(part, {})
+    is_same = all(before.get(key) == conditions[key] for key in ("source", "machine", "rivals"))
+    entry = conditions | {"runs": [*(before["runs"] if is_same else ()), result]}
     DIRECTORY.mkdir(parents=True, exist_ok=True)
     (DIRECTORY / f"{part}.json").write_text(json.dumps(entry, indent=1) + "\n")
 
@@ -50,8 +66,8 @@ def origin() -> dict[str, str]:
 
 
 def source_digest() -> str:
-    """Changes with the tracked files of src/, even before a commit."""
-    state = _git("ls-files", "--stage", "src") + _git("diff", "src")
+    """Changes with the tracked files of the product and the benchmarks, even before a commit."""
+    state = _git("ls-files", "--stage", *_MEASURED) + _git("diff", "--", *_MEASURED)
     return hashlib.sha256(state.encode()).hexdigest()[:16]
 
 

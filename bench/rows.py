@@ -7,8 +7,16 @@ from typing import Any, NamedTuple
 
 from bench.requirements import FAILURES, NOISE
 from bench.results import NO_PARTITION, Figures
+from bench.spread import Spread
 
-_RATES = {"stream": "throughput", "round_trips": "round trips", "connections": "new connections"}
+_RATES = {
+    "stream": ("throughput", 8, "Mbit/s"),
+    "cubic": ("throughput with CUBIC", 8, "Mbit/s"),
+    "bbr": ("with BBR", 8, "Mbit/s"),
+    "round_trips": ("round trips", 1, "per second"),
+    "connections": ("new connections", 1, "per second"),
+}
+"""By measure: its title, and the factor and unit of its absolute figures."""
 _DNS_CASES = {"a container's name": "container names", "an external name": "external names"}
 _CLUSTER = {
     "bytes": "{:,} bytes/s",
@@ -20,6 +28,9 @@ _CLUSTER = {
 }
 _IDLE, _FAILOVER = ("bytes", "cpu_percent", "resident_mb"), ("failover_s", "udp_failover_s")
 
+Rates = Mapping[str, Mapping[str, Spread]]
+"""A merged ``load.Comparison``."""
+
 
 class Row(NamedTuple):
     case: str
@@ -28,28 +39,47 @@ class Row(NamedTuple):
 
 def summary(figures: Figures) -> Iterator[Row]:
     """The first row of these sections, which is their most realistic case."""
-    for section in (encrypted, unencrypted, published_ports, dns, docker_run, failover, cluster_size):
+    sections = encrypted, sleeve, relay, unencrypted, published_ports, dns, docker_run, failover, cluster_size
+    for section in sections:
         yield from islice(section(figures), 1)
+
+
+def bare_wire(figures: Figures) -> Iterator[Row]:
+    if wire := figures.get("bare_wire"):
+        yield Row(
+            "TCP across the WAN wire, without a tunnel",
+            f"{wire['megabits']:.0f} Mbit/s, round trip {wire['round_trip_ms']:.1f} ms; the wire takes"
+            f" {wire['cpu_percent']:.0f} % of a core",
+        )
+        yield Row("The same with ten times the rate limit", f"{wire['headroom_megabits']:.0f} Mbit/s")
 
 
 def encrypted(figures: Figures) -> Iterator[Row]:
     if wireguard := figures.get("wireguard"):
-        case = "Encrypted traffic on an emulated CPU" if wireguard["emulated"] else "Encrypted traffic"
-        yield _rates(f"{case}, against routing over WireGuard", wireguard["routed"])
-        yield _rates(f"{case}, against WireGuard between the hosts themselves", wireguard["hosts"])
+        is_real = not wireguard["emulated"]
+        case = "Encrypted traffic" if is_real else "Encrypted traffic on an emulated CPU"
+        yield _rates(f"{case}, against routing over WireGuard", wireguard["routed"], is_real)
+        yield _rates(f"{case}, against WireGuard between the hosts themselves", wireguard["hosts"], is_real)
 
 
 def sleeve(figures: Figures) -> Iterator[Row]:
-    if rates := figures.get("sleeve"):
-        yield _rates("`sleeve` on a lossless wire with 64 KB packets, against wireguard-go", rates)
+    return _on_wires("`sleeve`", "wireguard-go", figures.get("sleeve_wan", {}), figures.get("sleeve"))
+
+
+def relay(figures: Figures) -> Iterator[Row]:
+    wires = figures.get("relay", {})
+    return _on_wires("Relayed traffic", "Nebula", wires.get("wan", {}), wires.get("unlimited"))
 
 
 def unencrypted(figures: Figures) -> Iterator[Row]:
     for wire, size in (("segmented", "1,500-byte"), ("offloaded", "64 KB")):
         if rates := figures.get("overlay", {}).get(wire):
             yield _rates(f"Unencrypted traffic in {size} packets, against Docker's overlay", rates)
-    if pods := figures.get("pods"):
-        yield _rates("Unencrypted traffic between pods, against flannel's data path", pods)
+
+
+def pods(figures: Figures) -> Iterator[Row]:
+    if rates := figures.get("pods"):
+        yield _rates("Unencrypted traffic between pods, against flannel's data path", rates)
 
 
 def published_ports(figures: Figures) -> Iterator[Row]:
@@ -88,7 +118,8 @@ def dns(figures: Figures) -> Iterator[Row]:
 
 def docker_run(figures: Figures) -> Iterator[Row]:
     if start := figures.get("docker_run"):
-        yield _ratios("`docker run`, against Docker's bridge", {"duration": start["ratio"]}, are_times=True)
+        result = _ratio("duration", start["ratio"], is_time=True) + _absolute(start, 1000, "ms")
+        yield Row("`docker run`, against Docker's bridge", result)
 
 
 def partitions(figures: Figures) -> Iterator[Row]:
@@ -101,12 +132,17 @@ def partitions(figures: Figures) -> Iterator[Row]:
 
 
 def failover(figures: Figures) -> Iterator[Row]:
-    if events := figures.get("failover"):
-        times = _samples(events, failures=True)
-        result = f"median {statistics.median(times):.1f} s, worst {max(times):.1f} s"
-        yield Row("Failover of names, ports and gateways, unencrypted and without delay", result)
-        seconds = max(_samples(events, failures=False))
-        yield Row("Needless failover after a harmless event", f"for {seconds:.2f} s" if seconds else "none")
+    for part, condition in (
+        ("wan_failover", "encrypted and with a round trip of 30 ms"),
+        ("failover", "unencrypted and without delay"),
+    ):
+        if events := figures.get(part):
+            times = _samples(events, failures=True)
+            result = f"median {statistics.median(times):.1f} s, worst {max(times):.1f} s"
+            yield Row(f"Failover of names, ports and gateways, {condition}", result)
+            seconds = max(_samples(events, failures=False))
+            result = f"for {seconds:.2f} s" if seconds else "none"
+            yield Row(f"Needless failover after a harmless event, {condition}", result)
 
 
 def cluster_size(figures: Figures) -> Iterator[Row]:
@@ -121,37 +157,61 @@ def cluster_size(figures: Figures) -> Iterator[Row]:
 
 
 def successes(situations: Mapping[str, Any], system: str) -> str:
-    """Of all partitions together, as "12 of 24"."""
+    """Of all partitions and runs together, as "12 of 24"."""
     counts = [systems[system] for situation, systems in situations.items() if situation != NO_PARTITION]
-    return f"{sum(count['succeeded'] for count in counts)} of {sum(count['tried'] for count in counts)}"
+    succeeded, tried = (sum(sum(count[key].values) for count in counts) for key in ("succeeded", "tried"))
+    return f"{succeeded} of {tried}"
 
 
-def _rates(case: str, ratios: Mapping[str, float]) -> Row:
-    return _ratios(case, {_RATES[measure]: ratio for measure, ratio in ratios.items()})
+def _on_wires(subject: str, rival: str, wan: Mapping[str, Rates], unlimited: Rates | None) -> Iterator[Row]:
+    for loss in sorted(wan, key=float, reverse=True):
+        yield _rates(f"{subject} on the WAN wire with {loss} % loss, against {rival}", wan[loss])
+    if unlimited:
+        yield _rates(f"{subject} in 1,500-byte packets without a limit, against {rival}", unlimited)
 
 
-def _ratios(case: str, ratios: Mapping[str, float], are_times: bool = False) -> Row:
-    cells = []
-    for measure, ratio in ratios.items():
-        loss = round(ratio - 1 if are_times else 1 - ratio, 2)
-        figure = f"{ratio:.2f}× as long" if are_times else f"{ratio:.2f}×"
-        cells.append(f"{measure} **{figure} (slower)**" if loss > NOISE else f"{measure} {figure}")
+def _rates(case: str, rates: Rates, with_absolute: bool = True) -> Row:
+    cells = [
+        _ratio(title, rates[measure]["ratio"]) + (_absolute(rates[measure], *unit) if with_absolute else "")
+        for measure, (title, *unit) in _RATES.items()
+        if measure in rates
+    ]
     return Row(case, ", ".join(cells))
 
 
-def dns_ratios(result: Mapping[str, Any], measure: str) -> dict[str, float]:
+def _ratios(case: str, ratios: Mapping[str, Spread], are_times: bool = False) -> Row:
+    return Row(case, ", ".join(_ratio(title, ratio, are_times) for title, ratio in ratios.items()))
+
+
+def _ratio(title: str, ratio: Spread, is_time: bool = False) -> str:
+    loss = round(ratio.median - 1 if is_time else 1 - ratio.median, 2)
+    figure = f"{ratio:.2f}× as long" if is_time else f"{ratio:.2f}×"
+    return f"{title} **{figure} (slower)**" if loss > NOISE else f"{title} {figure}"
+
+
+def _absolute(found: Mapping[str, Spread], factor: float, unit: str) -> str:
+    """Empty for a recording that has only the ratio."""
+    if "tulle" not in found:
+        return ""
+    ours, theirs = (factor * found[side].median for side in ("tulle", "rival"))
+    digits = 1 if min(ours, theirs) < 100 else 0
+    return f" ({ours:,.{digits}f} against {theirs:,.{digits}f} {unit})"
+
+
+def dns_ratios(result: Mapping[str, Any], measure: str) -> dict[str, Spread]:
     return {_DNS_CASES[row["case"]]: row["ratio"] for row in result["rows"] if row["measure"] == measure}
 
 
-def _samples(events: Mapping[str, Mapping[str, list[float]]], failures: bool) -> list[float]:
+def _samples(events: Mapping[str, Mapping[str, list[Spread]]], failures: bool) -> list[float]:
     chosen = [clients for event, clients in events.items() if (event in FAILURES) == failures]
-    return [seconds for clients in chosen for samples in clients.values() for seconds in samples]
+    rounds = [each for clients in chosen for samples in clients.values() for each in samples]
+    return [seconds for each in rounds for seconds in each.values]
 
 
-def _idle(size: Mapping[str, float]) -> Row:
+def _idle(size: Mapping[str, Spread]) -> Row:
     return _cluster_row("An idle host", size, _IDLE)
 
 
-def _cluster_row(case: str, size: Mapping[str, float], keys: tuple[str, ...]) -> Row:
+def _cluster_row(case: str, size: Mapping[str, Spread], keys: tuple[str, ...]) -> Row:
     cells = [_CLUSTER[key].format(size[key]) for key in keys if key in size]
     return Row(f"{case} in a cluster of {size['hosts']}", ", ".join(cells))

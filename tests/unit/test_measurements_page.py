@@ -2,17 +2,29 @@
 
 import re
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 from bench import requirements, results
 from bench.headlines import BEGIN, END, with_headlines
 from bench.page import page, pages
-from bench.parts import PARTS
+from bench.parts import ON_REQUEST, PARTS
+
+CONDITIONS = {
+    "version": "9.8.7",
+    "commit": "abcd1234",
+    "source": "1",
+    "machine": "Linux",
+    "rivals": {"Docker": "28.5"},
+}
 
 
-def entry(result: object) -> dict[str, object]:
-    origin = {"version": "9.8.7", "commit": "abcd1234", "machine": "Linux"}
-    return origin | {"rivals": {"Docker": "28.5"}, "result": result}
+def entry(*runs: object) -> dict[str, object]:
+    return CONDITIONS | {"runs": list(runs)}
+
+
+def ratios(**by_measure: float) -> dict[str, dict[str, float]]:
+    return {measure: {"ratio": ratio} for measure, ratio in by_measure.items()}
 
 
 def test_the_pages_are_up_to_date() -> None:
@@ -28,12 +40,14 @@ def test_the_page_begins_with_a_short_table() -> None:
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_a_part_without_a_result_is_left_out(part: str) -> None:
+def test_a_part_without_a_result_is_marked(part: str) -> None:
     entries = {name: found for name, found in results.load().items() if name != part}
     text = page(entries)
-    assert f"`{part}`" not in text.partition("| Part |")[2]
+    recorded, _, unrecorded = text.partition("| Part |")[2].partition("Not recorded yet:")
+    assert f"`{part}`" not in recorded
+    assert f"`{part}`" in unrecorded
     assert not re.search(r"\| +\|", text)
-    assert with_headlines(f"{BEGIN}\n{END}", results.figures(entries)).count("\n- ") in (4, 5)
+    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (4, 5)
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -43,33 +57,70 @@ def test_each_part_can_be_imported(part: str) -> None:
 
 
 def test_losses_beyond_the_noise_are_marked() -> None:
-    rates = {"stream": 1.2, "round_trips": 0.98, "connections": 0.7}
+    rates = ratios(stream=1.2, round_trips=0.98, connections=0.7)
     text = page({"sleeve": entry(rates), "docker_run": entry({"ratio": 1.2})})
     assert "| throughput 1.20×, round trips 0.98×, new connections **0.70× (slower)** |" in text
     assert "| duration **1.20× as long (slower)** |" in text
-    assert "| `sleeve`, `docker_run` | tulle 9.8.7 (abcd1234), Docker 28.5; Linux |" in text
+    assert "| `sleeve`, `docker_run` | 1 | tulle 9.8.7 (abcd1234), Docker 28.5; Linux |" in text
+
+
+def test_several_runs_give_a_range_and_absolute_figures() -> None:
+    runs = [{"1": {"cubic": {"ratio": ratio, "tulle": ratio, "rival": 1}}} for ratio in (0.9, 0.5, 0.7)]
+    entries = {"sleeve_wan": entry(*runs), "relay": entry({"wan": runs[0]})}
+    assert "CUBIC **0.50 to 0.90× (slower)** (5.6 against 8.0 Mbit/s) |" in page(entries)
+    sleeve, relay = with_headlines(f"{BEGIN}\n{END}", entries).split("Relayed")
+    assert "0.50 to 0.90× the throughput of wireguard-go" in sleeve
+    assert "only" not in sleeve
+    assert "(only 1 run)" in relay
+
+
+def test_repeating_a_run_changes_only_the_counts() -> None:
+    once = {part: found | {"runs": found["runs"][:1]} for part, found in results.load().items()}
+    twice = {part: found | {"runs": found["runs"] * 2} for part, found in once.items()}
+    counts = re.compile(r"\d+ of \d+|\| \d \|")
+    assert counts.sub("", page(twice)) == counts.sub("", page(once))
+
+
+def test_runs_accumulate_until_the_source_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(results, "DIRECTORY", tmp_path)
+    monkeypatch.setattr(results, "source_digest", lambda: "1")
+    first, *others = regular = [part for part in PARTS if part not in ON_REQUEST]
+    results.add_run(first, CONDITIONS, 1)
+    assert results.outstanding() == others
+    for part in others:
+        results.add_run(part, CONDITIONS, 1)
+    assert results.outstanding() == regular
+    results.add_run(first, CONDITIONS | {"commit": "only the manual changed"}, 2)
+    assert results.load()[first]["runs"] == [1, 2]
+    results.add_run(first, CONDITIONS | {"source": "2"}, 3)
+    assert results.load()[first]["runs"] == [3]
+    assert results.outstanding() == [first]
 
 
 def test_only_the_text_between_the_markers_changes() -> None:
-    readme = with_headlines(
-        f"before\n{BEGIN}\nold\n{END}\nafter\n", {"published": {"user_defined": {"stream": 2}}}
-    )
+    entries = {"published": entry({"user_defined": ratios(stream=2)})}
+    readme = with_headlines(f"before\n{BEGIN}\nold\n{END}\nafter\n", entries)
     assert re.fullmatch(rf"before\n{BEGIN}\n- .*2\.00×.*\n{END}\nafter\n", readme)
 
 
 @pytest.mark.parametrize(
-    ("figures", "is_missed"),
+    ("part", "run", "is_missed"),
     [
-        ({"published": {"previous": {"stream": 0.97}, "user_defined": {"stream": 0.7}}}, False),
-        ({"published": {"previous": {"stream": 0.96}}}, True),
-        ({"host_traffic": {"previous_forwarding": {"connections": 0.9}}}, True),
-        ({"failover": {"power": {"dns": [1.0, 2.5]}, "cut": {"dns": [0.0]}}}, False),
-        ({"failover": {"power": {"dns": [1.0, 2.6]}}}, True),
-        ({"failover": {"cut": {"dns": [0.05]}}}, True),
-        ({"swarm_partitions": {"alone": {"rival": {"succeeded": 1, "tried": 2}}}}, False),
-        ({"swarm_partitions": {"alone": {"tulle": {"succeeded": 1, "tried": 2}}}}, True),
-        ({"etcd_partitions": {"no partition": {"rival": {"succeeded": 1, "tried": 2}}}}, True),
+        ("published", {"previous": ratios(stream=0.97), "user_defined": ratios(stream=0.7)}, False),
+        ("published", {"previous": ratios(stream=0.96)}, True),
+        ("host_traffic", {"previous_forwarding": ratios(connections=0.9)}, True),
+        ("failover", {"power": {"dns": [1.0, 2.5]}, "cut": {"dns": [0.0]}}, False),
+        ("failover", {"power": {"dns": [1.0, 2.6]}}, True),
+        ("failover", {"cut": {"dns": [0.05]}}, True),
+        ("wan_failover", {"power": {"dns": [3.0]}}, False),
+        ("wan_failover", {"power": {"dns": [3.1]}}, True),
+        ("bare_wire", {"headroom_megabits": 600, "round_trip_ms": 30.6}, False),
+        ("bare_wire", {"headroom_megabits": 200, "round_trip_ms": 30.6}, True),
+        ("bare_wire", {"headroom_megabits": 600, "round_trip_ms": 32}, True),
+        ("swarm_partitions", {"alone": {"rival": {"succeeded": 1, "tried": 2}}}, False),
+        ("swarm_partitions", {"alone": {"tulle": {"succeeded": 1, "tried": 2}}}, True),
+        ("etcd_partitions", {"no partition": {"rival": {"succeeded": 1, "tried": 2}}}, True),
     ],
 )
-def test_requirements(figures: results.Figures, is_missed: bool) -> None:
-    assert len(list(requirements.missed(figures))) == is_missed
+def test_requirements(part: str, run: object, is_missed: bool) -> None:
+    assert len(list(requirements.missed(part, run))) == is_missed
