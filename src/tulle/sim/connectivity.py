@@ -88,7 +88,7 @@ class Connectivity:
             daemons = [(machine.daemon, machine.number in self.running) for machine in machines]
             passes = [paths.passes(*ends) or paths.passes(*ends[::-1]) for ends in addresses]
             is_cut = passes and not any(passes)
-            state = "cut" if is_cut else (underlay, daemons)
+            state = "cut" if is_cut else (underlay, daemons, self._world.resets[pair])
             if state != self._pair_states.get(pair):
                 self._pair_states[pair], self.pair_changed_at[pair] = state, now
                 self.host_changed_at |= dict.fromkeys(pair, now)

@@ -195,6 +195,7 @@ class BreakLinks(Operation):
     def apply(self, world: World) -> None:
         world.network.reset_between(world.settings.paths(self.one, self.other))
         world.resets[min(self.one, self.other), max(self.one, self.other)] += 1
+        world.changes += 1
 
 
 @dataclass(frozen=True, slots=True)

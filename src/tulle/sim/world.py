@@ -38,7 +38,7 @@ class World:
         self.traffic: dict[tuple[int, int], float] = {}
         """The hosts whose containers ping each other under a ``monitor.Monitor``, and since when."""
         self.changes = 0
-        """How often paths have changed, or daemons have started or stopped."""
+        """How often paths have changed, connections were reset, or daemons have started or stopped."""
         self.silently_restarted_at: dict[int, float] = {}
         """By host: when its router last restarted with the same address and ports."""
         self.resets: Counter[tuple[int, int]] = Counter()

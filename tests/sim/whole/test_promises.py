@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 
 import ci_histories
 from tulle.datapath.tables import Tables
+from tulle.mesh.dialing.backoff import Backoff
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.mesh.topology.dissemination import TopologyGossip
 from tulle.node.node import Node
@@ -212,6 +214,17 @@ def test_a_reset_connection_is_no_failure_elsewhere() -> None:
     cluster = Cluster(3, password=b"password")
     cluster.play(6, BreakLinks(1, 2), BreakLinks(1, 3), 6)
     assert cluster.path(1, 2) == [1, 2]
+
+
+@pytest.mark.parametrize("delay", [3, 8])
+def test_a_reset_connection_must_return_within_the_usual_limit(
+    monkeypatch: pytest.MonkeyPatch, delay: float
+) -> None:
+    """A connection that was less than a minute old returns after a backoff, and its sleeve path with it."""
+    cluster = Cluster(2, sites=behind_symmetric_nat(2))
+    monkeypatch.setattr(Backoff, "wait", lambda *_, **__: delay)
+    with pytest.raises(Violation) if delay > promises.REPAIR else nullcontext():
+        cluster.play(6, BreakLinks(1, 2), 10)
 
 
 def test_failure_reports_are_not_written_into_the_failed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
