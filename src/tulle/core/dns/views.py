@@ -89,6 +89,10 @@ class DnsViews:
         views: dict[IPv4Address, View | None] = {}
         if change.before is not None:
             views.update((address.ip, None) for address in change.before.addresses)
+        # The leftover of an exited container can have the address of a running one, which keeps its view.
+        holders = [holder for address in views for holder in self._endpoints.with_address(address)]
+        for holder in (holder for holder in holders if holder is not change.after):
+            views |= self._views(self._endpoints.beside(holder.container) or [holder])
         for endpoint in change.endpoints:
             there = self._endpoints.beside(endpoint.container)
             views |= self._views(there or ([endpoint] if endpoint is change.after else []))

@@ -1,0 +1,31 @@
+"""Each local address has the view of the container that uses it."""
+
+from ipaddress import IPv4Interface
+from unittest.mock import Mock
+
+from tulle.core.dns.views import DnsViews
+from tulle.mesh.peername import PeerName
+from tulle.names.network_answers import NetworkAnswers
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.endpoints import Container, Endpoint, Endpoints
+from tulle.networks.network import Network
+
+SHOP, ADDRESS = Network(name="shop", subnet="10.9.0.0/24"), IPv4Interface("10.9.0.2/24")
+
+
+def test_a_container_keeps_its_view_when_a_leftover_with_its_address_is_removed() -> None:
+    """Without a view, it would resolve the names of the shared network instead of its own."""
+    endpoints, node = Endpoints(), Mock(networks=NetworkChannel(PeerName(1)))
+    views, answers = DnsViews(node, endpoints, lambda _: None, lambda _: frozenset()), Mock(NetworkAnswers)
+    views.answering(answers)
+    views.start()
+    for name in ("leftover", "running"):
+        endpoint = Endpoint(Container(name, name, name), SHOP, (ADDRESS,), "", "eth0", name, 5)
+        views.changed(endpoints.put(endpoint))
+
+    views.changed(endpoints.remove("leftover"))
+    view = answers.update_views.call_args.args[0][ADDRESS.ip]
+    assert view is not None
+    assert not view.shared
+    views.changed(endpoints.remove("running"))
+    answers.update_views.assert_called_with({ADDRESS.ip: None})
