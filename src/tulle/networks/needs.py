@@ -15,9 +15,12 @@ from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.host_advertisements import HostAdvertisements
 from tulle.networks.lifecycle import Need, Removal, prevents
-from tulle.networks.network import Network
+from tulle.networks.network import Network, is_id
 
 KIND = "network-needs"
+
+MAX_NEEDS = 4096
+"""Maximum number of stored needs of one host, which is the limit for creating networks."""
 
 NOTES_TIMEOUT = 5.0
 """Seconds after which a host that has returned without notes is known to have none."""
@@ -29,6 +32,12 @@ class HostNeeds(msgspec.Struct, frozen=True):
     peer: PeerName
     running: frozenset[str] = frozenset()
     stopped: frozenset[str] = frozenset()
+
+
+def _bounded(peer: PeerName, running: Set[str], stopped: Set[str]) -> HostNeeds:
+    """Notes can have any words. Networks with running containers take precedence."""
+    kept = frozenset([*filter(is_id, sorted(running)), *filter(is_id, sorted(stopped))][:MAX_NEEDS])
+    return HostNeeds(peer, kept.intersection(running), kept.intersection(stopped))
 
 
 def restored_needs(records: Iterable[tuple[str, str, bytes]]) -> list[HostNeeds]:
@@ -104,7 +113,7 @@ class NetworkNeeds:
     def _read_notes(self, peer: PeerName) -> None:
         self.changes += self._awaited.pop(peer, None) is not None
         running, with_containers = self._hosts.networks_of(peer)
-        self._remember(HostNeeds(peer, running, with_containers - running))
+        self._remember(_bounded(peer, running, with_containers - running))
 
     def _remember(self, needs: HostNeeds) -> None:
         nothing = HostNeeds(needs.peer)

@@ -174,6 +174,10 @@ def id_of(body: bytes) -> str:
     return blake2b(body, digest_size=_ID_SIZE).hexdigest()
 
 
+def is_id(text: str) -> bool:
+    return len(text) == 2 * _ID_SIZE and not text.strip("0123456789abcdef")
+
+
 def number_of(ident: str, attempt: int = 0) -> NetworkNumber:
     """The number in MAC addresses for the network with this id; never 0. ``attempt``: for further
     numbers."""

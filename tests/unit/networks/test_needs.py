@@ -4,7 +4,7 @@ import pytest
 
 from tulle.errors import UserError
 from tulle.instant import Instant
-from tulle.networks.channel import NetworkChannel
+from tulle.networks.channel import MAX_NETWORKS, NetworkChannel
 from tulle.networks.host_advertisements import Fact, has_containers_on, has_route, uses_network
 from tulle.networks.lifecycle import Need, Outcome, Removal, outcome
 from tulle.networks.needs import NOTES_TIMEOUT, restored_needs
@@ -99,3 +99,13 @@ def test_an_absent_member_needs_its_networks_before_the_ipam_bootstrap() -> None
     assert one.needs.of(SHOP) == {TWO: Need.ABSENT}
     assert [save.value for save in one.needs.update(ALONE, no_owners, NOW, members=ALONE)] == [None]
     assert one.needs.of(SHOP) == {}
+
+
+def test_the_stored_needs_of_a_host_are_bounded() -> None:
+    one, two = hosts()
+    stopped = [has_containers_on(f"{number:016x}"[::-1]) for number in range(MAX_NETWORKS)]
+    two.tell("many", None, [*stopped, RUNNING, Fact(RUNNING.part, "no ID" * 100)])
+    exchange(one, two)
+    (save,) = one.needs.update(BOTH, BOTH, NOW)
+    (needs,) = restored_needs([(save.kind, save.key, save.value or b"")])
+    assert (needs.running, len(needs.stopped)) == ({SHOP.id}, MAX_NETWORKS - 1)
