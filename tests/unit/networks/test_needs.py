@@ -35,7 +35,7 @@ def with_absent_host(fact: Fact, restarts: bool = False) -> NetworkChannel:
     ("needs", "by_name", "down", "prune"),
     [
         ([], "REMOVED", "REMOVED", "REMOVED"),
-        ([Need.STOPPED], "REMOVED", "REMOVED", "KEPT"),
+        ([Need.STOPPED], "REMOVED", "KEPT", "KEPT"),
         ([Need.STOPPED, Need.RUNNING], "REMOVED_HERE", "KEPT", "KEPT"),
         ([Need.ABSENT], "REMOVED_HERE", "KEPT", "KEPT"),
     ],

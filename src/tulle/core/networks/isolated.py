@@ -115,8 +115,11 @@ class IsolatedNetworks:
     def behind_copy(self, ident: str) -> Network:
         """The network for a container that starts on an engine's copy of it. Raises UserError.
 
-        The error is temporary: a network may be restored, or another may take its name.
+        The container needs the network, so a pruned one is restored. The error is temporary: another host may
+        restore the network, or another network may take its name.
         """
+        if ident not in self.channel.live:
+            self.restore(ident)
         if ident not in self.channel.live:
             raise UserError("this network has just been removed or replaced on another host; try again", 503)
         return self.channel.live[ident]

@@ -226,3 +226,13 @@ async def test_a_network_with_the_subnet_of_a_bridge_here_is_reported(
     assert "198.18.0.0/16 on this host's docker_gwbridge" in provoked_alone(
         Code.NETWORKS_OVERLAP, routes.overlaps()
     )
+
+
+async def test_a_starting_container_restores_only_a_pruned_network(
+    networks: IsolatedNetworks, small: Network
+) -> None:
+    networks.remove(small, pruned=True)
+    assert networks.behind_copy(small.id) == small
+    networks.remove(small)
+    with pytest.raises(UserError, match="has just been removed"):
+        networks.behind_copy(small.id)

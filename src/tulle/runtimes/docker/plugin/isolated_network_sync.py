@@ -211,7 +211,7 @@ class IsolatedNetworkSync:
             copied = {record.network_id for record in records.values()}
             if (copied | self.lifecycle.needs.needed) - self.networks.channel.live.keys():
                 await self.lifecycle.read_needs()
-            should_retry = False
+            should_retry = self.lifecycle.finish_removals()
             for action in await self._plan(records):
                 should_retry |= await self._apply(action, records)
             self._refusals.keep_only(self._local_names.union(network.name for network in self.networks.all()))

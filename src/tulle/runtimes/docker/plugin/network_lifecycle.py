@@ -2,6 +2,9 @@
 
 Hosts decide without asking each other, so a removal can cross a new need. The host with that need then
 restores the network: ``NetworkChannel`` for running containers, and this module for stopped containers.
+
+Other hosts may be running the same Compose command, so their needs are about to change. The removal of a
+Compose network is therefore *pending* for ``REPLACEMENT_TIME``, and then decided again.
 """
 
 import asyncio
@@ -41,14 +44,17 @@ class NetworkLifecycle:
         self._listing = asyncio.Lock()
         self._unneeded = GracePeriod(RESTART_TIME)
         self._returns_at: dict[str, float] = {}
+        self._pending: dict[str, tuple[Removal, float]] = {}
+        """The pending removals and when they are due, by network ID."""
 
     async def read_needs(self) -> Sequence[Summary]:
         """Update this host's needs, and restore the pruned networks among them. Returns all containers."""
         async with self._listing:  # an older list must not replace a newer one
             containers = await self._engine.containers()
         channel = self._networks.channel
-        needed_before = filter(None, map(channel.live_or_pruned, self.needs.needed))
-        candidates = *needed_before, *filter(channel.owns_name, channel.live.values())
+        known_here = *self.needs.needed, *(record.network_id for record in self._records.all())
+        owners = filter(channel.owns_name, channel.live.values())
+        candidates = *filter(None, map(channel.live_or_pruned, known_here)), *owners
         self.needs.update(containers, {self._name_here(network): network.id for network in candidates})
         for network_id in self.needs.needed - channel.live.keys():
             self._networks.restore(network_id)
@@ -64,9 +70,14 @@ class NetworkLifecycle:
         had_containers = self.needs.had_containers(network_id)
         if not is_pruned:
             self.needs.forget_if_vacated(network_id)
-        match outcome(removal, channel.needs.of(network).values()):
+        result = outcome(removal, channel.needs.of(network).values())
+        if compose_project(network.labels) and not is_pruned:
+            if removal is Removal.BY_NAME:  # it may be `up`, which has stopped the containers elsewhere too
+                result = Outcome.REMOVED_HERE
+            self._pending[network_id] = removal, time.monotonic() + REPLACEMENT_TIME
+        match result:
             case Outcome.REMOVED:
-                self._networks.remove(network, is_pruned)
+                self._remove(network, removal)
             case Outcome.KEPT:
                 log.info("Docker here has removed the network %s, which is needed and returns", network.name)
                 if removal is Removal.COMPOSE_DOWN and not had_containers:  # `up` looks the same then
@@ -76,6 +87,22 @@ class NetworkLifecycle:
                 log.info("Docker here has removed the network %s, which other hosts keep", network.name)
                 self._records.set_removed_here(network.id)
                 self._expect_creation(network)
+
+    def _remove(self, network: Network, removal: Removal) -> None:
+        self._pending.pop(network.id, None)
+        self._networks.remove(network, pruned=removal is not Removal.BY_NAME)
+
+    def finish_removals(self) -> bool:
+        """Decide the pending removals that are due. Returns whether any remain."""
+        channel, now = self._networks.channel, time.monotonic()
+        for network_id in [network_id for network_id, (_, due) in self._pending.items() if due <= now]:
+            (removal, _), network = self._pending.pop(network_id), channel.live.get(network_id)
+            is_created_again = removal is Removal.BY_NAME and network_id not in self._records.removed_here
+            if network is None or is_created_again or not channel.owns_name(network):
+                continue
+            if not channel.needs.preventing(network, removal):
+                self._remove(network, removal)
+        return bool(self._pending)
 
     def _expect_creation(self, network: Network) -> None:
         """If the first engine creates the network again with the same subnet, it need not be replaced."""

@@ -17,7 +17,11 @@ from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.docker_subnets import DOCKER
-from tulle.networks.host_advertisements import has_containers_on, has_legacy_names
+from tulle.networks.host_advertisements import (
+    Fact,
+    has_containers_on,
+    has_legacy_names,
+)
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
@@ -73,7 +77,8 @@ class Here:
 class FakeEngine(DockerClient):
     """Tells our driver of what happens, as Docker does; ``busy``: removals that it refuses.
 
-    ``pruning``: a prune command runs. ``stopped``: the networks of stopped containers.
+    ``pruning``: a prune command runs. ``stopped``: the networks of stopped containers. ``created``: the
+    network names of containers that have never started. ``labels``: of all containers.
     """
 
     def __init__(self) -> None:
@@ -83,6 +88,8 @@ class FakeEngine(DockerClient):
         self.pruning = False
         self.is_leaving = False
         self.stopped: list[str] = []
+        self.created: list[str] = []
+        self.labels: dict[str, str] = {}
         self.address_pools: list[dict[str, object]] | None = None
         self.known: NetworkRecords
         self.ours: IsolatedNetworkSync
@@ -111,12 +118,15 @@ class FakeEngine(DockerClient):
         if path == "/info":
             return json.dumps({"DefaultAddressPools": self.address_pools}).encode()
         if path == "/containers/json":
-            places = [
-                {"NetworkSettings": {"Networks": {one[1:]: {"NetworkID": one}}}} for one in self.stopped
+            places = [("exited", {one[1:]: {"NetworkID": one}}) for one in self.stopped]
+            places += [("created", {name: {}}) for name in self.created]
+            summaries = [
+                {"Id": "", "State": state, "Labels": self.labels, "NetworkSettings": {"Networks": networks}}
+                for state, networks in places
             ]
-            return json.dumps([{"Id": "", "State": "exited", **place} for place in places]).encode()
+            return json.dumps(summaries).encode()
         if method == "POST":
-            more = {key: body[key] for key in ("IPAM", "EnableIPv6")}
+            more = {key: body[key] for key in ("IPAM", "EnableIPv6", "Attachable")}
             return self.make(body["Name"], body["IPAM"]["Config"][0]["Subnet"], **more).encode()
         if ident == "networks":
             return json.dumps(list(self.there.values())).encode()
@@ -387,7 +397,7 @@ PROJECT = {"com.docker.compose.project": "shop", "com.docker.compose.config-hash
 
 
 def use_elsewhere(engine: FakeEngine, *networks: Network) -> None:
-    """Let another host have containers on exactly these networks."""
+    """Let another host have running containers on exactly these networks."""
     hosts, other = engine.ours.networks.channel.hosts, NetworkChannel(TWO)
     hosts.known_peers({TWO})
     describe(other, networks, [])
@@ -610,3 +620,89 @@ async def test_the_cluster_keeps_its_networks_when_a_host_leaves(engine: FakeEng
     engine.is_leaving = True
     await engine.request("DELETE", f"/networks/{ident}")
     assert engine.ours.networks.all() == [network]
+
+
+def tell_from_elsewhere(engine: FakeEngine, *facts: Fact) -> None:
+    """Replace the notes of another host."""
+    hosts, other = engine.ours.networks.channel.hosts, NetworkChannel(TWO)
+    hosts.peers_gone([TWO])
+    hosts.known_peers({TWO})
+    other.tell("containers", None, facts)
+    for payload in other.hosts.encode_all("weave", NOW):
+        hosts.merge("weave", payload, TWO, False, NOW)
+
+
+def let_time_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (grace_period, network_lifecycle):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 3600))
+
+
+def subnets(engine: FakeEngine) -> dict[str, str]:
+    return {one["Name"]: one["IPAM"]["Config"][0]["Subnet"] for one in engine.there.values()}
+
+
+BLOG = Network(name="blog", subnet="172.18.0.0/16", engine="another host")
+
+
+async def test_a_network_that_is_pruned_elsewhere_stays_for_a_new_container(engine: FakeEngine) -> None:
+    ident = engine.make("shop", "172.18.0.0/16")
+    shop = await engine.ours.publish(ident)
+    engine.created = ["shop"]
+    engine.ours.networks.remove(shop, pruned=True)
+    for _ in range(2):
+        await engine.ours.synchronize()
+    assert (list(engine.there), engine.ours.networks.all()) == ([ident], [shop])
+
+
+async def compose_project_on_two_hosts(engine: FakeEngine) -> tuple[str, Network]:
+    """Its Docker ID here, and its network. The other host's containers are stopped."""
+    ident = engine.make("shop", "172.18.0.0/16", Labels=PROJECT)
+    shop = await engine.ours.publish(ident)
+    engine.ours.lifecycle.needs.add(shop.id)
+    tell_from_elsewhere(engine, has_containers_on(shop.id))
+    return ident, shop
+
+
+@pytest.mark.parametrize("is_down_elsewhere", [False, True])
+async def test_a_network_outlasts_compose_down_while_another_host_has_stopped_containers(
+    engine: FakeEngine, is_down_elsewhere: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ident, shop = await compose_project_on_two_hosts(engine)
+    await engine.request("DELETE", f"/networks/{ident}")
+    await engine.ours.synchronize()
+    assert (names(engine), engine.ours.networks.all()) == (["shop"], [shop])
+    if is_down_elsewhere:  # at the same moment, so that host has kept the network too
+        tell_from_elsewhere(engine)
+    let_time_pass(monkeypatch)
+    await engine.ours.synchronize()
+    assert engine.ours.networks.all() == ([] if is_down_elsewhere else [shop])
+
+
+async def test_a_host_can_restore_a_network_whose_need_has_crossed_compose_down(engine: FakeEngine) -> None:
+    ident = engine.make("shop", "172.18.0.0/16", Labels=PROJECT)
+    shop = await engine.ours.publish(ident)
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert engine.ours.networks.all() == []
+    engine.ours.networks.restore(shop.id)
+    assert engine.ours.networks.all() == [shop]
+
+
+@pytest.mark.parametrize("command", ["up with a changed file", "up with the same file", "network rm"])
+async def test_compose_may_replace_a_network_while_it_does_so_on_another_host(
+    engine: FakeEngine, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It stops the containers first. If the network were removed, the other engine would lose it too soon."""
+    ident, shop = await compose_project_on_two_hosts(engine)
+    engine.stopped, engine.labels = [ident], PROJECT
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert await engine.ours.synchronize()
+    assert (names(engine), engine.ours.networks.all()) == ([], [shop])
+    if command != "network rm":
+        is_changed = command == "up with a changed file"
+        network = await engine.ours.publish(
+            engine.make("shop", shop.subnet, Labels=PROJECT, Internal=is_changed)
+        )
+        assert network.generation == is_changed
+    let_time_pass(monkeypatch)
+    await engine.ours.synchronize()
+    assert (shop in engine.ours.networks.all()) == (command != "network rm")
