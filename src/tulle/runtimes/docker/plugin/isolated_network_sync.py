@@ -17,7 +17,7 @@ another name (``name_here``), so containers can join either.
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Network
 
 import msgspec
@@ -29,7 +29,7 @@ from tulle.host.waiting import wait_until
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.problems import Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Summary
 from tulle.runtimes.docker.plugin import network_plan
 from tulle.runtimes.docker.plugin.copy_settings import creation_request
 from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
@@ -50,6 +50,9 @@ TIMEOUT = 10.0
 
 UNLISTED_TIMEOUT = 60.0
 """Seconds for which a network that the engine does not list may still be in its creation or removal."""
+
+START_TIME = 5.0
+"""Seconds for which a container that was created is expected to start."""
 
 MAX_REPLACING = 4
 """Networks that wait for another subnet, before the creation of a further one waits for them."""
@@ -84,10 +87,12 @@ class IsolatedNetworkSync:
         self._ipam = ipam
         self._links = NetworkLinks(networks, known, self._suffix)
         self.link_listed = self._links.recovered
-        self.publish = NetworkPublisher(engine, networks, known, self._links, ipam).publish
+        self._publisher = NetworkPublisher(engine, networks, known, self._links, ipam)
+        self.publish = self._publisher.publish
         self.lifecycle = NetworkLifecycle(engine, networks, known, needs, self.name_here)
         self._refusals = Refusals()
         self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
+        self._unstarted = GracePeriod(START_TIME)
         self._removing: set[str] = set()
         """Networks that are being removed from the engine here, not by a user."""
         self._pruned_parts: dict[str, ListedNetwork] = {}
@@ -101,13 +106,16 @@ class IsolatedNetworkSync:
         """The tulle network behind a Docker network."""
         if record.scope is Scope.SHARED:
             return SHARED
-        if record.scope is Scope.ISOLATED:
-            network = self.networks.behind_copy(record.network_id)
-            if network.range != record.subnet:
-                raise UserError(
-                    f"other hosts have a network {network.name}, which is being created here; try again", 503
-                )
-            return network
+        network_id = record.network_id or (await self._published(record)).id
+        network, channel = self.networks.behind_copy(network_id), self.networks.channel
+        is_duplicate = not channel.owns_name(network) and not channel.is_superseded(network)
+        if network.range != record.subnet or (is_duplicate and not self.networks.used(network.id)):
+            raise UserError(
+                f"other hosts have a network {network.name}, which is being created here; try again", 503
+            )
+        return network
+
+    async def _published(self, record: NetworkRecord) -> Network:
         try:
             async with asyncio.timeout(TIMEOUT):
                 return await self.publish(record.ident)
@@ -172,7 +180,7 @@ class IsolatedNetworkSync:
 
     def is_being_replaced(self, record: NetworkRecord) -> bool:
         """Whether the engine is about to get this network again, with addresses from tulle."""
-        return record.scope is Scope.ISOLATED and self._is_outdated(record, ())
+        return record.scope is Scope.ISOLATED and self._state(record, ()) is not State.CURRENT
 
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores errors of this, so there are none."""
@@ -195,7 +203,7 @@ class IsolatedNetworkSync:
     async def _restore_parts(self) -> None:
         """Create the pruned parts of the shared network again that have stopped containers."""
         for listed in list(self._pruned_parts.values()):
-            if listed.id in await self._with_containers():
+            if listed.id in _networks_of(await self._engine.containers()):
                 await self._request(listed.name, msgspec.to_builtins(listed) | {"CheckDuplicate": True})
             del self._pruned_parts[listed.id]
 
@@ -207,12 +215,13 @@ class IsolatedNetworkSync:
         """
         async with self._synchronizing:
             await self._restore_parts()
+            listed_before = self._listed
             records = await self._read_engine()
             copied = {record.network_id for record in records.values()}
             if (copied | self.lifecycle.needs.needed) - self.networks.channel.live.keys():
                 await self.lifecycle.read_needs()
             should_retry = self.lifecycle.finish_removals()
-            for action in await self._plan(records):
+            for action in await self._plan(records, listed_before):
                 should_retry |= await self._apply(action, records)
             self._refusals.keep_only(self._local_names.union(network.name for network in self.networks.all()))
             self._subnet_shortage = await subnet_shortage(self._engine, self.networks.channel.subnets)
@@ -239,15 +248,24 @@ class IsolatedNetworkSync:
             self._records.set_removed_here(ident, removed=False)
         return records
 
-    async def _plan(self, records: Mapping[str, NetworkRecord]) -> list[Action]:
+    async def _plan(self, records: Mapping[str, NetworkRecord], listed_before: Iterable[str]) -> list[Action]:
         channel = self.networks.channel
         copies = [self._compare(record) for record in records.values()]
         self._orphans = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
-        with_containers = (
-            await self._with_containers() if network_plan.depends_on_containers(copies) else set()
-        )
+        containers = await self._engine.containers() if network_plan.depends_on_containers(copies) else []
         cluster = {network.name: network for network in self.networks.all() if channel.owns_name(network)}
-        return network_plan.plan(copies, cluster, with_containers, self._records.removed_here)
+        # A new copy is replaced at once: its first container would get the address that may be in use.
+        starting = self._starting(containers).intersection(listed_before)
+        return network_plan.plan(
+            copies, cluster, _networks_of(containers), self._records.removed_here, starting
+        )
+
+    def _starting(self, containers: Sequence[Summary]) -> set[str]:
+        """The Docker IDs of the networks of containers that were just created, which list only names."""
+        created = {summary.id: summary for summary in containers if summary.state == "created"}
+        new = created.keys() - self._unstarted.expired(created)
+        names = {name for container_id in new for name in created[container_id].networks}
+        return {ident for ident, listed in self._listed.items() if listed.name in names}
 
     def _compare(self, record: NetworkRecord) -> Copy:
         """Compare a network of the engine with its cluster-wide network."""
@@ -255,8 +273,9 @@ class IsolatedNetworkSync:
         network = channel.live.get(record.network_id)
         if network is None and record.ident not in self._orphans and channel.find(listed.name) is None:
             return Copy(record.ident, record.network_id, listed.name, State.JUST_REMOVED)
-        if network is None or self._is_outdated(record, listed.ip_ranges()):
-            return Copy(record.ident, record.network_id, listed.name, State.OUTDATED)
+        state = self._state(record, listed.ip_ranges())
+        if network is None or state is not State.CURRENT:
+            return Copy(record.ident, record.network_id, listed.name, state)
         state = State.CURRENT if listed.name == self.name_here(network) else State.MISNAMED
         return Copy(record.ident, network.id, network.name, state)
 
@@ -280,14 +299,6 @@ class IsolatedNetworkSync:
             and all(copy.ident in self._listed for copy in copies)
         )
 
-    async def _with_containers(self) -> set[str]:
-        """The ids of the engine's networks that have containers, running or not."""
-        return {
-            place.network_id
-            for summary in await self._engine.containers()
-            for place in summary.networks.values()
-        }
-
     async def _link(self, networks: Mapping[str, ListedNetwork]) -> None:
         """Find the cluster-wide networks behind the engine's networks."""
         for record in self._records.all():
@@ -302,8 +313,8 @@ class IsolatedNetworkSync:
                 if found.network_id:  # our state was lost, and other hosts have told us of this network since
                     self._records.add(found)
 
-    def _is_outdated(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> bool:
-        return network_plan.is_outdated(
+    def _state(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> State:
+        return network_plan.compare(
             record,
             ip_ranges,
             self.networks.channel,
@@ -356,3 +367,8 @@ class IsolatedNetworkSync:
             self._removing.discard(record.ident)
         log.info("the network %s was removed", name)
         return False
+
+
+def _networks_of(containers: Sequence[Summary]) -> set[str]:
+    """The Docker IDs of their networks."""
+    return {place.network_id for summary in containers for place in summary.networks.values()}

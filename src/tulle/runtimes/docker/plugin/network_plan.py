@@ -21,8 +21,10 @@ class State(Enum):
     CURRENT = auto()
     MISNAMED = auto()
     """Only its name is wrong: the engine has gained or lost a local network with the cluster-wide name."""
+    MAY_COLLIDE = auto()
+    """It works, but Docker's IPAM driver could choose the address of a container on another host."""
     OUTDATED = auto()
-    """See ``is_outdated``."""
+    """Containers must not start on it."""
     JUST_REMOVED = auto()
     """The network was removed on another host since the previous plan. A user may be replacing it."""
 
@@ -58,14 +60,17 @@ def plan(
     cluster: Mapping[str, Network],
     with_containers: Collection[str] = (),
     removed_here: Collection[str] = (),
+    starting: Collection[str] = (),
 ) -> list[Action]:
     """The actions, in order, after which the engine has the networks of the ``cluster``, which are by name.
 
     ``with_containers``: the Docker IDs of the networks that have containers, running or not.
     ``removed_here``: the IDs of the cluster-wide networks that a user has removed from this engine only.
+    ``starting``: the Docker IDs of the networks on which a container is about to start.
     """
     kept = _kept(copies, with_containers)
-    present = {copy.network_id for copy in kept if copy.state is State.CURRENT}
+    spared = {copy for copy in copies if copy.state is State.MAY_COLLIDE and copy.docker_id in starting}
+    present = {copy.network_id for copy in kept | spared if copy.state is not State.MISNAMED}
     missing = {
         name: network
         for name, network in cluster.items()
@@ -73,7 +78,7 @@ def plan(
     }
     actions: list[Action] = []
     for copy in copies:
-        if copy.state is State.JUST_REMOVED:
+        if copy.state is State.JUST_REMOVED or copy in spared:
             actions.append(Wait(copy.docker_id))
         elif copy not in kept:
             actions.append(Remove(copy.docker_id))
@@ -83,7 +88,9 @@ def plan(
 
 
 def depends_on_containers(copies: Sequence[Copy]) -> bool:
-    """Whether ``plan`` needs ``with_containers``. Listing all containers is slow."""
+    """Whether ``plan`` needs ``with_containers`` or ``starting``. Listing all containers is slow."""
+    if any(copy.state is State.MAY_COLLIDE for copy in copies):
+        return True
     return _kept(copies, ()) != _kept(copies, {copy.docker_id for copy in copies})
 
 
@@ -96,7 +103,7 @@ def _kept(copies: Sequence[Copy], with_containers: Collection[str]) -> set[Copy]
     return {*in_use, *chosen.values()}
 
 
-def is_outdated(
+def compare(
     record: NetworkRecord,
     ip_ranges: Sequence[IPv4Network],
     channel: NetworkChannel,
@@ -104,20 +111,21 @@ def is_outdated(
     own_name: str,
     is_used: bool,
     had_endpoint: bool,
-) -> bool:
-    """Whether the engine must remove a copy, or create it again.
+) -> State:
+    """Whether a copy is CURRENT, apart from its name, or why the engine must remove or replace it.
 
     ``is_used``: a container of this host is on the network. ``had_endpoint``: one has joined this copy.
     """
     network = channel.live.get(record.network_id)
     if network is None or network.range != record.subnet:
-        return True
+        return State.OUTDATED
     if channel.find(network.name) is not network and not is_used:
-        return True  # another network has this name on all hosts
+        return State.OUTDATED  # another network has this name on all hosts
     if record.own_ipam or (had_endpoint and is_used):
-        return False
-    # Docker's IPAM driver allocates here, which only the engine that created the network may do.
-    return network.engine != own_name or _may_collide(network, ip_ranges, channel)
+        return State.CURRENT
+    if network.engine != own_name:
+        return State.OUTDATED  # Docker's IPAM driver may allocate only in the engine that created the network
+    return State.MAY_COLLIDE if _may_collide(network, ip_ranges, channel) else State.CURRENT
 
 
 def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: NetworkChannel) -> bool:

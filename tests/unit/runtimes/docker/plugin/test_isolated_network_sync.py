@@ -20,6 +20,7 @@ from tulle.networks.docker_subnets import DOCKER
 from tulle.networks.host_advertisements import (
     Fact,
     has_containers_on,
+    has_isolated_address,
     has_legacy_names,
 )
 from tulle.networks.network import HOST_ADDRESS, Network
@@ -642,6 +643,38 @@ def subnets(engine: FakeEngine) -> dict[str, str]:
 
 
 BLOG = Network(name="blog", subnet="172.18.0.0/16", engine="another host")
+
+
+async def test_no_container_starts_in_the_subnet_that_a_new_network_gives_up(engine: FakeEngine) -> None:
+    engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    with pytest.raises(UserError, match="try again"):
+        await engine.ours.of(engine.known.get(engine.make("shop", "172.18.0.0/16")))
+
+
+async def test_no_first_container_starts_on_a_network_that_has_lost_its_name(engine: FakeEngine) -> None:
+    """It would not reach the containers of other hosts until it is restarted."""
+    here, ident = cast(Here, engine.ours.networks), engine.make("shop", "172.18.0.0/16")
+    own = await engine.ours.publish(ident)
+    here.create(preferred(own))
+    with pytest.raises(UserError, match="try again"):
+        await engine.ours.of(engine.known.get(ident))
+    here.in_use = {own.id}
+    assert await engine.ours.of(engine.known.get(ident)) == own
+
+
+async def test_the_first_engine_keeps_its_copy_while_a_container_is_about_to_start(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ident = engine.make("shop", "172.18.0.0/16")
+    await engine.ours.synchronize()
+    (shop,) = engine.ours.networks.all()
+    engine.created = ["shop"]
+    tell_from_elsewhere(engine, has_isolated_address(shop.id, shop.range[40]))
+    assert await engine.ours.synchronize()
+    assert list(engine.there) == [ident]
+    let_time_pass(monkeypatch)
+    await engine.ours.synchronize()
+    assert [there["IPAM"]["Driver"] for there in engine.there.values()] == ["tulle"]
 
 
 async def test_a_network_that_is_pruned_elsewhere_stays_for_a_new_container(engine: FakeEngine) -> None:
