@@ -113,6 +113,7 @@ class IsolatedNetworkSync:
             raise UserError(
                 f"other hosts have a network {network.name}, which is being created here; try again", 503
             )
+        self._publisher.keep_subnet(record.ident)
         return network
 
     async def _published(self, record: NetworkRecord) -> Network:
@@ -214,6 +215,7 @@ class IsolatedNetworkSync:
         because a user may be replacing it.
         """
         async with self._synchronizing:
+            self._publisher.move_overlapping()
             await self._restore_parts()
             listed_before = self._listed
             records = await self._read_engine()
@@ -285,7 +287,8 @@ class IsolatedNetworkSync:
             case Remove(docker_id):
                 return await self._remove(records[docker_id], self._listed[docker_id].name)
             case Create(network) if self._may_create(network):
-                await self._create(network)
+                replaced = (ident for ident, record in records.items() if record.network_id == network.id)
+                await self._create(network, any(self._listed[ident].attachable for ident in replaced))
                 return False
             case _:  # Wait, or the plan is out of date
                 return True
@@ -323,8 +326,11 @@ class IsolatedNetworkSync:
             had_endpoint=record.ident in self._records.joined,
         )
 
-    async def _create(self, network: Network) -> None:
+    async def _create(self, network: Network, attachable: bool = False) -> None:
+        """``attachable``: a user has asked for that in this engine. It changes nothing for other hosts."""
         wanted = creation_request(network, self.name_here(network), self._driver, uses_ipv6())
+        if attachable:
+            wanted["Attachable"] = True
         self.networks.end_reuse(network.range)
         self._ipam.creating = network
         try:

@@ -68,6 +68,11 @@ def is_redefinition(wanted: Network, existing: Network) -> bool:
     return bool(compose_project(wanted.labels) and compose_project(existing.labels))
 
 
+def compose_digest(network: Network) -> str | None:
+    """Compose creates a network again at each ``up`` until the engine's copy has the digest of its file."""
+    return network.labels.get(_HASH)
+
+
 def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> list[str]:
     """The settings of ``wanted`` that ``existing`` lacks.
 
@@ -93,6 +98,8 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
     is_known = existing.ip_range is not None and (is_complete or wanted.ip_range is not None)
     if wanted.ip_range != existing.ip_range and (is_known or _file_changed(wanted, existing)):
         found.append("--ip-range")
+    if not found and _file_changed(wanted, existing):
+        found.append("other settings in the Compose file")
     return found
 
 
@@ -115,6 +122,6 @@ def _settings(network: Network) -> dict[str, object]:
 
 def _file_changed(wanted: Network, existing: Network) -> bool:
     """Compose's digest of a network's definition also depends on the version of Compose."""
-    digests = {network.labels.get(_HASH) for network in (wanted, existing)}
+    digests = {compose_digest(wanted), compose_digest(existing)}
     same_version = wanted.labels.get(_VERSION) == existing.labels.get(_VERSION)
     return same_version and None not in digests and len(digests) > 1

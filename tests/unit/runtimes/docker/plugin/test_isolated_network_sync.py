@@ -22,11 +22,13 @@ from tulle.networks.host_advertisements import (
     has_containers_on,
     has_isolated_address,
     has_legacy_names,
+    uses_network,
 )
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin import grace_period, isolated_network_sync, network_lifecycle
+from tulle.runtimes.docker.plugin.copy_settings import creation_request
 from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
@@ -645,6 +647,35 @@ def subnets(engine: FakeEngine) -> dict[str, str]:
 BLOG = Network(name="blog", subnet="172.18.0.0/16", engine="another host")
 
 
+@pytest.mark.parametrize("other_host_is_first", [False, True])
+async def test_networks_that_two_hosts_create_at_once_get_different_subnets(
+    engine: FakeEngine, other_host_is_first: bool
+) -> None:
+    here, ident = engine.ours.networks, engine.make("shop", BLOG.subnet)
+    if not other_host_is_first:
+        await engine.ours.publish(ident)
+    here.create(BLOG)
+    await engine.ours.synchronize()
+    blog, shop = sorted(here.all(), key=lambda network: network.name)
+    assert blog == BLOG
+    assert not shop.range.overlaps(blog.range)
+    assert subnets(engine) == {"blog": blog.subnet, "shop": shop.subnet}
+
+
+@pytest.mark.parametrize("reason", ["a user chose it", "a container starts", "a container runs elsewhere"])
+async def test_an_overlapping_network_keeps_a_subnet_that_matters(engine: FakeEngine, reason: str) -> None:
+    chosen = {"IPAM": {"Driver": "default", "Config": [{"Subnet": BLOG.subnet}]}}
+    ident = engine.make("shop", BLOG.subnet, **(chosen if reason == "a user chose it" else {}))
+    shop = await engine.ours.publish(ident)
+    if reason == "a container starts":
+        await engine.ours.of(engine.known.get(ident))
+    elif reason == "a container runs elsewhere":
+        use_elsewhere(engine, shop)
+    engine.ours.networks.create(BLOG)
+    await engine.ours.synchronize()
+    assert engine.ours.networks.channel.overlaps() == [(BLOG, shop)]
+
+
 async def test_no_container_starts_in_the_subnet_that_a_new_network_gives_up(engine: FakeEngine) -> None:
     engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
     with pytest.raises(UserError, match="try again"):
@@ -739,3 +770,34 @@ async def test_compose_may_replace_a_network_while_it_does_so_on_another_host(
     let_time_pass(monkeypatch)
     await engine.ours.synchronize()
     assert (shop in engine.ours.networks.all()) == (command != "network rm")
+
+
+@pytest.mark.parametrize("runs_elsewhere", [False, True])
+async def test_another_version_of_compose_replaces_only_a_network_without_running_containers(
+    engine: FakeEngine, runs_elsewhere: bool
+) -> None:
+    ident, shop = await compose_project_on_two_hosts(engine)
+    if runs_elsewhere:
+        tell_from_elsewhere(engine, uses_network(shop))
+    engine.stopped, engine.labels = [ident], PROJECT
+    await engine.request("DELETE", f"/networks/{ident}")
+    labels = {**PROJECT, "com.docker.compose.config-hash": "second", "com.docker.compose.version": "6"}
+    network = await engine.ours.publish(engine.make("shop", shop.subnet, Labels=labels))
+    assert (network == shop) == runs_elsewhere
+
+
+async def test_any_change_in_a_compose_file_reaches_the_other_hosts(engine: FakeEngine) -> None:
+    shop = engine.ours.networks.create(Network(name="shop", subnet="172.18.0.0/16", labels=PROJECT))
+    labels = {**PROJECT, "com.docker.compose.config-hash": "second"}
+    changed = await engine.ours.publish(engine.make("shop", shop.subnet, Labels=labels, Attachable=True))
+    assert engine.ours.networks.channel.find("shop") == changed
+    assert creation_request(changed, "shop", "tulle", host_has_ipv6=False)["Attachable"]
+
+
+async def test_a_copy_stays_attachable_if_a_user_has_created_it_so(engine: FakeEngine) -> None:
+    """Otherwise Ansible would disconnect its containers at each run."""
+    shop = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    engine.make("shop", "172.18.0.0/16", Attachable=True)
+    await engine.ours.synchronize()
+    ((_, there),) = engine.there.items()
+    assert (there["Attachable"], subnets(engine)) == (True, {"shop": shop.subnet})
