@@ -85,17 +85,19 @@ class Generator:
         return command
 
     def _change_network(self, project: str) -> Iterator[str]:
-        """The manual's "Change a network", one host after the other."""
+        """The manual's "Change a network", one host after the other or on all at once."""
         users = [user for user in self._model.containers if f"{project}_default" in user.configured_networks]
         if not users or any(user.project != project or user.is_paused for user in users):
             return
         self._network_revisions[project] += 1
         members = [container for container in self._model.containers if container.project == project]
+        updates = []
         for host in self._rng.sample(HOSTS, len(HOSTS)):
             # Compose fails if it removes a replica while it changes the network.
             replicas = Counter(member.service for member in members if member.host == host)
             if services := [f"--scale {service}={count} {service}" for service, count in replicas.items()]:
-                yield f"{self._compose(host, project)} up -d --force-recreate {' '.join(services)}"
+                updates.append(f"{self._compose(host, project)} up -d --force-recreate {' '.join(services)}")
+        yield from [CONCURRENTLY.join(updates)] if updates and self._chance(0.5) else updates
 
     def _compose(self, host: str, project: str) -> str:
         return f"{host} compose {project} v{self._network_revisions[project]}.{self._rng.randint(1, 2)}"

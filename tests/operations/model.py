@@ -54,14 +54,24 @@ class Model:
             case [host, "compose", project, _, "down"]:
                 self._note_orphans({f"{project}_default", f"{project}_back"}, (host,))
 
+    def uses_removed_network(self, command: str) -> bool:
+        return any(network in command.split() for _, network in list(self.removed_networks))
+
     def note_failure(self, command: str) -> None:
-        """Docker keeps the network of a failed ``connect`` in the container's settings, on a bridge too."""
-        removed = {network for _, network in list(self.removed_networks)}
+        """Docker keeps the network of a failed ``connect`` or ``run`` in the settings, on a bridge too."""
         match command.split():
-            case [host, "docker", "network", "connect", *_, network, name] if network in removed:
-                self.orphans |= {
-                    user.id for user in self.containers if (user.host, user.name) == (host, name)
-                }
+            case [host, "docker", "network", "connect", *_, name] | [
+                host,
+                "docker",
+                "run",
+                _,
+                "--name",
+                name,
+                *_,
+            ]:
+                if self.uses_removed_network(command):
+                    users = self.cluster.containers()
+                    self.orphans |= {user.id for user in users if (user.host, user.name) == (host, name)}
 
     def _note_orphans(self, networks: set[str], hosts: tuple[str, ...]) -> None:
         for container in self.containers:

@@ -59,15 +59,21 @@ def _expected_answers(model: Model, client: Container, query: str) -> list[set[s
     name = query.removeprefix("tasks.")
     visible = model.visible_from(client.host)
     own_project = [other for other in visible if other.project == client.project]
-    services = [
-        other for other in model.by_id.values() if (other.project, other.service) == (client.project, name)
-    ]
-    if not services:
+    members = [other for other in model.by_id.values() if client.project and other.project == client.project]
+    is_own_alias = name != client.service and _has_name(client, name)
+    if is_own_alias or not any(name in model.past_names[member.id] for member in members):
         return _answers_among(model, client, query, visible)
     answers = _answers_among(model, client, query, own_project)
-    if not any(service in model.containers for service in services):  # the project may have given the name up
+    is_defined = any(member in model.containers and _has_name(member, name) for member in members)
+    if not is_defined:  # the project may have given the name up
         answers += _answers_among(model, client, query, visible)
     return answers
+
+
+def _has_name(container: Container, name: str) -> bool:
+    return name == container.service or any(
+        name in endpoint.names for endpoint in container.endpoints.values()
+    )
 
 
 def _answers_among(

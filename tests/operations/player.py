@@ -20,7 +20,7 @@ from operations.open_connections import OpenConnections
 from operations.workloads import HOSTS, SHARED_NETWORK
 
 _PATIENCE, _PATIENCE_AFTER_FAULT = 20 * SLOWNESS, 60 * SLOWNESS
-_MAX_ATTEMPTS, _MAX_CONCURRENT_CHECKS, _MAX_LISTED = 4, 100, 8
+_MAX_CONCURRENT_CHECKS, _MAX_LISTED = 100, 8
 
 _FAULT = re.compile(r"(h\d) (daemon|engine|reboot|partition|heal)\b")
 _OPERATOR_ERROR = re.compile(
@@ -29,8 +29,9 @@ _OPERATOR_ERROR = re.compile(
     r"|is not connected to|no container (found|to start)"
 )
 """Docker says the same about a bridge."""
-_REPEAT = re.compile(r"network (\S+ )?not found|[Nn]o such network|try again")
-"""The manual says to repeat a command that meets a network which is being replaced."""
+_MET_REPLACEMENT = re.compile(r"network (\S+ )?not found|[Nn]o such network|try again")
+"""The manual says to repeat a start that fails so while tulle replaces the engine's copy of its network."""
+_REPLACEMENT_TIMEOUT = 3 * SLOWNESS
 
 
 class Player:
@@ -86,27 +87,54 @@ class Player:
                     raise Finding("command", f"{command}: {error}")
                 self.model.note_failure(command)
 
-    def _error_of(self, command: str, attempt: int = 1) -> str:
+    def _error_of(self, command: str) -> str:
+        host = command.split()[0]
+        copies = self._copies(command)
         try:
             self.cluster.execute(command)
         except subprocess.TimeoutExpired:
             raise Finding("hang", command) from None
         except CommandFailed as failure:
             error = " ".join(failure.stderr.split()) or f"exit status {failure.returncode}"
-            if attempt == _MAX_ATTEMPTS or " network rm " in command or not _REPEAT.search(error):
+            if not _MET_REPLACEMENT.search(error) or not self._gets_new_copy(command, copies):
                 return error
             print(f"    repeating after: {error}", flush=True)
-            time.sleep(attempt)
-            if created := re.match(r"(h\d) docker run .*--name (\S+)", command):
-                self.cluster.engines[created[1]].docker("rm", created[2], check=False)
-            return self._error_of(command, attempt + 1)
+            if created := re.search(r" docker run .*--name (\S+)", command):
+                self.cluster.engines[host].docker("rm", created[1], check=False)
+            return self._error_of(command)
         return ""
+
+    def _copies(self, command: str) -> set[str]:
+        """The Docker IDs of the networks that a command starts containers on, if tulle has created them."""
+        match command.split():
+            case [host, "compose", project, _, "up", *_]:
+                names = {f"{project}_default", f"{project}_back"}
+            case [host, "docker", "run", *words] | [host, "docker", "network", "connect", *words]:
+                names = set(words)
+            case [host, "docker", "start" | "restart", name]:
+                named = (known for known in self.model.containers if (known.host, known.name) == (host, name))
+                names = {network for container in named for network in container.configured_networks}
+            case _:
+                return set()
+        return {
+            network["Id"]
+            for network in self.cluster.docker_networks(host)
+            if network["Name"] in names - {SHARED_NETWORK} and network["IPAM"]["Driver"] == "tulle"
+        }
+
+    def _gets_new_copy(self, command: str, before: set[str]) -> bool:
+        deadline = time.monotonic() + _REPLACEMENT_TIMEOUT
+        while not (new := self._copies(command) - before) and time.monotonic() < deadline:
+            time.sleep(0.1)
+        return bool(new)
 
     def _is_expected(self, command: str, error: str) -> bool:
         host, *words = command.split()
         missing = re.search(r"(?:No such network:|network(?= \S+ not found)) (\S+)", error)
         if missing and missing[1] in words:  # whether the host should have it is a check of its own
             return "rm" in words or missing[1] not in self.cluster.networks(host)
+        if "has just been removed" in error:  # the engine keeps its copy for a moment
+            return self.model.uses_removed_network(command)
         if "--ip" in words and self.cluster.has_fault:  # an absent host may own the address
             return True
         return bool(_OPERATOR_ERROR.search(error))
