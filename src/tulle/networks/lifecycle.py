@@ -19,6 +19,8 @@ class Removal(Enum):
 
     BY_NAME = auto()
     COMPOSE_DOWN = auto()
+    UNCLEAR = auto()
+    """Of a Compose network, on a host that had no containers on it: `network rm`, `down` or `up`."""
     PRUNE = auto()
 
 
@@ -33,7 +35,7 @@ class Outcome(Enum):
 
 def prevents(need: Need, removal: Removal) -> bool:
     """As on a bridge, a user who names a network may take it from stopped containers."""
-    return need is not Need.STOPPED or removal is not Removal.BY_NAME
+    return need is not Need.STOPPED or removal in (Removal.COMPOSE_DOWN, Removal.PRUNE)
 
 
 def outcome(removal: Removal, needs: Iterable[Need]) -> Outcome:

@@ -72,6 +72,9 @@ class NetworkNeeds:
         """The needs because of which a network outlasts a removal."""
         return {peer: need for peer, need in self.of(network).items() if prevents(need, removal)}
 
+    def is_needed_elsewhere(self, network: Network) -> bool:
+        return bool(self.of(network).keys() - {self._me})
+
     def running(self, network: Network) -> set[PeerName]:
         """The hosts with running containers on a network, now or when they were last connected."""
         remembered = (peer for peer, last in self._last.items() if network.id in last.running)

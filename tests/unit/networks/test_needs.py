@@ -6,7 +6,7 @@ from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.networks.channel import MAX_NETWORKS, NetworkChannel
 from tulle.networks.host_advertisements import Fact, has_containers_on, has_route, uses_network
-from tulle.networks.lifecycle import Need, Outcome, Removal, outcome
+from tulle.networks.lifecycle import Need, Removal, outcome
 from tulle.networks.needs import NOTES_TIMEOUT, restored_needs
 from tulle.networks.network import Network
 
@@ -41,9 +41,8 @@ def with_absent_host(fact: Fact, restarts: bool = False) -> NetworkChannel:
     ],
 )
 def test_the_documented_effects(needs: list[Need], by_name: str, down: str, prune: str) -> None:
-    assert [outcome(removal, needs) for removal in Removal] == [
-        Outcome[name] for name in (by_name, down, prune)
-    ]
+    expected = {Removal.BY_NAME: by_name, Removal.COMPOSE_DOWN: down, Removal.PRUNE: prune}
+    assert {removal: outcome(removal, needs).name for removal in expected} == expected
 
 
 @pytest.mark.parametrize("restarts", [False, True])

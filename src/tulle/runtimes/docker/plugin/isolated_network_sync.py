@@ -87,9 +87,11 @@ class IsolatedNetworkSync:
         self._ipam = ipam
         self._links = NetworkLinks(networks, known, self._suffix)
         self.link_listed = self._links.recovered
-        self._publisher = NetworkPublisher(engine, networks, known, self._links, ipam)
-        self.publish = self._publisher.publish
         self.lifecycle = NetworkLifecycle(engine, networks, known, needs, self.name_here)
+        self._publisher = NetworkPublisher(
+            engine, networks, known, self._links, ipam, self.lifecycle.is_given_up
+        )
+        self.publish = self._publisher.publish
         self._refusals = Refusals()
         self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
         self._unstarted = GracePeriod(START_TIME)

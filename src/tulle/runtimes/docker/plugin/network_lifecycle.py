@@ -4,7 +4,7 @@ Hosts decide without asking each other, so a removal can cross a new need. The h
 restores the network: ``NetworkChannel`` for running containers, and this module for stopped containers.
 
 Other hosts may be running the same Compose command, so their needs are about to change. The removal of a
-Compose network is therefore *pending* for ``REPLACEMENT_TIME``, and then decided again.
+Compose network that they need is therefore *pending* for ``REPLACEMENT_TIME``, and then decided again.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
-from tulle.networks.lifecycle import Outcome, Removal, outcome
+from tulle.networks.lifecycle import Need, Outcome, Removal, outcome
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, Summary
 from tulle.runtimes.docker.plugin.engine_needs import EngineNeeds
@@ -43,7 +43,6 @@ class NetworkLifecycle:
         self._name_here = name_here
         self._listing = asyncio.Lock()
         self._unneeded = GracePeriod(RESTART_TIME)
-        self._returns_at: dict[str, float] = {}
         self._pending: dict[str, tuple[Removal, float]] = {}
         """The pending removals and when they are due, by network ID."""
 
@@ -66,42 +65,58 @@ class NetworkLifecycle:
         network = channel.live.get(network_id)
         if network is None:
             return
-        removal = Removal.PRUNE if is_pruned else _removal_by_name(network, containers)
-        had_containers = self.needs.had_containers(network_id)
+        removal = Removal.PRUNE if is_pruned else self._removal_by_name(network, containers)
         if not is_pruned:
             self.needs.forget_if_vacated(network_id)
-        result = outcome(removal, channel.needs.of(network).values())
-        if compose_project(network.labels) and not is_pruned:
-            if removal is Removal.BY_NAME:  # it may be `up`, which has stopped the containers elsewhere too
-                result = Outcome.REMOVED_HERE
+        if compose_project(network.labels) and not is_pruned and channel.needs.is_needed_elsewhere(network):
             self._pending[network_id] = removal, time.monotonic() + REPLACEMENT_TIME
+            result = outcome(removal, [Need.RUNNING])  # `up` stops containers only to change their network
+        else:
+            result = outcome(removal, channel.needs.of(network).values())
         match result:
             case Outcome.REMOVED:
                 self._remove(network, removal)
             case Outcome.KEPT:
                 log.info("Docker here has removed the network %s, which is needed and returns", network.name)
-                if removal is Removal.COMPOSE_DOWN and not had_containers:  # `up` looks the same then
-                    self._returns_at[network_id] = time.monotonic() + REPLACEMENT_TIME
+                if removal is Removal.UNCLEAR:
                     self._expect_creation(network)
             case Outcome.REMOVED_HERE:
                 log.info("Docker here has removed the network %s, which other hosts keep", network.name)
                 self._records.set_removed_here(network.id)
                 self._expect_creation(network)
 
+    def _removal_by_name(self, network: Network, containers: Sequence[Summary]) -> Removal:
+        """``down`` removes a project's containers before its networks, and ``up`` keeps them."""
+        project = compose_project(network.labels)
+        if not project or any(compose_project(container.labels) == project for container in containers):
+            return Removal.BY_NAME
+        return Removal.COMPOSE_DOWN if self.needs.had_containers(network.id) else Removal.UNCLEAR
+
     def _remove(self, network: Network, removal: Removal) -> None:
+        """A need that crosses the removal restores the network, unless the command ignores such needs."""
         self._pending.pop(network.id, None)
-        self._networks.remove(network, pruned=removal is not Removal.BY_NAME)
+        is_final = removal is Removal.BY_NAME or bool(self._networks.channel.needs.of(network))
+        self._networks.remove(network, pruned=not is_final)
+
+    def is_given_up(self, network: Network) -> bool:
+        """Whether its removal is pending, and nothing prevents that now."""
+        if network.id not in self._pending:
+            return False
+        removal, _ = self._pending[network.id]
+        return not self._networks.channel.needs.preventing(network, removal)
 
     def finish_removals(self) -> bool:
         """Decide the pending removals that are due. Returns whether any remain."""
         channel, now = self._networks.channel, time.monotonic()
-        for network_id in [network_id for network_id, (_, due) in self._pending.items() if due <= now]:
-            (removal, _), network = self._pending.pop(network_id), channel.live.get(network_id)
-            is_created_again = removal is Removal.BY_NAME and network_id not in self._records.removed_here
-            if network is None or is_created_again or not channel.owns_name(network):
+        copied = {record.network_id for record in self._records.all()}
+        for network_id, (removal, due) in list(self._pending.items()):
+            if due > now:
                 continue
-            if not channel.needs.preventing(network, removal):
+            network = channel.live.get(network_id)
+            is_created_again = removal is not Removal.COMPOSE_DOWN and network_id in copied
+            if network and channel.owns_name(network) and not is_created_again and self.is_given_up(network):
                 self._remove(network, removal)
+            self._pending.pop(network_id, None)
         return bool(self._pending)
 
     def _expect_creation(self, network: Network) -> None:
@@ -111,9 +126,8 @@ class NetworkLifecycle:
 
     def withheld(self) -> set[str]:
         """The IDs of existing networks that the engine must not get now."""
-        now = time.monotonic()
-        self._returns_at = {network_id: due for network_id, due in self._returns_at.items() if due > now}
-        return self._records.removed_here.union(self._returns_at)
+        unclear = (ident for ident, (removal, _) in self._pending.items() if removal is Removal.UNCLEAR)
+        return self._records.removed_here.union(unclear)
 
     def remove_shadowed(self) -> bool:
         """Remove the networks that have lost their name to another, once no host needs them.
@@ -129,11 +143,3 @@ class NetworkLifecycle:
             if network.id in expired or (is_replaced_here and network.id not in superseded):
                 self._networks.remove(network)
         return superseded != expired
-
-
-def _removal_by_name(network: Network, containers: Sequence[Summary]) -> Removal:
-    """``down`` removes a project's containers before its networks. ``up`` keeps them to replace a network."""
-    project = compose_project(network.labels)
-    if project and all(compose_project(container.labels) != project for container in containers):
-        return Removal.COMPOSE_DOWN
-    return Removal.BY_NAME

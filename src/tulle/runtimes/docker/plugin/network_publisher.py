@@ -9,7 +9,7 @@ Each then moves its network to a subnet that tulle chooses, unless a container h
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -49,9 +49,10 @@ class NetworkPublisher:
         records: NetworkRecords,
         links: NetworkLinks,
         ipam: Ipam,
+        is_given_up: Callable[[Network], bool],
     ) -> None:
         self._engine, self._networks, self._records = engine, networks, records
-        self._links, self._ipam = links, ipam
+        self._links, self._ipam, self._is_given_up = links, ipam, is_given_up
         self._published: dict[str, asyncio.Task[Network]] = {}
         self._movable: dict[str, Network] = {}
         """The networks with Docker's choice of subnet that have had no container, by Docker ID."""
@@ -73,7 +74,7 @@ class NetworkPublisher:
         is_movable = not subnet_is_chosen and not wanted.gateway
         if existing is None:
             network = self._create(ident, wanted, is_movable)
-        elif self._is_given_up(existing) and compose_digest(wanted) != compose_digest(existing):
+        elif self._is_given_up(existing) and not _is_same_file(wanted, existing):
             network = self._create(ident, _successor(wanted, existing), is_movable)
         elif changed := differences(wanted, existing, subnet_is_chosen):
             _check_change(wanted, existing, changed)
@@ -85,11 +86,6 @@ class NetworkPublisher:
         self._records.add(self._links.linked(record, network))
         self._networks.end_reuse(record.subnet)
         return network
-
-    def _is_given_up(self, network: Network) -> bool:
-        """Whether a user has removed it here, and nothing prevents its removal on all hosts."""
-        is_removed_here = network.id in self._records.removed_here
-        return is_removed_here and not self._networks.channel.needs.preventing(network)
 
     def _create(self, ident: str, wanted: Network, is_movable: bool) -> Network:
         """Create a network on all hosts, with another subnet if Docker chose one that is needed otherwise."""
@@ -120,7 +116,7 @@ class NetworkPublisher:
         channel = self._networks.channel
         overlapping = {network.id for pair in channel.overlaps() for network in pair}
         for ident, network in list(self._movable.items()):
-            if self._records.find(ident) is None or channel.needs.preventing(network):
+            if self._records.find(ident) is None or channel.needs.of(network):
                 del self._movable[ident]
             elif network.id in overlapping and channel.owns_name(network):
                 del self._movable[ident]
@@ -133,6 +129,11 @@ class NetworkPublisher:
         if found is not None:
             return found
         raise UserError(f"Docker does not know the network {ident[:12]} that it has just created", 503)
+
+
+def _is_same_file(wanted: Network, existing: Network) -> bool:
+    """docker-compose 1 has no digest, so its networks count as changed."""
+    return compose_digest(wanted) is not None and compose_digest(wanted) == compose_digest(existing)
 
 
 def _successor(wanted: Network, existing: Network) -> Network:

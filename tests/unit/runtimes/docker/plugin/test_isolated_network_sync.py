@@ -662,7 +662,9 @@ async def test_networks_that_two_hosts_create_at_once_get_different_subnets(
     assert subnets(engine) == {"blog": blog.subnet, "shop": shop.subnet}
 
 
-@pytest.mark.parametrize("reason", ["a user chose it", "a container starts", "a container runs elsewhere"])
+@pytest.mark.parametrize(
+    "reason", ["a user chose it", "a container starts", "a container runs elsewhere", "one ran elsewhere"]
+)
 async def test_an_overlapping_network_keeps_a_subnet_that_matters(engine: FakeEngine, reason: str) -> None:
     chosen = {"IPAM": {"Driver": "default", "Config": [{"Subnet": BLOG.subnet}]}}
     ident = engine.make("shop", BLOG.subnet, **(chosen if reason == "a user chose it" else {}))
@@ -671,6 +673,8 @@ async def test_an_overlapping_network_keeps_a_subnet_that_matters(engine: FakeEn
         await engine.ours.of(engine.known.get(ident))
     elif reason == "a container runs elsewhere":
         use_elsewhere(engine, shop)
+    elif reason == "one ran elsewhere":
+        tell_from_elsewhere(engine, has_containers_on(shop.id))
     engine.ours.networks.create(BLOG)
     await engine.ours.synchronize()
     assert engine.ours.networks.channel.overlaps() == [(BLOG, shop)]
@@ -801,3 +805,44 @@ async def test_a_copy_stays_attachable_if_a_user_has_created_it_so(engine: FakeE
     await engine.ours.synchronize()
     ((_, there),) = engine.there.items()
     assert (there["Attachable"], subnets(engine)) == (True, {"shop": shop.subnet})
+
+
+async def test_network_rm_on_a_host_without_containers_ignores_stopped_containers(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
+    tell_from_elsewhere(engine, has_containers_on(shop.id))
+    await engine.ours.synchronize()
+    await engine.request("DELETE", f"/networks/{next(iter(engine.there))}")
+    await engine.ours.synchronize()
+    assert (names(engine), engine.ours.networks.all()) == ([], [shop]), "it may be `up` on both hosts"
+    let_time_pass(monkeypatch)
+    await engine.ours.synchronize()
+    assert (names(engine), engine.ours.networks.all()) == ([], [])
+
+
+async def test_a_compose_network_that_no_other_host_needs_is_removed_immediately(engine: FakeEngine) -> None:
+    ident = engine.make("shop", "172.18.0.0/16", Labels=PROJECT)
+    await engine.ours.publish(ident)
+    engine.stopped, engine.labels = [ident], PROJECT
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert engine.ours.networks.all() == []
+
+
+@pytest.mark.parametrize("ran_elsewhere", [False, True])
+async def test_network_create_replaces_a_compose_network_only_if_network_rm_has_applied(
+    engine: FakeEngine, ran_elsewhere: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a command that only brings the network back to this engine would end its isolation."""
+    labels = PROJECT if ran_elsewhere else {"com.docker.compose.project": "shop"}  # as docker-compose 1
+    ident = engine.make("shop", "172.18.0.0/16", Labels=labels, Internal=True)
+    shop = await engine.ours.publish(ident)
+    tell_from_elsewhere(engine, uses_network(shop) if ran_elsewhere else has_containers_on(shop.id))
+    engine.stopped, engine.labels = [ident], PROJECT
+    await engine.request("DELETE", f"/networks/{ident}")
+    if ran_elsewhere:
+        let_time_pass(monkeypatch)
+        await engine.ours.synchronize()
+        tell_from_elsewhere(engine, has_containers_on(shop.id))
+    created = await engine.ours.publish(engine.make("shop", "172.19.0.0/16"))
+    assert (created == shop, created.internal) == (ran_elsewhere, ran_elsewhere)
