@@ -7,6 +7,7 @@ and the isolation of DNS answers are checked at intervals.
 
 from collections import Counter, defaultdict
 from collections.abc import Callable
+from http import HTTPStatus
 from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.ipam.allocator_events import Done, Failed
@@ -110,6 +111,8 @@ class Invariants:
             self.refusals[f"{asked.what}: {answer.error}"] += 1
             self._log.add(machine.number, f"{asked.what} {asked.ident} refused: {answer.error}")
             self.after_refusal(machine, asked, answer)
+            if asked.what == "rmpeer" and answer.error.status == HTTPStatus.INSUFFICIENT_STORAGE:
+                self._remove(PeerName(int(asked.ident)))  # the daemon keeps trying to store the removal
             return
         if asked.what == "rmpeer":
             peer = PeerName(int(asked.ident))
@@ -117,14 +120,17 @@ class Invariants:
             if answer.result.unasked:
                 self.excuse = f"h{machine.number} could not ask all about h{host_of(peer)}"
             self._log.add(machine.number, f"{answer.result.addresses} IPs taken over from h{host_of(peer)}")
-            self._removed.add(peer)
-            self._owned.pop(peer, None)
+            self._remove(peer)
         if asked.what in ("allocate", "claim"):
             self.granted += 1
             now = machine.now
             self.delays.append(now - asked.at)
             assert machine.daemon is not None
             self.local += now == asked.at and machine.daemon.ipam.messages == asked.messages
+
+    def _remove(self, peer: PeerName) -> None:
+        self._removed.add(peer)
+        self._owned.pop(peer, None)
 
     # -- the ring
 

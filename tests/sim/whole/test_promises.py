@@ -28,6 +28,7 @@ from tulle.sim.operations import (
     CpuDelay,
     Crash,
     CutLinks,
+    DiskFull,
     Heal,
     Launch,
     LimitMtu,
@@ -35,6 +36,7 @@ from tulle.sim.operations import (
     Partition,
     Readdress,
     RestartRouter,
+    Rmpeer,
     Stall,
     Start,
     Traffic,
@@ -225,6 +227,14 @@ def test_a_reset_connection_must_return_within_the_usual_limit(
     monkeypatch.setattr(Backoff, "wait", lambda *_, **__: delay)
     with pytest.raises(Violation) if delay > promises.REPAIR else nullcontext():
         cluster.play(6, BreakLinks(1, 2), 10)
+
+
+def test_a_removal_on_a_full_disk_applies_when_it_can_be_written() -> None:
+    cluster = Cluster(2)
+    cluster.play(DiskFull(1), Crash(2, power=True), 15, Rmpeer(1, 2, force=True), 10)
+    assert any("could not be written" in refusal for refusal in cluster.world.invariants.refusals)
+    cluster.play(DiskFull(1, full=False), 10, Crash(1), Start(1), 2)
+    assert cluster.node(1).ipam.ring.owners == {name_of(1)}
 
 
 def test_failure_reports_are_not_written_into_the_failed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
