@@ -41,6 +41,10 @@ class Box:
     def nft(self, commands: str) -> None:
         self.engine.host.run("nsenter", "-n", "-t", str(self.engine.pid(self.name)), "nft", commands)
 
+    def ip(self, command: str) -> str:
+        pid = str(self.engine.pid(self.name))
+        return self.engine.host.run("nsenter", "-n", "-t", pid, "ip", *command.split()).stdout
+
     def address(self, network: str = "") -> str:
         return self.engine.inspect(self.name)["NetworkSettings"]["Networks"][network or self.name][
             "IPAddress"
@@ -160,6 +164,23 @@ def test_the_firewall_of_a_vpn_client_admits_only_eth0(box: Box, client: Namespa
     box.nft("delete table inet vpn")
 
 
+@pytest.mark.parametrize("network", ["bridged", "tulle"])
+def test_a_failed_vpn_leaves_no_default_route(pair: list[Engine], network: str) -> None:
+    box = Box(pair[1], "vpn")
+    box.engine.run(box.name, options=["--network", network, "-p", "80"])
+    try:
+        wait_until(lambda: box.default_interfaces() == ["eth0"])
+        box.ip("link add vpn0 up type veth")
+        box.ip("route replace default dev vpn0")
+        box.ip("link delete vpn0")
+        assert not box.default_interfaces()
+        box.engine.docker("network", "connect", "overlaid", box.name)  # it takes over from "tulle"
+        wait_until(lambda: box.sees(box.engine.host, at="127.0.0.1", on=min(network, "overlaid")))
+        assert not box.default_interfaces()
+    finally:
+        box.engine.docker("rm", "--force", box.name)
+
+
 def test_docker_user_applies(box: Box, client: Namespace) -> None:
     rule = "DOCKER-USER", "-i", "eth0", "-p", "tcp", "--dport", "80", "-j", "REJECT"
     box.engine.host.run("iptables", "-I", *rule)
@@ -200,9 +221,10 @@ def test_the_limits_of_host_access(boxes: dict[str, Box], client: Namespace) -> 
 
 def test_the_default_gateway_offers_no_more_than_the_host(boxes: dict[str, Box]) -> None:
     engine, gateway = boxes["overlaid"].engine, str(DEFAULT_RESOLVER)
-    for port in (6783, 6753):
+    with_ports = boxes["overlaid"].ip("route show default").split()[2]
+    for target in ((gateway, 6783), (gateway, 6753), (with_ports, 6783)):
         with pytest.raises(TimeoutError):
-            boxes["overlaid"].inside(lambda port=port: socket.create_connection((gateway, port), 0.5))
+            boxes["overlaid"].inside(lambda target=target: socket.create_connection(target, 0.5))
     engine.docker("network", "create", "-d", "tulle", "--internal", "inner")
     engine.run("inner", options=["--network", "inner"])
     assert not exchange(Box(engine, "inner"), (gateway, 99), engine.host, ("", 99))

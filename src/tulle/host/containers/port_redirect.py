@@ -4,6 +4,9 @@ Docker publishes ports only through a second interface on ``docker_gwbridge``, w
 Inside the container, the default route moves to the tulle interface. An eBPF program hands arriving packets
 to that interface, a DNAT rule gives them its address, and a second program hands the replies back.
 
+The moved route keeps Docker's gateway and has no metric. So a VPN client replaces it as on a bridge, which
+leaves no fallback, and Docker can still delete it when it connects the container to a bridge.
+
 The host keeps Docker's own rules and proxies. Nothing here needs the daemon or outlives the container.
 """
 
@@ -38,16 +41,13 @@ from tulle.networks.endpoints import Endpoint
 from tulle.networks.mac_address import mac_bytes
 
 TABLE = "tulle-ports"
-_CHAINS = (
-    nft.Chain("prerouting", "prerouting", "nat", -90),
-    nft.Chain("postrouting", "postrouting", "nat", 110),
-)
+_CHAIN = nft.Chain("prerouting", "prerouting", "nat", -90)
 """After the container's own NAT rules, because a connection is translated only once."""
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
 _ETHERNET_HEADER, _ANY_LENGTH = 14, 0xFFFFFFFF
 _LOOSE = "2"
-"""For ``rp_filter``: the route back to Docker's proxy uses another interface than its packets arrive on."""
+"""For ``rp_filter``: the host's ARP requests arrive on docker_gwbridge, but its route uses tulle."""
 
 
 class NotRedirected(Exception):
@@ -70,27 +70,28 @@ _ARRAY = 2
 _SHAPE = MapShape(_ARRAY, _SETTINGS.key.size, _SETTINGS.value.size, max_entries=1, flags=0)
 
 
-def set_up(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
+def set_up(endpoints: Sequence[Endpoint], resolver: IPv4Address, bridge_mac: str) -> bool:
     """Wait for Docker's default route in a container that starts or is connected, and take it over.
 
     Returns False if Docker has not finished. Docker makes no driver call between adding that route and
-    starting the process, so this is a head start and no guarantee. Otherwise like ``reconcile``.
+    starting the process, so this is a head start and no guarantee. ``resolver``: the address to which Docker
+    adds a route on each tulle interface. Otherwise like ``reconcile``.
     """
-    with _entered(endpoints, gateway) as sandbox:
+    with _entered(endpoints, bridge_mac) as sandbox:
         sandbox.programs()  # the slowest step, while Docker is busy too
-        if not sandbox.wait_for_docker():
+        if not sandbox.wait_for_docker(resolver):
             return False
         sandbox.reconcile()
         return True
 
 
-def reconcile(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
+def reconcile(endpoints: Sequence[Endpoint], bridge_mac: str) -> bool:
     """Follow changes of a container's networks, and restore what it has removed.
 
-    ``endpoints``: those that can have the default route to ``gateway``, best first. Returns False if there
-    is nothing to follow. Needs a new thread. Raises OSError, UserError, BpfUnavailable and NotRedirected.
+    ``endpoints``: those that can have the default route, best first. Returns False if there is nothing to
+    follow. Needs a new thread. Raises OSError, UserError, BpfUnavailable and NotRedirected.
     """
-    with _entered(endpoints, gateway) as sandbox:
+    with _entered(endpoints, bridge_mac) as sandbox:
         if any(filters.attached(index, Direction.EGRESS) for index in sandbox.links()):
             sandbox.reconcile()
             return True
@@ -101,19 +102,19 @@ def reconcile(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> bool:
 
 
 @contextmanager
-def _entered(endpoints: Sequence[Endpoint], gateway: IPv4Address) -> Iterator["_Sandbox"]:
+def _entered(endpoints: Sequence[Endpoint], bridge_mac: str) -> Iterator["_Sandbox"]:
     with Rtnl() as host, naming.inside(endpoints[0].container), Rtnl() as inside, ExitStack() as stack:
-        yield _Sandbox(host, inside, stack, endpoints, gateway)
+        yield _Sandbox(host, inside, stack, endpoints, bridge_mac)
 
 
 class _Sandbox:
     """The network namespace of the calling thread."""
 
     def __init__(
-        self, host: Rtnl, inside: Rtnl, stack: ExitStack, endpoints: Sequence[Endpoint], gateway: IPv4Address
+        self, host: Rtnl, inside: Rtnl, stack: ExitStack, endpoints: Sequence[Endpoint], bridge_mac: str
     ) -> None:
         self._host, self._inside, self._stack = host, inside, stack
-        self._endpoints, self._gateway = endpoints, gateway
+        self._endpoints, self._bridge_mac = endpoints, bridge_mac
         self._programs: BpfObject | None = None
 
     def programs(self) -> BpfObject:
@@ -133,7 +134,7 @@ class _Sandbox:
         routes = self._routes()
         return any(self._wanted(index, endpoint, routes) for index, endpoint in self.links().items())
 
-    def wait_for_docker(self) -> bool:
+    def wait_for_docker(self, resolver: IPv4Address) -> bool:
         """Wait until all interfaces have routes, and there is a default route. False after a timeout."""
         deadline = time.monotonic() + _SETUP_TIMEOUT
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
@@ -143,7 +144,7 @@ class _Sandbox:
                 self._inside.send(
                     [netlink.filter_hooks(index, frozenset({errno.EEXIST})) for index in links]
                 )  # later, packets would be lost
-                ready = {route.get_attr("RTA_OIF") for route in routes if self._reaches_gateway(route)}
+                ready = {route.get_attr("RTA_OIF") for route in routes if _reaches(route, resolver)}
                 if len(ready & links.keys()) == len(self._endpoints) and not all(
                     route["dst_len"] for route in routes
                 ):
@@ -153,44 +154,58 @@ class _Sandbox:
                 changes.recv(1)
 
     def reconcile(self) -> None:
-        links, routes = self.links(), self._routes()
+        links = self.links()
         if not links:
             return
         index, endpoint = next(iter(links.items()))
-        wanted = self._wanted(index, endpoint, routes)
-        if wanted is None:  # one of Docker's bridges has the ports and the default route
-            self._inside.send([self._route_removal(link) for link in links])
-            if nft.exists(TABLE, "ip"):
-                nft.apply_here(nft.removal(TABLE, "ip"))
-            self._attach_egress([link for link in links if not filters.attached(link, Direction.EGRESS)])
+        wanted = self._wanted(index, endpoint, self._routes())
+        if wanted is None:
+            self._leave_to_bridge(list(links))
             return
-        is_outdated = _attached(wanted.gwbridge_if, Direction.INGRESS) != wanted or any(
-            _attached(link, Direction.EGRESS) != wanted for link in links
-        )
+        gateway, own = IPv4Address(wanted.gateway), endpoint.addresses[0].ip
+        self._inside.send([netlink.permanent_neighbour(index, gateway, self._bridge_mac)])
+        former = _attached(wanted.gwbridge_if, Direction.INGRESS)
+        is_outdated = former != wanted or any(_attached(link, Direction.EGRESS) != wanted for link in links)
         if is_outdated:  # otherwise the routes are the container's business, as a VPN client's are
-            self._redirect(wanted, list(links), routes)
+            with closing(self.programs().map(_SETTINGS)) as settings:
+                settings.set(0, wanted)
+            self._attach_egress(list(links))
+            sysctl.write({f"ipv4/conf/{interfaces.name_of(wanted.gwbridge_if)}/rp_filter": _LOOSE})
+            self._move_routes(wanted, own, is_lost=former is not None and former.tulle_if not in links)
+            filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
         if is_outdated or not nft.exists(TABLE, "ip"):
-            _translate(self._inside, wanted, endpoint.addresses[0].ip)
+            _translate(IPv4Address(wanted.address), own)
 
-    def _redirect(self, wanted: Redirect, links: Sequence[int], routes: Sequence[Any]) -> None:
-        """The new route has a metric, because Docker cannot add its own beside one without."""
-        with closing(self.programs().map(_SETTINGS)) as settings:
-            settings.set(0, wanted)
-        self._attach_egress(links)
-        self._inside.send([self._default_route(wanted)])
-        dockers = [
-            route
-            for route in routes
-            if not route["dst_len"] and route.get_attr("RTA_OIF") == wanted.gwbridge_if
+    def _leave_to_bridge(self, links: Sequence[int]) -> None:
+        """One of Docker's bridges has the ports, and Docker has replaced the default route."""
+        for link in links:
+            if former := _attached(link, Direction.EGRESS):
+                self._inside.send([_removal(netlink.overriding_route(link, IPv4Address(former.gateway)))])
+        if nft.exists(TABLE, "ip"):
+            nft.apply_here(nft.removal(TABLE, "ip"))
+        self._attach_egress([link for link in links if not filters.attached(link, Direction.EGRESS)])
+
+    def _move_routes(self, redirect: Redirect, own: IPv4Address, is_lost: bool) -> None:
+        """Move Docker's gateway to the tulle interface. ``is_lost``: the former interface is gone.
+
+        A default route that the container has replaced or deleted stays so. The route to the gateway is not
+        in the main table, where it would keep Docker from connecting the container to docker_gwbridge again.
+        """
+        index, gateway = redirect.tulle_if, IPv4Address(redirect.gateway)
+        to_gateway = netlink.overriding_route(index, gateway)
+        requests = [replace(to_gateway, attributes=[*to_gateway.attributes, ("RTA_PREFSRC", str(own))])]
+        removals = [
+            _removal(netlink.main_default_route(route.get_attr("RTA_OIF"), gateway))
+            for route in self._routes()
+            if not route["dst_len"] and route.get_attr("RTA_GATEWAY") == str(gateway)
         ]
-        self._inside.send([*map(netlink.delete_route, dockers), *map(self._route_removal, links[1:])])
-        for index in (wanted.tulle_if, wanted.gwbridge_if):
-            sysctl.write({f"ipv4/conf/{interfaces.name_of(index)}/rp_filter": _LOOSE})
-        filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
+        if removals or is_lost:
+            requests += [*removals, self._default_route(redirect)]
+        self._inside.send(requests)
 
     def _default_route(self, redirect: Redirect) -> netlink.Request:
         """Replies must also fit the interface on docker_gwbridge, because a redirect does not fragment."""
-        route = netlink.default_gateway(redirect.tulle_if, self._gateway)
+        route = netlink.main_default_route(redirect.tulle_if, IPv4Address(redirect.gateway))
         mtu = self._mtu(redirect.gwbridge_if)
         if mtu >= self._mtu(redirect.tulle_if):
             return route
@@ -230,12 +245,13 @@ class _Sandbox:
     def _routes(self) -> list[Any]:
         return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
 
-    def _reaches_gateway(self, route: Any) -> bool:
-        return bool(route["dst_len"]) and self._gateway in _destination(route)
 
-    def _route_removal(self, index: int) -> netlink.Request:
-        route = netlink.default_gateway(index, self._gateway)
-        return replace(route, kind=netlink.DELROUTE, flags=0, tolerated=frozenset({errno.ESRCH}))
+def _reaches(route: Any, address: IPv4Address) -> bool:
+    return bool(route["dst_len"]) and address in _destination(route)
+
+
+def _removal(route: netlink.Request) -> netlink.Request:
+    return replace(route, kind=netlink.DELROUTE, flags=0, tolerated=frozenset({errno.ESRCH}))
 
 
 def _destination(route: Any) -> IPv4Network:
@@ -252,16 +268,9 @@ def _attached(index: int, direction: Direction) -> Redirect | None:
         return Map(found.fd, _SETTINGS).get(0)
 
 
-def _translate(inside: Rtnl, redirect: Redirect, own: IPv4Address) -> None:
-    """Let sockets see only ``own``. The route makes it the source of UDP replies to Docker's proxy."""
-    published, proxy = IPv4Address(redirect.address), IPv4Address(redirect.gateway)
-    route = netlink.on_link_route(redirect.gwbridge_if, IPv4Network(proxy))
-    inside.send([replace(route, attributes=[*route.attributes, ("RTA_PREFSRC", str(own))])])
-    to_published, to_proxy = (match(field("ip", "daddr"), str(address)) for address in (published, proxy))
-    rules: list[nft.Rule] = [
-        ("prerouting", "Docker's ports", [to_published, {"dnat": {"family": "ip", "addr": str(own)}}]),
-        ("postrouting", "to the host", [to_proxy, {"snat": {"family": "ip", "addr": str(published)}}]),
-    ]
-    nft.apply_here(nft.whole_table(TABLE, _CHAINS, rules, family="ip"))
+def _translate(published: IPv4Address, own: IPv4Address) -> None:
+    """Let sockets see only ``own``."""
+    dnat = [match(field("ip", "daddr"), str(published)), {"dnat": {"family": "ip", "addr": str(own)}}]
+    nft.apply_here(nft.whole_table(TABLE, [_CHAIN], [(_CHAIN.name, "Docker's ports", dnat)], family="ip"))
     # A client that came before the rules would keep its conntrack entry for as long as it sends.
     forget_udp(lambda flow: flow.original.address == published and flow.translated.address != own)

@@ -86,6 +86,11 @@ class Veths:
         return self._config.bridge
 
     @property
+    def gateway_mac(self) -> str | None:
+        """The MAC address of the bridge, if the host can be the gateway of containers."""
+        return self._config.resolver_mac
+
+    @property
     def has_gateway(self) -> bool:
         """Whether the host can be the gateway of containers."""
         return self._config.resolver is not None

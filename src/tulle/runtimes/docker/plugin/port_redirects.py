@@ -29,11 +29,11 @@ SETUP_TIMEOUT = 60.0
 
 
 class PortRedirects:
-    """One check for each container. ``gateway``: the default gateway of containers."""
+    """One check for each container. ``resolver``: the host's address on the bridge."""
 
-    def __init__(self, containers: Containers, gateway: IPv4Address | None) -> None:
+    def __init__(self, containers: Containers, resolver: IPv4Address | None) -> None:
         self._endpoints, self._inventory = containers.endpoints, containers.inventory
-        self._gateway = gateway
+        self._veths, self._resolver = containers.veths, resolver
         self._rechecks = Rechecks("the port redirection of")
         self._since: dict[str, float] = {}
         """When each endpoint with ports was joined or found, by host-side veth."""
@@ -78,14 +78,17 @@ class PortRedirects:
     async def _check(self, file: str, namespace: str) -> float | None:
         siblings = self._endpoints.beside(Container("", namespace, file))
         endpoints = sorted((sibling for sibling in siblings if sibling.veth in self._since), key=self._rank)
-        if not endpoints or self._gateway is None:
+        if not endpoints or self._resolver is None or (bridge_mac := self._veths.gateway_mac) is None:
             return None
         veths = {endpoint.veth for endpoint in endpoints}
         age = time.monotonic() - max(self._since[veth] for veth in veths)
         is_joining = age < SETUP_TIMEOUT and not veths.isdisjoint(self._joining)
-        work = port_redirect.set_up if is_joining else port_redirect.reconcile
+        if is_joining:
+            work = partial(port_redirect.set_up, endpoints, self._resolver, bridge_mac)
+        else:
+            work = partial(port_redirect.reconcile, endpoints, bridge_mac)
         try:
-            is_set_up = await run_in_new_thread(partial(work, endpoints, self._gateway))
+            is_set_up = await run_in_new_thread(work)
         except BpfUnavailable as error:
             _report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
             return None
