@@ -326,10 +326,10 @@ def test_later_daemons_report_ports_at_a_second_address(lab: Lab) -> None:
     engine.run("tulle", options=["--network", "tulle", "-p", "80", "-p", "81/udp"])
     wait_until(lambda: Box(engine, "tulle").sees(client, 81, UDP))
     wait_until(lambda: "use a kernel with eBPF" in host.view("status"))
-    for wrapper, remedy in ((WITHOUT_BPF, "use a kernel with eBPF"), ((), "restart it")):
+    for wrapper in (WITHOUT_BPF, ()):
         host.kill()
         launch(host, wrapper)
-        wait_until(lambda remedy=remedy: f"0.0.0.0, or {remedy}" in host.view("status"), what=remedy)
+        wait_until(lambda: "0.0.0.0, or restart it" in host.view("status"))
     engine.docker("restart", "tulle")
     wait_until(lambda: Box(engine, "tulle").sees(client))
     wait_until(lambda: "second address" not in host.view("status"))

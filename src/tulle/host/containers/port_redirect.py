@@ -97,8 +97,9 @@ def reconcile(endpoints: Sequence[Endpoint], bridge_mac: str) -> bool:
             return True
         if not sandbox.is_on_gwbridge():
             return False
-        sandbox.programs()  # raises if missing eBPF is the cause
-        raise NotRedirected("it was started under an earlier version of tulle, or while the daemon stopped")
+        raise NotRedirected(
+            "it was started under an earlier version of tulle, without eBPF, or while the daemon stopped"
+        )
 
 
 @contextmanager

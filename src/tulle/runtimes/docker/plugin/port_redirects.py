@@ -93,7 +93,7 @@ class PortRedirects:
             _report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
             return None
         except port_redirect.NotRedirected as error:
-            _report(endpoints[0], Code.SETTING_IGNORED, error, "restart it")
+            _report(endpoints[0], Code.SETTING_IGNORED, error, "restart it on a kernel with eBPF")
             return None
         except UserError as error:
             if not naming.means_gone(error):
