@@ -16,7 +16,7 @@ import re
 import select
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from importlib.resources import files
@@ -92,7 +92,7 @@ def reconcile(endpoints: Sequence[Endpoint], bridge_mac: str) -> bool:
     follow. Needs a new thread. Raises OSError, UserError, BpfUnavailable and NotRedirected.
     """
     with _entered(endpoints, bridge_mac) as sandbox:
-        if any(filters.attached(index, Direction.EGRESS) for index in sandbox.links()):
+        if _is_set_up(sandbox.links()):
             sandbox.reconcile()
             return True
         if not sandbox.is_on_gwbridge():
@@ -136,7 +136,10 @@ class _Sandbox:
         return any(self._wanted(index, endpoint, routes) for index, endpoint in self.links().items())
 
     def wait_for_docker(self, resolver: IPv4Address) -> bool:
-        """Wait until all interfaces have routes, and there is a default route. False after a timeout."""
+        """Wait until all interfaces have routes, and there is a default route. False after a timeout.
+
+        A container that was set up before may have deleted its default route.
+        """
         deadline = time.monotonic() + _SETUP_TIMEOUT
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
             changes.bind((0, 1 << ROUTES - 1))
@@ -146,9 +149,8 @@ class _Sandbox:
                     [netlink.filter_hooks(index, frozenset({errno.EEXIST})) for index in links]
                 )  # later, packets would be lost
                 ready = {route.get_attr("RTA_OIF") for route in routes if _reaches(route, resolver)}
-                if len(ready & links.keys()) == len(self._endpoints) and not all(
-                    route["dst_len"] for route in routes
-                ):
+                has_default = not all(route["dst_len"] for route in routes)
+                if len(ready & links.keys()) == len(self._endpoints) and (has_default or _is_set_up(links)):
                     return True
                 if not select.select([changes], [], [], max(deadline - time.monotonic(), 0))[0]:
                     return False
@@ -245,6 +247,10 @@ class _Sandbox:
 
     def _routes(self) -> list[Any]:
         return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
+
+
+def _is_set_up(links: Iterable[int]) -> bool:
+    return any(filters.attached(index, Direction.EGRESS) for index in links)
 
 
 def _reaches(route: Any, address: IPv4Address) -> bool:
