@@ -37,12 +37,17 @@ def change_mac(index: int, mac: str) -> None:
             rtnl.send([Request(netlink.DELADDR, 0, *old, frozenset({errno.EADDRNOTAVAIL}))])
 
 
-def replace_foreign_mac(index: int, mac: str) -> None:
-    """The same, unless the link has a MAC address of an isolated network, which may be newer than ``mac``."""
+def replace_foreign_mac(index: int, mac: str) -> bool:
+    """The same, unless the link has a MAC address of an isolated network, which may be newer than ``mac``.
+
+    Returns whether it was changed.
+    """
     with Rtnl() as rtnl:
         current = rtnl.get(netlink.existing_link(index)).get_attr("IFLA_ADDRESS")
-    if not network_of(current):
-        change_mac(index, mac)
+    if network_of(current):
+        return False
+    change_mac(index, mac)
+    return True
 
 
 def _address(index: int, address: IPv6Address) -> tuple[dict[str, int], list[tuple[str, str]]]:

@@ -52,6 +52,7 @@ from tulle.runtimes.docker.plugin.plugin_messages import (
 )
 from tulle.runtimes.docker.plugin.pools import Pool
 from tulle.runtimes.docker.plugin.port_redirects import PortRedirects
+from tulle.runtimes.docker.plugin.repeated_macs import RepeatedMacs
 from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
 
 Response = dict[str, Any]
@@ -123,6 +124,7 @@ class Driver:
         self.mapped_addresses = MappedAddresses(containers.inventory)
         self._gwbridge = gwbridge
         self.port_redirects = PortRedirects(containers, wire.resolver)
+        self._repeated_macs = RepeatedMacs(containers)
         containers.veths.move_listeners.append(self._interface_moved)
 
     async def start(self) -> None:
@@ -166,6 +168,7 @@ class Driver:
     async def stop(self) -> None:
         """Finish pending tasks."""
         await self.port_redirects.stop()
+        await self._repeated_macs.stop()
         await self._background.finish()
         await self.containers.veths.finish()
 
