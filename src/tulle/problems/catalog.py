@@ -95,6 +95,11 @@ class Code(Enum):
         "This host is exposed, but firewalld forwards nothing from other machines to the containers.",
         "Add the firewalld policy in the message. If only this host needs access, give it the target REJECT.",
     )
+    HOST_SERVICES_BLOCKED = (
+        Severity.WARNING,
+        "firewalld before 2.2 lets containers reach only the host services that its default zone permits.",
+        "Put tulle's bridge into a zone. `trusted` admits the containers that use this host as a gateway.",
+    )
     LIMIT_REACHED = (
         Severity.WARNING,
         "The cluster or this host has reached a numeric limit, so further objects are refused or left out.",

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import NamedTuple
 
+from tulle.host.firewall.foreign_chains import chain_name, default_denies
 from tulle.host.firewall.nfnetlink import FAMILIES
-from tulle.host.firewall.protected_tables import PortRule, ProtectedTable, ports_of_chain
+from tulle.host.firewall.protected_tables import PortRule, ProtectedTable, interfaces_of, ports_of_chain
 from tulle.host.firewall.ruleset import FirewallConfig
 
 TABLE = FAMILIES["inet"], "firewalld"
@@ -171,6 +172,15 @@ def rejects_forwarding(settings: Settings, bridge: str) -> str:
     zone = next((name for name, zone in settings.zones.items() if bridge in zone.interfaces), TRUSTED)
     is_accepted = zone == settings.default or settings.zones[settings.default].target == "ACCEPT"
     return "" if is_accepted or zone in settings.egress_zones else zone
+
+
+def rejects_containers(bridge: str) -> bool:
+    """Whether the bridge has no zone, and the default zone rejects connections to this host.
+
+    Before version 2.2, tulle leaves the zones alone, and its accept rules do not cover the host's services.
+    Blocking. Raises OSError.
+    """
+    return bridge not in interfaces_of(*TABLE) and chain_name(*TABLE, "filter_INPUT") in default_denies()
 
 
 def strict_forward_ports() -> list[range] | None:

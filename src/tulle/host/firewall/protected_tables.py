@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
+from tulle.host.firewall.accepted_traffic import MARK
 from tulle.host.firewall.foreign_chains import Rule, number_of, parse_rule, read_rules, value_of
 from tulle.host.firewall.nfnetlink import GETTABLE, NAME, RULE_CHAIN, NftSocket, key_of, text_of
 from tulle.host.netlink.notifications import attributes
@@ -69,6 +70,16 @@ def ports_of_chain(family: int, table: str, chain: str) -> list[range] | None:
         rules = read_rules(kernel, family, table, chain)
         members = partial(kernel.members, family, table)
         return [span for rule in rules for span in _ports(rule, members)] if rules else None
+
+
+def interfaces_of(family: int, table: str) -> set[str]:
+    """The interfaces that the rules of any table match, except tulle's rules. Blocking. Raises OSError."""
+    with NftSocket() as kernel:
+        members = partial(kernel.members, family, table)
+        rules = [
+            rule for rule in map(parse_rule, kernel.rules(family, table)) if not rule.comment.startswith(MARK)
+        ]
+        return {interface for rule in rules for interface in _interfaces(rule, members)}
 
 
 def _read(kernel: NftSocket, family: int, name: str) -> ProtectedTable:

@@ -65,6 +65,8 @@ class Firewall:
         self._firewalld: tuple[ProtectedTable, firewalld.Settings] | None = None
         """firewalld's table when its settings were last read, and these settings."""
         self._firewalld_runs = False
+        self._lacks_zone = False
+        """See ``firewalld.rejects_containers``."""
         self.strict_forward_ports: list[range] | None = None
         """See ``firewalld.strict_forward_ports``."""
         self._accepting: set[str | legacy_iptables.ChainName] = set()
@@ -181,6 +183,20 @@ class Firewall:
 
     def problems(self) -> list[Problem]:
         """What only an administrator can permit."""
+        return [*self._blocked_host_services(), *self._blocked_forwarding()]
+
+    def _blocked_host_services(self) -> list[Problem]:
+        if not self._lacks_zone or not self.routed.networks or self.config.has_pods:
+            return []
+        problem = Problem(
+            Code.HOST_SERVICES_BLOCKED,
+            "firewalld's default zone rejects connections from containers to services of this host",
+            f"run `firewall-cmd --permanent --zone=trusted --add-interface={self.config.bridge}`"
+            " (or another zone, to keep it so) and `firewall-cmd --reload`",
+        )
+        return [problem]
+
+    def _blocked_forwarding(self) -> list[Problem]:
         if self._firewalld is None or not self._firewalld_runs or not self._wanted.exposed:
             return []
         settings = self._firewalld[1]
@@ -292,8 +308,12 @@ class Firewall:
     async def _missing_in_firewalld(self, table: ProtectedTable | None) -> list[Difference]:
         """What the firewalld of a protected table lacks. If it is unreachable, its chains are reported."""
         self._firewalld_runs = table is not None
+        is_unprotected = table is None and await asyncio.to_thread(nft.exists, "firewalld")
+        self._lacks_zone = is_unprotected and await asyncio.to_thread(
+            firewalld.rejects_containers, self.config.bridge
+        )
         if table is None:
-            if await asyncio.to_thread(nft.exists, "firewalld"):  # it runs with NftablesTableOwner=no now
+            if is_unprotected:  # it may run with NftablesTableOwner=no now
                 self._firewalld = None
             return []
         if self._firewalld is None or self._firewalld[0] != table:

@@ -1,0 +1,31 @@
+"""A container with ``ports`` beside a firewalld before 2.2, whose zones tulle leaves alone."""
+
+import re
+
+from test_ports import exchange, start
+
+from lab import Lab, firewalls, wait_until
+from lab.engines import Engine
+from problem_codes import provoked
+from tulle.problems import Code
+
+
+def test_the_advised_zone_opens_host_services(lab: Lab) -> None:
+    engine = Engine(lab)
+    host, programs = engine.host, firewalls.unpack()
+    firewalls.start_firewalld(host, programs)
+    engine.start()
+    host.launch()
+    engine.wait_network()
+    box = start(engine, "tulle", "-p", "80")
+    gateway = box.ip("route show default").split()[2]
+
+    def reaches_host() -> bool:
+        return bool(exchange(box, (gateway, 99), host, ("", 99)))
+
+    problem = wait_until(lambda: provoked(Code.HOST_SERVICES_BLOCKED, host.report()))
+    assert not reaches_host()
+    for arguments in re.findall("`firewall-cmd (.+?)`", problem):
+        firewalls.firewall_cmd(host, programs, *arguments.split())
+    wait_until(reaches_host)
+    wait_until(lambda: "firewalld's default zone" not in host.view("status"))
