@@ -300,7 +300,11 @@ def test_ports_follow_the_networks_even_after_a_crash(boxes: dict[str, Box], cli
     engine = box.engine
     engine.host.kill()
     wait_served(box, client)
+    engine.docker("network", "connect", "bridged", box.name)
+    wait_served(box, client, on="bridged")
+    engine.docker("network", "disconnect", "bridged", box.name)
     engine.host.relaunch()
+    wait_served(box, client)
     engine.host.tulle("network", "create", "earlier")
     engine.wait_network("earlier")
     for network in ("earlier", "bridged"):
