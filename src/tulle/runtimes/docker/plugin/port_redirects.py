@@ -1,7 +1,7 @@
 """Keeps the ``port_redirect`` of each container with ``ports`` up to date.
 
-Containers that an earlier version has connected stay as they are: their processes may have chosen interfaces
-and addresses already.
+Containers that an earlier version has connected stay as they are until they join a network: their processes
+may have chosen interfaces and addresses already.
 """
 
 import asyncio
