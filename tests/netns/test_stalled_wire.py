@@ -2,12 +2,15 @@
 
 import contextlib
 from collections.abc import Iterator
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from lab import Lab
 from lab.namespace import Namespace
 from tulle.datapath.sleeve.commands import UdpAddress
+from tulle.host.sleeve import backpressure
 from tulle.host.sleeve.msghdr import Vectors, room
 from tulle.host.sleeve.udp import UdpSocket
 
@@ -25,21 +28,27 @@ def out(space: Namespace) -> Iterator[UdpSocket]:
         yield made
 
 
-def test_the_daemon_waits_once_for_an_interface_that_stands_still(space: Namespace, out: UdpSocket) -> None:
-    """Afterwards all is given up at once, until something goes out again."""
-    there = UdpAddress(HERE, out.port)
+def test_the_daemon_waits_once_for_an_interface_that_stands_still(
+    space: Namespace, out: UdpSocket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Afterwards all is given up at once, for a while."""
+    there, clock = UdpAddress(HERE, out.port), Mock(return_value=1000.0)
+    monkeypatch.setattr(backpressure, "time", SimpleNamespace(monotonic=clock))
+    monkeypatch.setattr(out._backpressure, "_writable", writable := Mock(wraps=out._backpressure._writable))
     space.run(
         "tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", "800bit", "burst", "2kb", "limit", "10mb"
     )
     while not out.send((bytes(1400),), there):
-        assert not out._sending.flags
-    assert out._sending.flags, "nobody waits for it a second time"
+        assert writable.poll.call_count == 0
+    assert writable.poll.call_count == 1
     lost = out.unsent
     out.send_many(Vectors([room(1400)] * 16), 8, 2800, 8, there)
     out.flush()
-    assert out._sending.flags
+    assert writable.poll.call_count == 1, "nobody waits for it a second time"
     assert out.unsent == lost + 8
+    clock.return_value += 1
+    assert out.send((bytes(1400),), there)
+    assert writable.poll.call_count == 2
 
     space.run("tc", "qdisc", "del", "dev", "lo", "root")
     assert out.send((b"again",), there) == 0
-    assert not out._sending.flags
