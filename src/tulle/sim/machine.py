@@ -178,11 +178,12 @@ class Machine:
         if self.daemon is None:
             return None
         held = {int(address.ip) for all_ in self.daemon.ipam.held().values() for address in all_}
-        length = self._settings.universe.prefixlen
+        universe = self._settings.universe
+        unusable = held | {int(universe.network_address), int(universe.broadcast_address)}
         for piece in reversed(self.daemon.ipam.ring.owned_ranges(self.name)):
             for address in range(piece.end - 1, piece.start - 1, -1):
-                if address not in held and address != int(self._settings.universe.broadcast_address):
-                    return IPv4Interface((address, length))
+                if address not in unusable:
+                    return IPv4Interface((address, universe.prefixlen))
         return None
 
     def end(self, ident: str) -> None:

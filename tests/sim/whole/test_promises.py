@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
+from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any
 
@@ -235,6 +236,14 @@ def test_a_removal_on_a_full_disk_applies_when_it_can_be_written() -> None:
     assert any("could not be written" in refusal for refusal in cluster.world.invariants.refusals)
     cluster.play(DiskFull(1, full=False), 10, Crash(1), Start(1), 2)
     assert cluster.node(1).ipam.ring.owners == {name_of(1)}
+
+
+def test_a_lone_host_waits_only_when_it_has_used_all_its_addresses() -> None:
+    """The first host also owns the network address, which no container can have."""
+    cluster = Cluster(2, universe=IPv4Network("10.32.0.0/28"))
+    cluster.play(Partition(((2,),)), *(Launch(1, f"job{number}", "job") for number in range(8)), 10)
+    machine = cluster.world.machines[1]
+    assert (len(machine.containers), len(machine.waiting)) == (7, 2)
 
 
 def test_failure_reports_are_not_written_into_the_failed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
