@@ -26,6 +26,8 @@ _TESTS = Path(__file__).parent
 _SMOKE_FILES = {_TESTS / test.partition("::")[0] for test in _SMOKE}
 _SLOW_DIRECTORIES = {_TESTS / "e2e", _TESTS / "docker"}
 _KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose", "nomad"}
+_LONGEST_FILE = _TESTS / "sim/whole/test_promises.py"
+"""A file stays in one process. If this one started last, it would run alone for minutes."""
 
 collect_ignore = ["kubernetes"]  # see make test-kubernetes
 
@@ -48,6 +50,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         is_smoke = item.nodeid.removeprefix("tests/").partition("[")[0] in _SMOKE
         if item.get_closest_marker("long") or (item.path.parent in _SLOW_DIRECTORIES and not is_smoke):
             item.add_marker(pytest.mark.slow)
+    items.sort(key=lambda item: item.path != _LONGEST_FILE)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
