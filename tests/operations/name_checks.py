@@ -57,16 +57,14 @@ def _may_be_outdated(model: Model, client: Container, query: str, addresses: set
 
 def _expected_answers(model: Model, client: Container, query: str) -> list[set[str]]:
     name = query.removeprefix("tasks.")
-    visible = model.visible_from(client.host)
-    own_project = [other for other in visible if other.project == client.project]
     members = [other for other in model.by_id.values() if client.project and other.project == client.project]
     is_own_alias = name != client.service and _has_name(client, name)
     if is_own_alias or not any(name in model.past_names[member.id] for member in members):
-        return _answers_among(model, client, query, visible)
-    answers = _answers_among(model, client, query, own_project)
+        return _answers(model, client, query, is_reserved=False)
+    answers = _answers(model, client, query, is_reserved=True)
     is_defined = any(member in model.containers and _has_name(member, name) for member in members)
     if not is_defined:  # the project may have given the name up
-        answers += _answers_among(model, client, query, visible)
+        answers += _answers(model, client, query, is_reserved=False)
     return answers
 
 
@@ -76,15 +74,21 @@ def _has_name(container: Container, name: str) -> bool:
     )
 
 
-def _answers_among(
-    model: Model, client: Container, query: str, candidates: list[Container]
-) -> list[set[str]]:
+def _answers(model: Model, client: Container, query: str, is_reserved: bool) -> list[set[str]]:
+    """A project's name ``is_reserved`` on common networks. Its own networks are like bridges."""
+
+    def is_common(network: Network) -> bool:
+        return not network.name.startswith(f"{client.project}_")
+
     def precedence(network: Network) -> tuple[bool, bool, str]:
-        return not network.name.startswith(f"{client.project}_"), network.name == SHARED_NETWORK, network.name
+        return is_common(network), network.name == SHARED_NETWORK, network.name
 
     name = query.removeprefix("tasks.")
     for network in sorted(client.endpoints, key=precedence):
-        if replicas := [other for other in candidates if name in other.names_on(network)]:
+        replicas = [other for other in model.visible_from(client.host) if name in other.names_on(network)]
+        if is_reserved and is_common(network):
+            replicas = [replica for replica in replicas if replica.project == client.project]
+        if replicas:
             choices = model.serving(replicas) if query == name else [replicas]
             return [
                 {replica.endpoints[network].address for replica in replicas if replica in (*chosen, client)}
