@@ -87,7 +87,7 @@ class Player:
                     raise Finding("command", f"{command}: {error}")
                 self.model.note_failure(command)
 
-    def _error_of(self, command: str) -> str:
+    def _error_of(self, command: str, may_repeat: bool = True) -> str:
         host = command.split()[0]
         copies = self._copies(command)
         try:
@@ -96,12 +96,12 @@ class Player:
             raise Finding("hang", command) from None
         except CommandFailed as failure:
             error = " ".join(failure.stderr.split()) or f"exit status {failure.returncode}"
-            if not _MET_REPLACEMENT.search(error) or not self._gets_new_copy(command, copies):
+            if not (may_repeat and _MET_REPLACEMENT.search(error) and self._gets_new_copy(command, copies)):
                 return error
             print(f"    repeating after: {error}", flush=True)
             if created := re.search(r" docker run .*--name (\S+)", command):
                 self.cluster.engines[host].docker("rm", created[1], check=False)
-            return self._error_of(command)
+            return self._error_of(command, may_repeat=False)
         return ""
 
     def _copies(self, command: str) -> set[str]:

@@ -106,17 +106,18 @@ class NetworkLifecycle:
         return not self._networks.channel.needs.preventing(network, removal)
 
     def finish_removals(self) -> bool:
-        """Decide the pending removals that are due. Returns whether any remain."""
+        """Decide the pending removals that are due or undone. Returns whether any remain."""
         channel, now = self._networks.channel, time.monotonic()
         copied = {record.network_id for record in self._records.all()}
         for network_id, (removal, due) in list(self._pending.items()):
-            if due > now:
-                continue
-            network = channel.live.get(network_id)
-            is_created_again = removal is not Removal.COMPOSE_DOWN and network_id in copied
-            if network and channel.owns_name(network) and not is_created_again and self.is_given_up(network):
-                self._remove(network, removal)
-            self._pending.pop(network_id, None)
+            # After `down` it is tulle that creates the copy; otherwise a user has, and so undone the removal.
+            if removal is not Removal.COMPOSE_DOWN and network_id in copied:
+                del self._pending[network_id]
+            elif due <= now:
+                network = channel.live.get(network_id)
+                if network and channel.owns_name(network) and self.is_given_up(network):
+                    self._remove(network, removal)
+                self._pending.pop(network_id, None)
         return bool(self._pending)
 
     def _expect_creation(self, network: Network) -> None:

@@ -821,6 +821,21 @@ async def test_network_rm_on_a_host_without_containers_ignores_stopped_container
     assert (names(engine), engine.ours.networks.all()) == ([], [])
 
 
+async def test_up_directly_after_down_has_the_network_on_a_host_without_containers(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
+    tell_from_elsewhere(engine, has_containers_on(shop.id))
+    await engine.ours.synchronize()
+    await engine.request("DELETE", f"/networks/{next(iter(engine.there))}")
+    engine.make("shop", "172.18.0.0/16", Labels=PROJECT)
+    await engine.ours.synchronize()
+    assert subnets(engine) == {"shop": shop.subnet}
+    let_time_pass(monkeypatch)
+    await engine.ours.synchronize()
+    assert engine.ours.networks.all() == [shop]
+
+
 async def test_a_compose_network_that_no_other_host_needs_is_removed_immediately(engine: FakeEngine) -> None:
     ident = engine.make("shop", "172.18.0.0/16", Labels=PROJECT)
     await engine.ours.publish(ident)
