@@ -174,6 +174,7 @@ extra:
     simulate: dev/simulate
     troubleshooting#read-the-connection-status: reference/connections
     weave-commands: reference/weave
+    upgrades#downgrade-to-080: reference/downgrades#downgrade-to-080
     upgrades#downgrade-to-070: reference/downgrades#downgrade-to-070
     upgrades#downgrade-to-060: reference/downgrades#downgrade-to-060
     upgrades#downgrade-to-050: reference/downgrades#downgrade-to-050

@@ -15,13 +15,9 @@ from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName, called, format_name, label
 from tulle.mesh.views import TargetState
 from tulle.node.host_states import HostState, HostStates
-from tulle.node.nat_traversal.signatures import NEXT_RELAY_KEY
 from tulle.node.parts import Parts
 from tulle.node.versions import WITHOUT_EBPF, Capability, capabilities_of
 from tulle.resources.channel import Drain
-
-_IMPLIED_CAPABILITIES = {GRANTS_LEASES: Capability.LEASES, NEXT_RELAY_KEY: Capability.SMALLEST_SUBNETS}
-"""A member that publishes one of these values has the capability, whatever its version number is."""
 
 
 class Role(StrEnum):
@@ -84,9 +80,8 @@ class Hosts:
         connected = self.is_connected(peer)
         version = self._versions.version_of(peer)
         capabilities = capabilities_of(version)
-        for value, capability in _IMPLIED_CAPABILITIES.items():
-            if self._members is not None and self._members.published(peer, value):
-                capabilities |= {capability}
+        if self._members is not None and self._members.published(peer, GRANTS_LEASES):
+            capabilities |= {Capability.LEASES}
         state = self._state(peer, role, connected)
         address = self._mesh.address_of(peer)
         return Host(peer, name, role, state, connected, version, address, key, capabilities)

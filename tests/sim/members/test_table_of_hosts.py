@@ -89,9 +89,3 @@ def test_namesakes_need_a_peer_id() -> None:
         find_among("web", hosts)
     assert caught.value.status == 409
     assert find_among("::3", hosts) == hosts[1]
-
-
-def test_published_values_imply_capabilities_before_the_version_does(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tulle.sim.daemon.VERSION", "0.10.0")
-    _, hosts = new_fleet()
-    assert not hosts.lacking(Capability.SMALLEST_SUBNETS)
