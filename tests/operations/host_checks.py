@@ -73,7 +73,7 @@ async def _check_status(model: Model, host: str) -> str:
 
 
 def _possible_problems(model: Model, host: str) -> set[str]:
-    """The consequences of the operators' own mistakes."""
+    """The consequences of the operators' own mistakes, and of past faults."""
     possible = set()
     if model.created_apart or model.changing_networks():
         possible |= {"network-split", "networks-overlap", "port-conflict"}
@@ -84,4 +84,6 @@ def _possible_problems(model: Model, host: str) -> set[str]:
         has_labels = container.published_port or container.allowed_names
         if container.host == host and container.pid and has_labels and not container.endpoints:
             possible.add("setting-unapplied")
+        if container.host == host and container.docker_port and container.pid in model.interrupted_starts:
+            possible.add("setting-ignored")  # its `ports` work, but arrive at a second address
     return possible

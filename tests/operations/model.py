@@ -26,7 +26,10 @@ class Model:
         """The IDs of containers that cannot start, because an operator has removed their network."""
         self.created_apart: set[str] = set()
         """The networks that hosts may have created without knowing of each other."""
+        self.interrupted_starts: set[int] = set()
+        """The PIDs of containers that started in a step that also stopped or killed their host's daemon."""
         self._established_networks: set[str] = set()
+        self._stopped_daemons: set[str] = set()
 
     @property
     def connected(self) -> list[Container]:
@@ -41,6 +44,9 @@ class Model:
                 {container.service}, *map(container.names_on, container.endpoints)
             )
             self.past_endpoints.update(container.endpoints.items())
+            if container.host in self._stopped_daemons and all(container.pid != old.pid for old in before):
+                self.interrupted_starts.add(container.pid)
+        self._stopped_daemons.clear()
         if self.cluster.has_fault:
             self.created_apart |= set().union(*map(self.cluster.networks, HOSTS)) - self._established_networks
         return before != self.containers
@@ -51,6 +57,8 @@ class Model:
                 self.removed_networks.add((host, network))
                 self._established_networks.discard(network)
                 self._note_orphans({network}, HOSTS)
+            case [host, "daemon", "stop" | "kill"]:
+                self._stopped_daemons.add(host)
             case [host, "compose", project, _, "down"]:
                 self._note_orphans({f"{project}_default", f"{project}_back"}, (host,))
 

@@ -57,7 +57,8 @@ class Player:
             if finding.kind != "leak":
                 raise
             # A network returns if its host had not yet heard that the other hosts' containers are gone.
-            self._remove_networks(_PATIENCE)
+            # After a crash of Docker, closing TCP sockets keep a namespace and Docker's veth for 100 s.
+            self._remove_networks(_PATIENCE_AFTER_FAULT)
         self._check_logs()
 
     def _play_step(self, step: str) -> None:
