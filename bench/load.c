@@ -12,29 +12,14 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
-#include <time.h>
 #include <unistd.h>
+
+#include "common.h"
 
 #define PORT "7100"
 
 static char buffer[1 << 17];
 static const char *congestion_control;
-
-static void require(int succeeded, const char *what)
-{
-	if (!succeeded) {
-		perror(what);
-		exit(1);
-	}
-}
-
-static double now(void)
-{
-	struct timespec time;
-
-	clock_gettime(CLOCK_MONOTONIC, &time);
-	return time.tv_sec + time.tv_nsec / 1e9;
-}
 
 static int new_socket(const struct addrinfo *address)
 {

@@ -17,8 +17,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
-#include <time.h>
 #include <unistd.h>
+
+#include "common.h"
 
 #define SLOTS 16384 /* frames in one direction: 1 Gbit/s for 190 ms */
 #define TICK 200e-6 /* seconds; a wakeup for each frame would take more CPU time than the frames */
@@ -38,22 +39,6 @@ static struct direction {
 } directions[2];
 
 static double bytes_per_second, queue, delay, loss;
-
-static void require(int succeeded, const char *what)
-{
-	if (!succeeded) {
-		perror(what);
-		exit(1);
-	}
-}
-
-static double now(void)
-{
-	struct timespec time;
-
-	clock_gettime(CLOCK_MONOTONIC, &time);
-	return time.tv_sec + time.tv_nsec / 1e9;
-}
 
 static int open_tap(const char *name)
 {
