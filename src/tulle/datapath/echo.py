@@ -18,6 +18,8 @@ from tulle.errors import BadMessage
 FIRST_RETRY, RETRY = 0.05, 0.5
 """Seconds between probes of a path that does not work. The time starts short, because the other end may learn
 of a new path a moment later, and doubles with each probe up to the second figure."""
+QUICK_RETRY, QUICK_RETRIES = 0.1, 6
+"""Seconds between the probes of ``retry_quickly``, and their number: as the echoes in ``watch``."""
 PROBES_PER_TIMEOUT = 6
 """Probes within the time limit for a reply, after one is missing: a lost path must be detected in less than
 two seconds."""
@@ -112,6 +114,7 @@ class EchoMonitor:
         self._suspected = False
         self._sequence = 0
         self._retry = FIRST_RETRY
+        self._quick_retries = 0
         self._waiting: dict[int, _Probe] = {}
         self._expired: dict[int, _Probe] = {}
         self._consecutive_losses = 0
@@ -135,7 +138,9 @@ class EchoMonitor:
         if now - self.next_probe > _MAX_DELAY:
             self._extend_timeouts(now)
         self._evaluate(now)
-        sizes = [True, False] if self._consecutive_losses else [True] * BACK_AFTER
+        is_hopeful = self._quick_retries or not self._consecutive_losses
+        sizes = [True] * BACK_AFTER if is_hopeful else [True, False]
+        self._quick_retries = max(0, self._quick_retries - 1)
         asked = [self._send(full, now) for full in ([True] if self.healthy else sizes)]
         self._probed_at = now
         self.next_probe = self._schedule(now)
@@ -166,7 +171,7 @@ class EchoMonitor:
             self._loss_rate = max(0.0, self._loss_rate - 1 / _LOSS_SAMPLE)
         if self._consecutive_answers >= BACK_AFTER:
             self.healthy = True
-            self._retry = FIRST_RETRY
+            self._retry, self._quick_retries = FIRST_RETRY, 0
             self.small_passes = False
         if self.healthy:
             self.next_probe = self._next_check()
@@ -209,6 +214,11 @@ class EchoMonitor:
         if not self.healthy:
             self.next_probe = min(self.next_probe, max(now, self._probed_at + RETRY))
 
+    def retry_quickly(self, now: float) -> None:
+        """The path was just lost. If that was a short interruption, find its end within one round trip."""
+        self._quick_retries = QUICK_RETRIES
+        self.next_probe = min(self.next_probe, now + QUICK_RETRY)
+
     @property
     def loss(self) -> float | None:
         """The share of recent probes without a reply; None until there were enough."""
@@ -233,6 +243,8 @@ class EchoMonitor:
         """The time of the next turn."""
         self._next_regular = self._host_schedule.next_round(now + self._interval - INTERVAL / 2)
         if not self.healthy:
+            if self._quick_retries and self._host_schedule.take_retry(now):
+                return now + QUICK_RETRY
             pause, self._retry = self._retry, min(2 * self._retry, RETRY)
             earliest = now + max(pause, self.min_retry)
             is_new = self.rtt is None and pause < RETRY  # it has not failed yet

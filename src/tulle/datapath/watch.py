@@ -26,8 +26,9 @@ MAX_FAILED_ECHOES = 5.0
 """Echoes per second to all failed hosts together."""
 FAILED_AFTER = 13
 """Unanswered echoes in a row after which a host has failed. They outlast an interruption of one second."""
-SUSPECT_FAILED_AFTER = 5
-"""The same for a host whose transports have just missed their own probes for more than half a second."""
+SUSPECT_FAILED_AFTER = 6
+"""The same for a host whose transports have just missed their own probes for more than half a second.
+Together they outlast an interruption of one second by a round trip."""
 REPORT_INTERVAL = 2.0
 """Seconds between reports that a host still answers. Each report wakes all parts of the node."""
 

@@ -182,6 +182,7 @@ class Routing:
         routed = self._routed.union(mesh.routes.unicast)  # a lost route counts until the echoes begin
         unrefuted = {name for short_id, name in probed.items() if short_id not in self._unanswered}
         unrefuted |= routed.difference(self._stale_routes.to_probe.values())
+        unrefuted |= self._reached_by_sleeve()
         evidence = Evidence(
             known={*(mesh.peers().keys() - mesh.placeholders), *probed.values(), *routed} - {mesh.self_name},
             removed=self.former_members,
@@ -194,6 +195,13 @@ class Routing:
         )
         self._events += self.hosts.update(evidence)
         self._update_failed()
+
+    def _reached_by_sleeve(self) -> set[PeerName]:
+        """These neighbours reply to probes. After an interruption, their routes still wait for TCP to
+        retransmit the gossip, and echoes over the sleeve need a route."""
+        transports = self._transports
+        links = (link for link in transports.choices if transports.kind(link) is TransportKind.SLEEVE)
+        return {transports.choices[link].neighbour.peer for link in links}
 
     def _update_failed(self) -> None:
         """Names can outlast all evidence about their host. A failed host stays failed until they expire."""

@@ -4,16 +4,19 @@ The clock is virtual. Each seed puts the event at another moment between two pro
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 
 import pytest
 
+from tulle.datapath.probe_schedule import LONG_FAILURE
 from tulle.mesh.peername import PeerName
 from tulle.node.node import Node
 from tulle.resources.channel import PublishedPort
 from tulle.resources.published_ports import services
-from tulle.sim.operations import Crash, Filter, Heal, Partition, Stall, Start, Weather
+from tulle.sim.operations import BlockTcp, Crash, Filter, Heal, Partition, Stall, Start, Weather
 from tulle.sim.paths import Quality
+from tulle.sim.promises import WAN_FAILOVER
 from tulle.sim.settings import DOMAIN, Settings, name_of
 from tulle.sim.world import World
 
@@ -25,13 +28,19 @@ STEP = 0.05
 SEEDS = range(3)
 OBSERVER, VICTIM, OTHER = 1, 2, 3
 WEB = PublishedPort("tcp", 80, "web", 80)
+LAN = Settings(hosts=3, frames=True, sleeve=True)
+LONG_LINE = Quality(latency=0.029, spread=0.001)
+SLEEVE_ON_WAN = replace(LAN, password=b"the password of the cluster", quality=LONG_LINE)
+PHASES = 20
 
 
 class Cluster:
     """Three hosts. The second and the third have a container called web."""
 
-    def __init__(self, seed: int, before_start: Callable[[World], None] | None = None) -> None:
-        self.world = World(Settings(hosts=3, frames=True, sleeve=True), f"failover/{seed}")
+    def __init__(
+        self, seed: int, before_start: Callable[[World], None] | None = None, settings: Settings = LAN
+    ) -> None:
+        self.world = World(settings, f"failover/{seed}")
         if before_start is not None:
             before_start(self.world)
         for number in self.world.machines:
@@ -74,6 +83,12 @@ class Cluster:
             assert self.node().reachable == hosts
             assert not self.node().failed & hosts
         assert self.serving() == hosts
+
+    def all_stay(self, seconds: float) -> None:
+        """No host fails another over, even for a moment: a gateway would not return for 30 s."""
+        for _ in range(round(seconds / 0.01)):
+            self.run(0.01)
+            assert all(len(self.node(number).reachable) == 2 for number in self.world.machines)
 
 
 def block_udp(world: World) -> None:
@@ -133,6 +148,65 @@ def test_a_cut_of_one_second_is_no_failure(seed: int, has_daemon: bool) -> None:
         cluster.stays(1, VICTIM, OTHER)
         Heal().apply(cluster.world)
     cluster.stays(3, VICTIM, OTHER)
+
+
+@pytest.mark.parametrize("settings", [LAN, SLEEVE_ON_WAN], ids=["lan", "wan"])
+def test_a_cut_of_one_second_is_no_failure_at_any_phase(settings: Settings) -> None:
+    """The cuts are a little longer, because real timers are less exact."""
+    for phase in range(PHASES):
+        cluster = Cluster(1, settings=settings)
+        cluster.run(phase / PHASES)
+        Partition(((VICTIM,), (OBSERVER, OTHER))).apply(cluster.world)
+        cluster.all_stay(1.05)
+        Heal().apply(cluster.world)
+        cluster.all_stay(2)
+
+
+def test_late_gossip_after_a_cut_is_no_failure() -> None:
+    """The hosts hear that the links have failed, but TCP is slow to tell that they work again."""
+    for phase in range(0, PHASES, 2):
+        cluster = Cluster(1, settings=SLEEVE_ON_WAN)
+        cluster.run(phase / PHASES)
+        block_udp(cluster.world)
+        cluster.all_stay(1)
+        Heal().apply(cluster.world)
+        for number in (OBSERVER, OTHER):
+            BlockTcp(VICTIM, number).apply(cluster.world)
+        cluster.all_stay(2)
+
+
+def test_the_first_cut_of_an_old_sleeve_path_is_no_failure() -> None:
+    cluster = Cluster(0, settings=SLEEVE_ON_WAN)
+    for _ in range(3):
+        cluster.run(LONG_FAILURE + 1 / 3)
+        Partition(((VICTIM,), (OBSERVER, OTHER))).apply(cluster.world)
+        cluster.all_stay(1)
+        Heal().apply(cluster.world)
+        cluster.all_stay(3)
+
+
+@pytest.mark.parametrize(
+    ("settings", "limit"), [(LAN, FAILOVER), (SLEEVE_ON_WAN, WAN_FAILOVER - 0.1)], ids=["lan", "wan"]
+)
+@pytest.mark.parametrize("keeps_tcp", [False, True])
+def test_a_failure_is_detected_at_any_phase(settings: Settings, limit: float, keeps_tcp: bool) -> None:
+    cluster = Cluster(0, settings=settings)
+    for phase in range(PHASES):
+        cluster.run(10 + (phase / PHASES - cluster.world.clock.mono) % 1)
+        if keeps_tcp:
+            block_udp(cluster.world)
+        else:
+            Partition(((VICTIM,), (OBSERVER, OTHER))).apply(cluster.world)
+        cluster.run(limit)
+        assert cluster.serving() == {name_of(OTHER)}
+        Heal().apply(cluster.world)
+        cluster.seconds_until(VICTIM, OTHER)
+
+
+def test_ten_percent_loss_is_no_failure_over_the_sleeve() -> None:
+    cluster = Cluster(0, settings=SLEEVE_ON_WAN)
+    Weather(replace(LONG_LINE, loss=0.1)).apply(cluster.world)
+    cluster.all_stay(120)
 
 
 @pytest.mark.parametrize("has_daemon", [True, False])

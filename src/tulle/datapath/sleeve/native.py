@@ -360,6 +360,8 @@ class NativePathMonitor:
             self._events.append(PathUp(self._setup.mtu))
         else:
             self._down_since, self._repeats = now, 0
+            if not self._standing_by:  # no echo passes a lost path, so only probes can prevent a failover
+                self._echoes.retry_quickly(now)
             self._events.append(PathDown(self._reason()))
 
     def _current_target(self) -> UsePath | None:
