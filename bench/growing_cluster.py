@@ -21,6 +21,8 @@ MAX_LOAD, MIN_FREE_MB = 60, 1000
 WATCH, OUTAGE, OBSERVERS = effort(30, 2), 10, 5
 BATCH, CALM_LOAD = 10, 28
 """Hosts that start together, and the load below which the next batch starts."""
+CALM_WINDOW, CALM_FACTOR = effort(5, 1), 2
+"""The daemons are calm if they use at most twice their earlier CPU time for so many seconds."""
 QUERY = dns.message.make_query("web.tulle.internal", "A")
 
 
@@ -111,14 +113,31 @@ class GrowingCluster:
         }
 
     def recovery(self) -> dict[str, float]:
-        """Seconds from the end of an outage of the whole underlay until all hosts resolve all replicas."""
+        """Seconds from the end of an outage of the whole underlay until all hosts resolve all replicas.
+
+        Also the mean CPU seconds of a daemon, from the start of the outage until the daemons are calm again.
+        """
         self._wait_for_steady_state()
+        calm = CALM_FACTOR * self._cpu_in_window()
+        cpu = self._mean(_cpu_seconds)
         self.lab.switch.rules("ether type ip drop")
         time.sleep(OUTAGE)
         self.lab.switch.rules()
         began = time.monotonic()
         self.wait_for_answers(self.lab.hosts, self.lab.hosts, pause=0.5)
-        return {"recovery_s": round(time.monotonic() - began, 1)}
+        seconds = time.monotonic() - began
+        while (last := self._cpu_in_window()) > calm:
+            assert time.monotonic() < began + seconds + PATIENCE, "the daemons stay busy after the recovery"
+        return {
+            "recovery_s": round(seconds, 1),
+            "recovery_cpu_s": round(self._mean(_cpu_seconds) - last - cpu, 2),
+        }
+
+    def _cpu_in_window(self) -> float:
+        """The mean CPU seconds of a daemon during the next ``CALM_WINDOW``."""
+        before = self._mean(_cpu_seconds)
+        time.sleep(CALM_WINDOW)
+        return self._mean(_cpu_seconds) - before
 
     def _failover(self, victim: Host, match: str) -> float:
         self._wait_for_steady_state()

@@ -1,4 +1,4 @@
-"""The figures of ``cluster`` with 100 real daemons, and their recovery from an outage. It needs 10 GB."""
+"""The figures of ``cluster`` with 100 real daemons. It needs 10 GB."""
 
 from bench.effort import effort
 from bench.growing_cluster import GrowingCluster

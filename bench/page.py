@@ -133,7 +133,8 @@ that a host sends, with Ethernet headers; 1,000 bytes/s are 2.6 GB a month.{larg
 {cluster_size}
 Failover ends when DNS on five hosts omits the failed host, and recovery when it is complete on all hosts.
 Each time is from one event. **All daemons share the machine's cores**, and each handles every failure, so
-large clusters are slower here than on hosts of their own.
+large clusters are slower here than on hosts of their own. The CPU time of a recovery depends less on that.
+It is the mean of all daemons, from the start of the outage until they use at most twice their idle CPU time.
 
 ## Repeat the measurements
 

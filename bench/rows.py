@@ -25,8 +25,10 @@ _CLUSTER = {
     "failover_s": "{:.1f} s after a host loses its network",
     "udp_failover_s": "{:.1f} s after UDP is blocked",
     "recovery_s": "{:.0f} s",
+    "recovery_cpu_s": "{:.2f} s of CPU time per daemon",
 }
 _IDLE, _FAILOVER = ("bytes", "cpu_percent", "resident_mb"), ("failover_s", "udp_failover_s")
+_RECOVERY = "recovery_s", "recovery_cpu_s"
 
 Rates = Mapping[str, Mapping[str, Spread]]
 """A merged ``load.Comparison``."""
@@ -150,10 +152,11 @@ def cluster_size(figures: Figures) -> Iterator[Row]:
         yield _idle(cluster["small"])
         yield _idle(cluster["medium"])
         yield _cluster_row("Failover", cluster["medium"], _FAILOVER)
+        yield from _recovery(cluster["medium"])
     if large := figures.get("large_cluster"):
         yield _idle(large)
         yield _cluster_row("Failover", large, _FAILOVER)
-        yield _cluster_row("Recovery from a 10 s outage of the underlay", large, ("recovery_s",))
+        yield from _recovery(large)
 
 
 def successes(situations: Mapping[str, Any], system: str) -> str:
@@ -210,6 +213,11 @@ def _samples(events: Mapping[str, Mapping[str, list[Spread]]], failures: bool) -
 
 def _idle(size: Mapping[str, Spread]) -> Row:
     return _cluster_row("An idle host", size, _IDLE)
+
+
+def _recovery(size: Mapping[str, Spread]) -> Iterator[Row]:
+    if "recovery_s" in size:
+        yield _cluster_row("Recovery from a 10 s outage of the underlay", size, _RECOVERY)
 
 
 def _cluster_row(case: str, size: Mapping[str, Spread], keys: tuple[str, ...]) -> Row:

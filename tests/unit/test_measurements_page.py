@@ -74,6 +74,15 @@ def test_several_runs_give_a_range_and_absolute_figures() -> None:
     assert "(only 1 run)" in relay
 
 
+def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
+    small, medium = {"hosts": 4, "bytes": 1}, {"hosts": 20, "bytes": 1, "failover_s": 1}
+    assert "| Recovery" not in page({"cluster": entry({"small": small, "medium": medium})})
+    cluster = entry({"small": small, "medium": medium | {"recovery_s": 3.2, "recovery_cpu_s": 0.25}})
+    text = page({"cluster": cluster, "large_cluster": entry(medium | {"hosts": 100, "recovery_s": 18})})
+    assert "underlay in a cluster of 20 | 3 s, 0.25 s of CPU time per daemon |" in text
+    assert "underlay in a cluster of 100 | 18 s |" in text
+
+
 def test_repeating_a_run_changes_only_the_counts() -> None:
     once = {part: found | {"runs": found["runs"][:1]} for part, found in results.load().items()}
     twice = {part: found | {"runs": found["runs"] * 2} for part, found in once.items()}
