@@ -1,6 +1,7 @@
 """IPv6 addresses in the kernel's tables."""
 
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 
@@ -43,3 +44,18 @@ def test_an_address_that_a_host_no_longer_has_is_left_out(neighbours: Ipv6Neighb
     """The kernel's tables have room for one IPv6 address of each host."""
     wanted = tables("fd00::7", "fd00::2")
     assert neighbours.to_kernel(Tables(ME, wanted.direct, {}, wanted.trees)).trees == {}
+
+
+def test_the_maps_are_read_only_while_they_may_have_entries() -> None:
+    addresses, senders = FakeMap({FAR: "of a previous daemon"}), FakeMap()
+    neighbours = Ipv6Neighbours(cast(Any, addresses), cast(Any, senders))
+    ipv4, ipv6 = tables("10.0.0.2", "10.0.0.2"), tables("fd00::2", "fd00::2")
+
+    def reads_for(wanted: Tables) -> int:
+        neighbours.to_kernel(wanted)
+        with patch.object(addresses, "items", wraps=addresses.items) as read:
+            neighbours.forget_others(wanted)
+        assert len(addresses) == len(senders) == (wanted is ipv6)
+        return read.call_count
+
+    assert [reads_for(wanted) for wanted in (ipv4, ipv4, ipv6, ipv4, ipv4)] == [1, 0, 1, 1, 0]

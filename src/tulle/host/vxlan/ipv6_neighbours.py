@@ -21,11 +21,14 @@ class Ipv6Neighbours:
     def __init__(self, addresses: Map[ShortId, Ipv6Addresses], stand_ins: Map[bytes, str]) -> None:
         self._addresses = addresses
         self._stand_ins = stand_ins
+        self._are_empty = False
+        """Whether both maps are known to be empty. A previous daemon may have left entries."""
 
     def to_kernel(self, tables: Tables) -> Tables:
         """The tables with stand-ins, for which the maps have the addresses now."""
         if not any(":" in address for address in tables.remote_ips()):
             return tables
+        self._are_empty = False
         for kernel_map, entries in self._entries(tables):
             for key, value in entries.items():
                 if kernel_map.get(key) != value:
@@ -47,9 +50,13 @@ class Ipv6Neighbours:
 
     def forget_others(self, tables: Tables) -> None:
         """Remove all entries that these tables do not need."""
-        for kernel_map, entries in self._entries(tables):
+        if self._are_empty:
+            return
+        needed = self._entries(tables)
+        for kernel_map, entries in needed:
             for key in [key for key, _ in kernel_map.items() if key not in entries]:
                 kernel_map.delete(key)
+        self._are_empty = not any(entries for _, entries in needed)
 
     def _entries(self, tables: Tables) -> list[tuple[Map[Any, Any], Mapping[Any, Any]]]:
         """What each map must have."""
