@@ -303,8 +303,9 @@ class Connector:
             self._emit(event)
         self._resolve(now)
         self._expire(now)
-        self._dial(now)
-        self._schedule(now)
+        planned, searched = self.table.waiting_targets()
+        self._dial(planned, searched, now)
+        self._schedule(_not_busy(planned), _not_busy(searched), now)
 
     def _refresh(self, now: Instant) -> None:
         self._refresh_at = self._check_plan_at = math.inf
@@ -402,8 +403,7 @@ class Connector:
             if target.deadline is not None and now.mono >= target.deadline:
                 target.failed("no answer", self._rng, now.mono)
 
-    def _dial(self, now: Instant) -> None:
-        planned, searched = self.table.waiting_targets()
+    def _dial(self, planned: Sequence[DialTarget], searched: Sequence[DialTarget], now: Instant) -> None:
         due = [target for target in planned if target.due <= now.mono]
         self._rng.shuffle(due)
         chosen = [target for target in due[: self.table.free_slots()] if self._dial_limit.take(now.mono)]
@@ -425,16 +425,19 @@ class Connector:
     def _entry(self, host: PeerName) -> HostAddresses:
         return self.book.entries.get(host, HostAddresses())
 
-    def _schedule(self, now: Instant) -> None:
+    def _schedule(self, planned: Sequence[DialTarget], searched: Sequence[DialTarget], now: Instant) -> None:
         self._refresh_at = min(self._refresh_at, self.plan.next_deadline())
         moments = [self._refresh_at, self._check_plan_at, self.book.next_deadline()]
         moments += [configured.resolve_at for configured in self._configured]
         moments += [
             target.deadline for target in self.table.by_address.values() if target.deadline is not None
         ]
-        planned, searched = self.table.waiting_targets()
         if planned and self.table.free_slots():
             moments.append(max(self._dial_limit.ready_at(now.mono), min(target.due for target in planned)))
         if searched:
             moments.append(self._search.next_deadline(searched, now.mono))
         self._tick_at = min(moments)
+
+
+def _not_busy(targets: Sequence[DialTarget]) -> list[DialTarget]:
+    return [target for target in targets if not target.busy]

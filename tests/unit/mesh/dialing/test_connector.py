@@ -8,6 +8,7 @@ from mesh.builders import FakeSession, edge, summary
 from mesh.stage import Stage
 from tulle.errors import BadMessage, UserError
 from tulle.mesh.dialing.target import DIAL_SECONDS
+from tulle.mesh.dialing.target_table import TargetTable
 from tulle.mesh.mesh_events import Address, Dial, MeshEvent, Resolve
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import DialFailure, TargetState
@@ -235,3 +236,14 @@ def test_gossip_of_our_own_inbound_links_is_no_target() -> None:
     neighbour = stage.meet(3)
     stage.tell(neighbour, 3, summary(3, edge(1, outbound=False), version=2))
     assert not _dials(stage.pass_time(10))
+
+
+def test_a_tick_examines_the_targets_once() -> None:
+    stage = Stage()
+    stage.mesh.connect(["10.0.0.2", "10.0.0.3"], False, stage.now)
+    original = TargetTable.waiting_targets
+    with patch.object(TargetTable, "waiting_targets", autospec=True, side_effect=original) as examine:
+        stage.mesh.tick(stage.now)
+    assert len(_dials(stage.mesh.collect())) == 2
+    assert examine.call_count == 1
+    assert stage.mesh.next_deadline() > stage.mono
