@@ -213,6 +213,7 @@ class NodeDatapath:
                     self._endpoint_found(event, now)
                 case _:
                     self._events.append(RunSleeveCommand(event))
+        self.routing.update_states()
         return concern_others
 
     def traffic_seen(self, report: TrafficReport, now: Instant) -> bool:

@@ -73,6 +73,7 @@ class Routing:
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
         self._unanswered: set[ShortId] = set()
         """The hosts without a route in the mesh, or with a stale route, that reply to no echoes."""
+        self._states_are_stale = False
         self._saved_peers = _by_address(parts)
         """Peer IDs of the hosts in the tables of an earlier daemon, by IP address."""
         self._given: Tables | None = None
@@ -152,9 +153,14 @@ class Routing:
     # -- failed hosts --------------------------------------------------------------------------------------
 
     def unanswered(self, short_id: ShortId) -> None:
-        """The kernel of a host without a route has stopped replying."""
+        """The kernel of a host without a route has stopped replying. ``update_states`` must follow."""
         self._unanswered.add(short_id)
-        self._update_states()
+        self._states_are_stale = True
+
+    def update_states(self) -> None:
+        """Once for all ``unanswered`` hosts: in an outage they fail together, and an update reads all."""
+        if self._states_are_stale:
+            self._update_states()
 
     def forwards_to(self, short_id: ShortId) -> bool:
         """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
@@ -174,6 +180,7 @@ class Routing:
         self._update_states()
 
     def _update_states(self) -> None:
+        self._states_are_stale = False
         mesh, outages = self._mesh, self._forwarding.without_daemon()
         names = {host.short_id: self._name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
         names |= self._stale_routes.to_probe

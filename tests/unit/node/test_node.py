@@ -2,19 +2,21 @@
 
 from ipaddress import IPv4Address
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
 from node.world import RANGE, Disk, Member, World
 from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.datapath.tables import Hop, ShortId, Tables
-from tulle.datapath.transport import SendControl, SendFrame
+from tulle.datapath.transport import SendControl, SendFrame, Unanswered
 from tulle.datapath.wireguard import WireguardPeer
 from tulle.errors import StorageError, UserError
 from tulle.ipam.election import ALL_VOTES_TIMEOUT
 from tulle.mesh.dialing.address_book import SAVE_SECONDS
 from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
+from tulle.node.host_states import HostStates
 from tulle.node.node_events import Frame, UseWireguard
 
 FOO = IPv4Address("10.40.0.77")
@@ -305,3 +307,20 @@ def test_ipam_knows_whether_a_peer_behind_a_relay_runs_tulle(version: str, nativ
     world.pass_time(3)
     assert near.node.mesh.neighbours == {2}
     assert near.ipam._space_requests.natives == natives
+
+
+def test_hosts_that_fail_together_cause_one_update_of_the_states() -> None:
+    world = World()
+    one, *others = [world.add(number) for number in range(1, 6)]
+    for other in others:
+        world.join(other, one)
+    world.pass_time(5)
+    for other in others:
+        world.kill(other)
+    assert len(one.transport.watched) == len(others)
+    assert not one.node.failed
+    one.transport.events += map(Unanswered, one.transport.watched)
+    with patch.object(HostStates, "update", autospec=True, side_effect=HostStates.update) as update:
+        one.node.collect(world.now)
+    assert len(one.node.failed) == len(others)
+    assert update.call_count == 1
