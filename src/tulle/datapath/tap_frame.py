@@ -6,11 +6,12 @@ sleeve have such a header, with the first byte ``DATA``, before the whole frame.
 
 import struct
 from enum import IntEnum
+from functools import lru_cache
 from ipaddress import IPv4Address
 
 import msgspec
 
-from tulle.datapath.tables import ShortId
+from tulle.datapath.tables import SHORT_IDS, ShortId
 from tulle.errors import BadMessage
 
 HEARTBEAT_ETHERTYPE = 0
@@ -44,7 +45,7 @@ class ControlFrame(msgspec.Struct, frozen=True):
 
     def encode(self) -> bytes:
         """The bytes to write to the TAP device."""
-        address = IPv4Address(self.remote_ip).packed
+        address = _packed(self.remote_ip)
         return _HEADER.pack(self.delivery, 0, self.dst, self.src, address, self.ethertype) + self.payload
 
 
@@ -58,4 +59,14 @@ def decode(data: bytes) -> ControlFrame:
     except ValueError:
         raise BadMessage("a frame from the TAP is not ours") from None
     payload = data[_HEADER.size :]
-    return ControlFrame(ShortId(dst), ShortId(src), ethertype, payload, str(IPv4Address(address)), delivery)
+    return ControlFrame(ShortId(dst), ShortId(src), ethertype, payload, _text(address), delivery)
+
+
+@lru_cache(maxsize=SHORT_IDS)
+def _packed(ip: str) -> bytes:
+    return IPv4Address(ip).packed
+
+
+@lru_cache(maxsize=SHORT_IDS)
+def _text(packed: bytes) -> str:
+    return str(IPv4Address(packed))

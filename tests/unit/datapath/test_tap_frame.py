@@ -1,5 +1,8 @@
 """The header of frames on the TAP."""
 
+from ipaddress import IPv4Address
+from unittest.mock import patch
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -39,3 +42,11 @@ def test_garbage_is_a_bad_message(data: bytes) -> None:
 def test_foreign_frames_are_refused(data: bytes) -> None:
     with pytest.raises(BadMessage):
         decode(data)
+
+
+def test_an_address_is_converted_once_for_many_frames() -> None:
+    frame = ControlFrame(ShortId(1), ShortId(2), ECHO_ETHERTYPE, b"", "192.0.2.8")
+    with patch("tulle.datapath.tap_frame.IPv4Address", wraps=IPv4Address) as convert:
+        for _ in range(10):
+            assert decode(frame.encode()) == frame
+    assert convert.call_count <= 2
