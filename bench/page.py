@@ -136,6 +136,24 @@ Each time is from one event. **All daemons share the machine's cores**, and each
 large clusters are slower here than on hosts of their own. The CPU time of a recovery depends less on that.
 It is the mean of all daemons, from the start of the outage until they use at most twice their idle CPU time.
 
+No single function limits a recovery. In a sampling profile of one recovery among 34 daemons on two busy
+cores, each daemon used 0.5 s of CPU time, of which an idle daemon uses about a third in the same period. The
+largest function, the wait for events, had 5 %. The shares include some idle seconds before and after:
+
+| Work | Share of the CPU time |
+|---|---|
+| gossip: encoding, encryption, TCP and merging | 25 % |
+| probes of paths and hosts, with their system calls | 25 % |
+| the event loop and its timers | 13 % |
+| dials and handshakes | 11 % |
+| polling the parts of the node for events and deadlines | 9 % |
+| computing and writing the forwarding tables | 8 % |
+| periodic checks of the kernel's state | 7 % |
+| logging | 2 % |
+
+Halving the CPU time would take fewer probes, dials and gossip messages, whose rates decide how soon a failure
+and its end are noticed.
+
 ## Repeat the measurements
 
 Run `make bench` as root on an idle machine; it takes about 35 minutes, and resumes after an interruption.
