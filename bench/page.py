@@ -135,6 +135,7 @@ Failover ends when DNS on five hosts omits the failed host, and recovery when it
 Each time is from one event. **All daemons share the machine's cores**, and each handles every failure, so
 large clusters are slower here than on hosts of their own. The CPU time of a recovery depends less on that.
 It is the mean of all daemons, from the start of the outage until they use at most twice their idle CPU time.
+An overloaded daemon handles changes in batches, so the CPU time need not grow with the cluster.
 
 No single function limits a recovery. In a sampling profile of one recovery among 34 daemons on two busy
 cores, each daemon used 0.5 s of CPU time, of which an idle daemon uses about a third in the same period. The
