@@ -93,6 +93,8 @@ class IsolatedNetworkSync:
         )
         self.publish = self._publisher.publish
         self._refusals = Refusals()
+        self.pinned: set[str] = set()
+        """The Docker IDs of copies that keep Docker's IPAM driver, because a container needs that ID."""
         self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
         self._unstarted = GracePeriod(START_TIME)
         self._removing: set[str] = set()
@@ -183,7 +185,8 @@ class IsolatedNetworkSync:
 
     def is_being_replaced(self, record: NetworkRecord) -> bool:
         """Whether the engine is about to get this network again, with addresses from tulle."""
-        return record.scope is Scope.ISOLATED and self._state(record, ()) is not State.CURRENT
+        kept = (State.CURRENT, State.MAY_COLLIDE) if record.ident in self.pinned else (State.CURRENT,)
+        return record.scope is Scope.ISOLATED and self._state(record, ()) not in kept
 
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores errors of this, so there are none."""
@@ -257,6 +260,12 @@ class IsolatedNetworkSync:
         copies = [self._compare(record) for record in records.values()]
         self._orphans = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
         containers = await self._engine.containers() if network_plan.depends_on_containers(copies) else []
+        modes = {summary.host_config.network_mode for summary in containers}
+        self.pinned = network_plan.pinned(copies, modes - {listed.name for listed in self._listed.values()})
+        copies = [
+            msgspec.structs.replace(copy, state=State.CURRENT) if copy.docker_id in self.pinned else copy
+            for copy in copies
+        ]
         cluster = {network.name: network for network in self.networks.all() if channel.owns_name(network)}
         # A new copy is replaced at once: its first container would get the address that may be in use.
         starting = self._starting(containers).intersection(listed_before)

@@ -94,6 +94,15 @@ def depends_on_containers(copies: Sequence[Copy]) -> bool:
     return _kept(copies, ()) != _kept(copies, {copy.docker_id for copy in copies})
 
 
+def pinned(copies: Sequence[Copy], id_prefixes: Collection[str]) -> set[str]:
+    """The Docker IDs of the working copies that must not be replaced, because containers were created with
+    ``--network`` and one of the ``id_prefixes``. Docker starts such a container on no other copy.
+    """
+    prefixes = tuple(filter(None, id_prefixes))
+    replaceable = (copy.docker_id for copy in copies if copy.state is State.MAY_COLLIDE)
+    return {docker_id for docker_id in replaceable if docker_id.startswith(prefixes)}
+
+
 def _kept(copies: Sequence[Copy], with_containers: Collection[str]) -> set[Copy]:
     """The usable copies that have containers, and at least one current copy of each network that has any."""
     usable = [copy for copy in copies if copy.state in (State.CURRENT, State.MISNAMED)]

@@ -187,6 +187,8 @@ class Plugin:
             self._driver.port_redirects.follow(event.actor.attributes.get("container", ""))
         elif event.action == "destroy":
             self._rechecks.request(self._free_idle)
+            if self._isolated is not None and self._isolated.pinned:
+                self._rechecks.request(self._reconcile)
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """See Listener. Docker does not report networks that were deleted while it was disconnected."""

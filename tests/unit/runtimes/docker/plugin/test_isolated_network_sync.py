@@ -81,7 +81,7 @@ class FakeEngine(DockerClient):
     """Tells our driver of what happens, as Docker does; ``busy``: removals that it refuses.
 
     ``pruning``: a prune command runs. ``stopped``: the networks of stopped containers. ``created``: the
-    network names of containers that have never started. ``labels``: of all containers.
+    network names of containers that have never started. ``labels`` and ``network_mode``: of all containers.
     """
 
     def __init__(self) -> None:
@@ -93,6 +93,7 @@ class FakeEngine(DockerClient):
         self.stopped: list[str] = []
         self.created: list[str] = []
         self.labels: dict[str, str] = {}
+        self.network_mode = ""
         self.address_pools: list[dict[str, object]] | None = None
         self.known: NetworkRecords
         self.ours: IsolatedNetworkSync
@@ -123,8 +124,9 @@ class FakeEngine(DockerClient):
         if path == "/containers/json":
             places = [("exited", {one[1:]: {"NetworkID": one}}) for one in self.stopped]
             places += [("created", {name: {}}) for name in self.created]
+            common = {"Id": "", "Labels": self.labels, "HostConfig": {"NetworkMode": self.network_mode}}
             summaries = [
-                {"Id": "", "State": state, "Labels": self.labels, "NetworkSettings": {"Networks": networks}}
+                {**common, "State": state, "NetworkSettings": {"Networks": networks}}
                 for state, networks in places
             ]
             return json.dumps(summaries).encode()
@@ -710,6 +712,25 @@ async def test_the_first_engine_keeps_its_copy_while_a_container_is_about_to_sta
     let_time_pass(monkeypatch)
     await engine.ours.synchronize()
     assert [there["IPAM"]["Driver"] for there in engine.there.values()] == ["tulle"]
+
+
+@pytest.mark.parametrize(("mode", "is_kept"), [("0shop", True), ("0s", True), ("shop", False), ("", False)])
+async def test_the_first_engine_keeps_a_copy_whose_id_a_container_needs(
+    engine: FakeEngine, mode: str, is_kept: bool
+) -> None:
+    """Docker cannot change the network mode, so that container would never start again."""
+    ident = engine.make("shop", "172.18.0.0/16")
+    await engine.ours.synchronize()
+    (shop,) = engine.ours.networks.all()
+    engine.stopped, engine.network_mode = [ident], mode
+    tell_from_elsewhere(engine, has_isolated_address(shop.id, shop.range[40]))
+    assert not await engine.ours.synchronize()
+    (record,) = engine.known.all()
+    assert record.own_ipam is not is_kept
+    assert not engine.ours.is_being_replaced(record)
+    engine.stopped = []
+    await engine.ours.synchronize()
+    assert [record.own_ipam for record in engine.known.all()] == [True]
 
 
 async def test_a_network_that_is_pruned_elsewhere_stays_for_a_new_container(engine: FakeEngine) -> None:
