@@ -23,7 +23,7 @@ from ipaddress import IPv4Network
 import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
@@ -93,6 +93,8 @@ class IsolatedNetworkSync:
         )
         self.publish = self._publisher.publish
         self._refusals = Refusals()
+        self.has_failed_creation = False
+        """Whether the engine refused to create a network during the last ``synchronize``."""
         self.pinned: set[str] = set()
         """The Docker IDs of copies that keep Docker's IPAM driver, because a container needs that ID."""
         self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
@@ -201,7 +203,7 @@ class IsolatedNetworkSync:
                 await self.lifecycle.copy_removed(record.network_id, is_pruned)
             elif is_pruned and listed is not None and listed.name != self._driver:
                 self._pruned_parts[record.ident] = listed
-        except UserError as error:
+        except (UserError, StorageError) as error:
             log.warning(
                 "Docker has removed the network %s, but other hosts keep it: %s", record.ident[:12], error
             )
@@ -220,6 +222,7 @@ class IsolatedNetworkSync:
         because a user may be replacing it.
         """
         async with self._synchronizing:
+            self.has_failed_creation = False
             self._publisher.move_overlapping()
             await self._restore_parts()
             listed_before = self._listed
@@ -357,6 +360,7 @@ class IsolatedNetworkSync:
         except EngineRefused as error:
             if await inspect_network(self._engine, here) is None:
                 self._refusals.add(name, error)
+                self.has_failed_creation = True
             # Otherwise it was created concurrently, which causes the next call of ``synchronize``.
         else:
             if name not in self._unpublished():

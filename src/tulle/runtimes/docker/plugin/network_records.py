@@ -1,17 +1,18 @@
 """Stores the networks that Docker created with the driver, in the state file.
 
-Docker passes a network's settings only when it creates the network, so each change is on disk before it
+Docker passes a network's settings only when it creates the network, so each record is on disk before it
 applies in memory. This module also validates the options of new networks.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from enum import Enum, auto
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, Protocol
 
 import msgspec
 
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
 from tulle.events import Save
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.store import Change, Record
@@ -166,9 +167,11 @@ class NetworkRecords:
         self._known[network.ident] = network
 
     def remove(self, ident: str) -> None:
-        """Delete a network; an unknown one is no error. Raises StorageError."""
+        """Delete a network; an unknown one is no error."""
         if ident in self._known:
-            self._store.commit([Save(KIND, ident, None)])
+            # Docker has removed it in any case. The next daemon drops a record that the engine does not list.
+            with suppress(StorageError):
+                self._store.commit([Save(KIND, ident, None)])
             del self._known[ident]
             self.joined.discard(ident)
 

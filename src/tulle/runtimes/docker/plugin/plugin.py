@@ -57,6 +57,10 @@ NETWORK_TIMEOUT = 1.0
 """Seconds for which the start of the daemon waits for its network in Docker. At boot, Docker may wait for the
 daemon."""
 
+CREATION_RETRY_DELAY = 10.0
+"""Seconds until a refused network is created again. No event reports the end of a cause such as a full
+disk."""
+
 LIST_PAUSE = 0.005
 """Seconds for each container between two lists, which limits the load on an engine with many containers."""
 
@@ -249,7 +253,10 @@ class Plugin:
             {listed_network.name: listed_network.id for listed_network in await self._list()}
         )
         await self._free_idle()
-        return RETRY_DELAY if remains else None
+        if remains:
+            return RETRY_DELAY
+        has_failed = self._isolated is not None and self._isolated.has_failed_creation
+        return CREATION_RETRY_DELAY if has_failed else None
 
     async def _reconcile_networks(self) -> bool:
         """Reconcile our records with the engine, and the engine with the cluster. Returns whether something

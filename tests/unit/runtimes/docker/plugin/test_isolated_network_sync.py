@@ -5,6 +5,7 @@ import time
 from ipaddress import IPv4Network
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -12,7 +13,7 @@ from announcements import describe
 
 from problem_codes import provoked, provoked_alone
 from tulle.core.networks.isolated import RESTART_TIME
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
@@ -731,6 +732,20 @@ async def test_the_first_engine_keeps_a_copy_whose_id_a_container_needs(
     engine.stopped = []
     await engine.ours.synchronize()
     assert [record.own_ipam for record in engine.known.all()] == [True]
+
+
+@pytest.mark.parametrize("pruning", [False, True])
+async def test_a_used_network_returns_after_a_removal_on_a_full_disk(
+    engine: FakeEngine, pruning: bool
+) -> None:
+    ident = engine.make("shop", "172.18.0.0/16")
+    shop = await engine.ours.publish(ident)
+    tell_from_elsewhere(engine, uses_network(shop))
+    engine.pruning = pruning
+    with patch.object(Records, "commit", side_effect=StorageError("the disk is full")):
+        await engine.request("DELETE", f"/networks/{ident}")
+    await engine.ours.synchronize()
+    assert names(engine) == ["shop"]
 
 
 async def test_a_network_that_is_pruned_elsewhere_stays_for_a_new_container(engine: FakeEngine) -> None:
