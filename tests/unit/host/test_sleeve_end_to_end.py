@@ -1,6 +1,8 @@
 """Frames sealed for one host, packed into frames that others relay, and opened."""
 
+import contextlib
 import random
+import select
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -8,18 +10,26 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tulle.datapath.sleeve.commands import EncryptEndToEnd, SetPeerNames
+from tulle.datapath.sleeve.commands import (
+    EncryptEndToEnd,
+    NativePath,
+    OpenPath,
+    SetPeerNames,
+    UdpAddress,
+    UsePath,
+)
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve import ciphers, inbound_sessions
 from tulle.host.sleeve import end_to_end as module
 from tulle.host.sleeve.end_to_end import EndToEndEncryption
 from tulle.host.sleeve.inbound_sessions import MAX_SESSIONS
+from tulle.host.sleeve.paths import SMALL as SMALL_FRAME
 from tulle.host.sleeve.relayed_datagrams import MAC, unpack
 from tulle.host.sleeve.segmentation import packets
 from tulle.host.sleeve.sleeve import Sleeve
 from tulle.host.sleeve.vnet_header import PREFIX, TAP_HEADER, VNET, read_tap_header, read_vnet
 from tulle.mesh.peername import PeerName
-from unit.host.sleeve_wire import tap_frame, tcp_superframe
+from unit.host.sleeve_wire import PATH, tap_frame, tcp_superframe
 
 A, B, RELAY = PeerName(10), PeerName(11), PeerName(12)
 NAMES = {ShortId(1): A, ShortId(2): B, ShortId(3): RELAY}
@@ -151,7 +161,7 @@ def test_a_peer_can_only_send_in_its_own_name() -> None:
     for inner in (addressed(SMALL, src=3), addressed(SMALL, dst=3)):
         sender = one.sealed._sender(B, 3)
         assert sender is not None
-        sender.packets.set_target(read_tap_header(SMALL))
+        sender.packets.route = 2, 1, 3
         one.sent.clear()
         sender.outward.frame(memoryview(bytearray(inner)))
         sender.outward.flush()
@@ -315,6 +325,12 @@ class Tap:
     def write_all(self, frames: list[bytes | memoryview]) -> list[bytes | memoryview]:
         return [frame for frame in frames if not self.write_data(frame)]
 
+    def read_one(self) -> bool:
+        return False
+
+    def mark_busy(self) -> None:
+        pass
+
 
 @pytest.fixture
 def host() -> Iterator[tuple[Sleeve, Tap]]:
@@ -378,3 +394,26 @@ def test_frames_to_a_neighbour_are_not_encrypted_twice(host: tuple[Sleeve, Tap])
     for dst, via in ((1, 1), (1, 3)):
         tap.give([memoryview(bytearray(addressed(SMALL, dst=dst, src=2, via=via)))])
     assert sleeve.undelivered == 2, "there is no path to anybody"
+
+
+@pytest.mark.parametrize("size", [60, SMALL_FRAME - PREFIX, 1000, MTU])
+@pytest.mark.parametrize("count", [1, 3])
+def test_no_relayed_frame_waits_for_later_frames(host: tuple[Sleeve, Tap], size: int, count: int) -> None:
+    """With its second headers, a small frame can become a large frame."""
+    sleeve, tap = host
+    relay, other = Sleeve(0, "127.0.0.1"), End(A)
+    relay.use_tap(relayed := Tap())  # type: ignore[arg-type]
+    relay.do(SetPeerNames(NAMES))
+    relay.do(OpenPath(PATH, NativePath(B, 1, 2, None)))
+    sleeve.do(OpenPath(PATH, NativePath(RELAY, 2, 1, None)))
+    sleeve.do(UsePath(PATH, ShortId(3), UdpAddress("127.0.0.1", relay.socket.port), 1472, 0))
+    frames = [addressed(tap_frame(bytes([number]) * size), dst=1, src=2) for number in range(count)]
+    assert tap.give is not None
+    tap.give([memoryview(bytearray(frame)) for frame in frames])
+    with contextlib.closing(relay):
+        while len(other.got) < count:
+            assert select.select([relay.socket], [], [], 30)[0]
+            relay.receive()
+            other.take(*relayed.frames)
+            relayed.frames.clear()
+    assert other.got == [(frame, B) for frame in frames]

@@ -31,14 +31,14 @@ from tulle.datapath.sleeve.commands import (
 )
 from tulle.datapath.sleeve.key_derivation import session_secret
 from tulle.datapath.tables import ShortId
-from tulle.host.sleeve import vnet_header
-from tulle.host.sleeve.batch import NO_INDEX, Batch
+from tulle.host.sleeve.batch import NO_INDEX, Batch, Run
 from tulle.host.sleeve.buffers import SealBuffers
+from tulle.host.sleeve.datagram_format import HEADER
 from tulle.host.sleeve.decryption_failures import REPAIR_AFTER, REPORT_AFTER, DecryptionFailures
 from tulle.host.sleeve.inbound_sessions import InboundSessions
 from tulle.host.sleeve.relayed_datagrams import HEADERS, MAX_FRAME, RelayedDatagrams, unpack
 from tulle.host.sleeve.sending import PathSender
-from tulle.host.sleeve.vnet_header import ETHERNET, PREFIX
+from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, ROUTE
 from tulle.mesh.peername import PeerName
 
 GROUP = 8
@@ -124,20 +124,26 @@ class EndToEndEncryption:
 
     # Out
 
-    def send(self, frame: memoryview) -> bool:
-        """Encrypt or drop a frame that goes over a relay. False: the caller forwards it as it is."""
-        header = vnet_header.read_tap_header(frame)
-        peer = self._name(header.dst)
+    def send(self, frame: memoryview, alone: bool = False) -> bool:
+        """Encrypt or drop a frame that goes over a relay. False: the caller forwards it as it is.
+
+        ``alone``: the frame is small and no others wait, so it needs no ``flush``; see ``paths.Path.alone``.
+        """
+        hops_left, dst, src, via = ROUTE.unpack_from(frame)
+        peer = self._outlets.names.get(dst)
         # The source's short id cannot identify our frames: another host may just have taken it.
-        is_in_transit = header.hops_left < vnet_header.HOPS
+        is_in_transit = hops_left < HOPS
         if is_in_transit or self._settings is None or peer in self._settings.keyless:
             return False
-        if peer is None or (sender := self._sender(peer, header.via)) is None:
+        if peer is None or (sender := self._sender(peer, via)) is None:
             self.without_key += 1
             return True
-        sender.packets.set_target(header)
-        sender.outward.frame(frame)
-        self._waiting.add(peer)
+        sender.packets.route = dst, src, via
+        if alone:
+            sender.outward.alone(frame)
+        else:
+            sender.outward.frame(frame)
+            self._waiting.add(peer)
         return True
 
     def flush(self) -> None:
@@ -174,44 +180,50 @@ class EndToEndEncryption:
 
     def is_ours(self, frame: memoryview) -> bool:
         """Whether this host is the destination of a frame."""
-        return self._me is not None and self._name(vnet_header.read_tap_header(frame).dst) == self._me
+        settings = self._settings
+        return settings is not None and self._outlets.names.get(ROUTE.unpack_from(frame)[1]) == settings.me
 
     def take(self, frame: memoryview) -> None:
         """Decrypt the contents of a frame to ``MAC`` and this host."""
         found = unpack(frame)
-        header = vnet_header.read_tap_header(frame)
-        peer = self._name(header.src)
+        peer = self._outlets.names.get(ROUTE.unpack_from(frame)[2])
         if found is None or peer is None:
             self.unknown_datagrams += 1
             return
-        batch = self._batch
-        batch.hold(*found)
-        sessions, at = self._sessions_of(peer), 0
+        datagrams, stride = found
+        sessions = self._sessions_of(peer)
+        if sessions is not None and HEADER.size < len(datagrams) <= stride:
+            self._take_run(sessions, Run.alone(datagrams), peer)
+            return
+        batch, at = self._batch, 0
+        batch.hold(datagrams, stride)
         while at < batch.count:
             if sessions is None or batch.index(at) == NO_INDEX:
                 self.unknown_datagrams += batch.count - at
                 self._failures.failed(peer, self._clock())
                 return
             run = batch.run(at)
-            frames, dropped = sessions.take(run)
-            if dropped:
-                self.dropped += dropped
-                self._failures.failed(peer, self._clock())
-            elif frames:
-                self._failures.succeeded(peer)
-                self._is_crowded |= sessions.is_crowded
-            for decrypted in frames:
-                self._deliver(decrypted, peer)
+            self._take_run(sessions, run, peer)
             at += run.number
+
+    def _take_run(self, sessions: InboundSessions, run: Run, peer: PeerName) -> None:
+        frames, dropped = sessions.take(run)
+        if dropped:
+            self.dropped += dropped
+            self._failures.failed(peer, self._clock())
+        elif frames:
+            self._failures.succeeded(peer)
+            self._is_crowded |= sessions.is_crowded
+        for decrypted in frames:
+            self._deliver(decrypted, peer)
 
     def _deliver(self, frame: memoryview, peer: PeerName) -> None:
         """Deliver a frame that a peer has encrypted for us; its source must be that peer."""
-        if len(frame) >= PREFIX + ETHERNET:
-            header = vnet_header.read_tap_header(frame)
-            if self._name(header.src) == peer and self._name(header.dst) == self._me:
-                self._outlets.deliver_here((frame,), peer)
-                return
-        self.dropped += 1
+        is_valid = len(frame) >= PREFIX + ETHERNET and self.is_ours(frame)
+        if is_valid and self._outlets.names.get(ROUTE.unpack_from(frame)[2]) == peer:
+            self._outlets.deliver_here((frame,), peer)
+        else:
+            self.dropped += 1
 
     def _sessions_of(self, peer: PeerName) -> InboundSessions | None:
         if self._settings is None or peer not in self._settings.keys:
@@ -219,12 +231,3 @@ class EndToEndEncryption:
         if peer not in self._inbound:
             self._inbound[peer] = InboundSessions(peer, self._settings, self._buffers.opened, self._clock)
         return self._inbound[peer]
-
-    # Peers
-
-    @property
-    def _me(self) -> PeerName | None:
-        return self._settings.me if self._settings is not None else None
-
-    def _name(self, short_id: int) -> PeerName | None:
-        return self._outlets.names.get(ShortId(short_id))

@@ -6,6 +6,7 @@ The receiver recognizes it by its MAC address.
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 
 from tulle.datapath.checksum import checksum, ones_sum
 from tulle.datapath.sleeve.commands import UdpAddress
@@ -13,7 +14,7 @@ from tulle.datapath.tap_frame import DATA
 from tulle.host.sleeve import vnet_header
 from tulle.host.sleeve.msghdr import Vectors
 from tulle.host.sleeve.udp import MAX_BYTES, MAX_SEGMENTS, Buffer
-from tulle.host.sleeve.vnet_header import ETHERNET, PREFIX, VNET, TapHeader, Vnet
+from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, VNET, TapHeader, Vnet
 
 MAC = b"\x02tulle"
 """The destination MAC address of such frames; ``layout.h`` has the same definition."""
@@ -28,6 +29,8 @@ HEADERS = _IP.size + _UDP.size
 """Bytes of the headers of a packet."""
 _PAYLOAD = PREFIX + ETHERNET + HEADERS
 _MIN_STRIDE = 48
+_FIELDS = struct.Struct(f">{PREFIX + 12}x2sB{_IP.size + 3}xH2x")
+"""From the start of a frame: the EtherType, the first byte of the IP header, and the UDP length."""
 
 
 MAX_FRAME = _PAYLOAD + MAX_BYTES
@@ -43,11 +46,8 @@ class RelayedDatagrams:
     def __init__(self, place: memoryview, forward: Callable[[memoryview, int], None]) -> None:
         self._frame = place
         self._forward = forward
-        self._header = TapHeader(DATA, vnet_header.HOPS, 0, 0, 0)
-
-    def set_target(self, header: TapHeader) -> None:
-        """Set the header of the next frames."""
-        self._header = header
+        self.route = 0, 0, 0
+        """For the next frames: the short ids of their destination, their source and the first relay."""
 
     def send(self, pieces: Sequence[Buffer], endpoint: UdpAddress, df: bool = True, local: str = "") -> int:
         self._send(b"".join(pieces), MAX_BYTES)
@@ -64,38 +64,42 @@ class RelayedDatagrams:
 
     def _send(self, payload: bytes, length: int) -> None:
         end = _PAYLOAD + len(payload)
-        self._frame[:_PAYLOAD] = self._headers(len(payload), length if len(payload) > length else 0)
+        self._frame[:_PAYLOAD] = _headers(self.route, len(payload), length if len(payload) > length else 0)
         self._frame[_PAYLOAD:end] = payload
-        self._forward(self._frame[:end], self._header.via)
+        self._forward(self._frame[:end], self.route[2])
 
-    def _headers(self, size: int, length: int) -> bytes:
-        """All headers before the payload; ``length`` is the length of each datagram, 0 for a single one."""
-        size += _UDP.size
-        partial, notes = 0, Vnet()
-        if length:
-            at = vnet_header.TAP_HEADER.size + ETHERNET + _IP.size
-            notes = Vnet(vnet_header.NEEDS_CHECKSUM, vnet_header.UDP, at + _UDP.size, length, at, 6)
-            partial = ones_sum(_NOBODY + _NOBODY + struct.pack(">HH", _UDP_PROTOCOL, size))
-        ip = bytearray(_IP.pack(0x45, 0, size + _IP.size, 0, 0, 64, _UDP_PROTOCOL, 0, _NOBODY, _NOBODY))
-        struct.pack_into(">H", ip, 10, checksum(ip))
-        return b"".join(
-            (
-                VNET.pack(*notes),
-                vnet_header.TAP_HEADER.pack(*self._header),
-                MAC + _FROM + _IPV4,
-                ip,
-                _UDP.pack(_PORT, _PORT, size, partial),
-            )
+
+@lru_cache(maxsize=256)
+def _headers(route: tuple[int, int, int], size: int, length: int) -> bytes:
+    """All headers before the payload; ``length`` is the length of each datagram, 0 for a single one."""
+    size += _UDP.size
+    partial, notes = 0, Vnet()
+    if length:
+        at = vnet_header.TAP_HEADER.size + ETHERNET + _IP.size
+        notes = Vnet(vnet_header.NEEDS_CHECKSUM, vnet_header.UDP, at + _UDP.size, length, at, 6)
+        partial = ones_sum(_NOBODY + _NOBODY + struct.pack(">HH", _UDP_PROTOCOL, size))
+    ip = bytearray(_IP.pack(0x45, 0, size + _IP.size, 0, 0, 64, _UDP_PROTOCOL, 0, _NOBODY, _NOBODY))
+    struct.pack_into(">H", ip, 10, checksum(ip))
+    return b"".join(
+        (
+            VNET.pack(*notes),
+            vnet_header.TAP_HEADER.pack(*TapHeader(DATA, HOPS, *route)),
+            MAC + _FROM + _IPV4,
+            ip,
+            _UDP.pack(_PORT, _PORT, size, partial),
         )
+    )
 
 
 def unpack(frame: memoryview) -> tuple[memoryview, int] | None:
     """The datagrams in a frame, and the length of each; None if it has none."""
-    if len(frame) <= _PAYLOAD or frame[PREFIX + 12 : PREFIX + 14] != _IPV4 or frame[PREFIX + 14] != 0x45:
+    if len(frame) <= _PAYLOAD:
         return None
-    notes = vnet_header.read_vnet(frame)
+    ethertype, version, size = _FIELDS.unpack_from(frame)
+    if ethertype != _IPV4 or version != 0x45:
+        return None
     payload = frame[_PAYLOAD:]
-    if notes.gso:
+    if frame[1] and (notes := vnet_header.read_vnet(frame)).gso:
         return (payload, notes.gso_size) if notes.gso_size >= _MIN_STRIDE else None
-    size = _UDP.unpack_from(frame, _PAYLOAD - _UDP.size)[2] - _UDP.size
+    size -= _UDP.size
     return (payload[:size], size) if 0 < size <= len(payload) else None

@@ -5,7 +5,6 @@ hop in its TAP header. A datagram belongs to the path that its first bytes ident
 datagrams of unknown paths are dropped and counted.
 """
 
-import struct
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 
@@ -38,12 +37,10 @@ from tulle.host.sleeve.receive_loop import ReceiveLoop
 from tulle.host.sleeve.segmentation import packets
 from tulle.host.sleeve.tap import Tap
 from tulle.host.sleeve.udp import UdpSocket
+from tulle.host.sleeve.vnet_header import ROUTE
 from tulle.host.sleeve.weave import WeaveFormat
 from tulle.mesh.peername import PeerName
 
-_ROUTE = struct.Struct(">HHH")
-_ROUTE_OFFSET = vnet_header.VNET.size + 2
-"""Offset of the short ids of a frame: its destination, its source and the next neighbour."""
 _MAC = slice(vnet_header.PREFIX, vnet_header.PREFIX + 6)
 _FRAME = int(Kind.FRAME)
 _MAX_RELAYED = 4096
@@ -212,12 +209,9 @@ class Sleeve:
         if len(frames) == 1 and len(frames[0]) <= SMALL and self._send_single(frames[0]):
             return
         for frame in frames:
-            dst, src, via = _ROUTE.unpack_from(frame, _ROUTE_OFFSET)
-            if via != dst:
-                if len(self._relayed) < _MAX_RELAYED:
-                    self._relayed.add((src, dst))
-                if end_to_end.active and end_to_end.send(frame):
-                    continue
+            _, dst, src, via = ROUTE.unpack_from(frame)
+            if via != dst and self._send_relayed(frame, src, dst):
+                continue
             path = self._by_neighbour.get(via)
             if path is not None:
                 self._waiting.add(path)
@@ -229,22 +223,33 @@ class Sleeve:
         self._flush()
 
     def _send_single(self, frame: memoryview) -> bool:
-        """Send a single small frame directly to a neighbour. Returns False if it is not for one."""
-        dst, _, via = _ROUTE.unpack_from(frame, _ROUTE_OFFSET)
+        """Send a single small frame immediately. Returns False if its next hop is not a neighbour."""
+        _, dst, src, via = ROUTE.unpack_from(frame)
         path = self._by_neighbour.get(via)
-        if via != dst or path is None:
+        if path is None:
             return False
-        path.alone(frame)
+        if via == dst or not self._send_relayed(frame, src, dst, alone=True):
+            path.alone(frame)
+        elif self._waiting:  # with its second headers, the frame was no longer small
+            self._flush()
         return True
+
+    def _send_relayed(self, frame: memoryview, src: int, dst: int, alone: bool = False) -> bool:
+        """Handle a frame whose next hop is a relay. False: the caller forwards it as it is."""
+        if len(self._relayed) < _MAX_RELAYED:
+            self._relayed.add((src, dst))
+        return self.end_to_end.active and self.end_to_end.send(frame, alone)
 
     def forward(self, frame: memoryview, neighbour: int) -> None:
         path = self._by_neighbour.get(neighbour)
         if path is None:
             self.undelivered += 1
-            return
-        self._waiting.add(path)
-        path.frame(frame)
-        self.socket.flush()
+        elif len(frame) <= SMALL and path not in self._waiting:
+            path.alone(frame)
+        else:
+            self._waiting.add(path)
+            path.frame(frame)
+            self.socket.flush()
 
     def _flush(self) -> None:
         if self.end_to_end.active:

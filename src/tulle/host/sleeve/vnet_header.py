@@ -17,6 +17,8 @@ _GSO = struct.Struct("<xBxxH")
 TAP_HEADER = struct.Struct(">BBHHH4xH")
 NO_OFFLOAD = bytes(VNET.size)
 """The offload header of an ordinary frame."""
+ROUTE = struct.Struct(f">{VNET.size + 1}xBHHH")
+"""From the start of a frame: the remaining hops, and the short ids of destination, source and neighbour."""
 PREFIX = VNET.size + TAP_HEADER.size
 """Bytes before the Ethernet frame."""
 
