@@ -167,6 +167,23 @@ def test_everything_passes_as_without(line: Line) -> None:
     assert [host.report()["Router"]["Counters"]["sleeve_dropped"] for host in line.hosts] == before
 
 
+def test_tcp_segments_fit_one_datagram_when_no_direct_path_is_found(line: Line) -> None:
+    def segment_sizes() -> set[int]:
+        with (
+            line.far.socket(socket.AF_INET, socket.SOCK_STREAM) as server,
+            line.near.socket(socket.AF_INET, socket.SOCK_STREAM) as client,
+        ):
+            server.bind(("", 0))
+            server.listen()
+            server.settimeout(30)
+            client.settimeout(30)
+            client.connect((line.address["far"], server.getsockname()[1]))
+            with server.accept()[0] as accepted:
+                return {end.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) for end in (client, accepted)}
+
+    wait_until(lambda: segment_sizes() == {1222}, 120, "both directions are clamped")
+
+
 def test_a_container_cannot_send_frames_that_look_encrypted(line: Line) -> None:
     def dropped() -> int:
         return int(line.hosts[0].report()["Router"]["Counters"].get("drop_control", 0))

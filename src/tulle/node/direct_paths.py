@@ -218,6 +218,11 @@ class DirectPaths:
         if self._encrypted is not None:
             self._encrypted.keep(peers, now, self._unneeded)
 
+    @property
+    def relay_only(self) -> frozenset[PeerName]:
+        """The peers to which the last attempt at a direct path has failed."""
+        return self._rendezvous.relay_only
+
     def hops(self) -> dict[PeerName, Hop]:
         """The hops of all direct paths that work."""
         by_kernel = self._encrypted.hops() if self._encrypted is not None else {}

@@ -73,8 +73,8 @@ class PublicKeys(PeerValues):
         self._first_password = password
         self._mtu = mtu
         self._members = members
-        self._seen: tuple[int, object] = (-1, None)
-        """The generation, and the members' data, at the last ``collect``."""
+        self._seen: tuple[int, object, object] = (-1, None, None)
+        """The generation, the members' data, and ``relay_only`` at the last ``collect``."""
         self._keys: Mapping[PeerName, bytes] = {}
         self._next_keys: Mapping[PeerName, bytes] = {}
         self._previous_keys: Mapping[PeerName, bytes] = {}
@@ -118,12 +118,13 @@ class PublicKeys(PeerValues):
         self._publish()
         return True
 
-    def collect(self, now: Instant) -> list[EncryptEndToEnd]:
-        """The keys for the sleeve, if they have changed."""
+    def collect(self, now: Instant, relay_only: frozenset[PeerName] = frozenset()) -> list[EncryptEndToEnd]:
+        """The keys for the sleeve, if they or ``relay_only`` have changed; see ``EncryptEndToEnd``."""
         view = self._members.view if self._members is not None else None
-        if self._seen[0] == self.generation and self._seen[1] is view and now.mono < self.next_deadline():
+        is_same = self._seen[0] == self.generation and self._seen[1] is view and self._seen[2] == relay_only
+        if is_same and now.mono < self.next_deadline():
             return []
-        self._seen = self.generation, view
+        self._seen = self.generation, view, relay_only
         others = self._known.keys() - {self._me}
         self._read_keys(others)
         self._find_keyless(others.difference(view.keys, view.ephemeral) if view else others, now.mono)
@@ -134,7 +135,15 @@ class PublicKeys(PeerValues):
         common = partial(self._common, self._private)
         previous = partial(self._common, self._previous_private) if self._previous_private else None
         order = EncryptEndToEnd(
-            self._me, self._mtu, self._keys, common, self._keyless, other_keys, self._renewals, previous
+            self._me,
+            self._mtu,
+            self._keys,
+            common,
+            self._keyless,
+            other_keys,
+            self._renewals,
+            previous,
+            relay_only,
         )
         before, self._told = self._told, (order, order.generations)
         return [] if self._told == before else [order]

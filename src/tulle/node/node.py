@@ -371,7 +371,8 @@ class Node:
         self._routing.update(now)
         self._state.report_changes()
         if self.keys is not None:
-            self._events += [RunSleeveCommand(order) for order in self.keys.collect(now)]
+            orders = self.keys.collect(now, self._direct_paths.relay_only)
+            self._events += [RunSleeveCommand(order) for order in orders]
         self._events += self.rpc.collect()
 
     def _round(self, now: Instant) -> int:

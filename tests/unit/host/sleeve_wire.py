@@ -145,6 +145,13 @@ def tcp_superframe(payload: bytes, segment: int = 1324, *, ipv6: bool = False, f
     return _superframe(tcp, payload, segment, ipv6, protocol=6, checksum_at=16, kind=4 if ipv6 else 1)
 
 
+def tcp_syn(options: bytes, *, ipv6: bool = False, flags: int = 0x02) -> bytes:
+    """A single packet with a partial checksum. The options are padded with zeros."""
+    options += bytes(-len(options) % 4)
+    tcp = struct.pack(">HHIIBBHHH", 40000, 80, 1, 0, 5 + len(options) // 4 << 4, flags, 500, 0, 0) + options
+    return _superframe(tcp, b"", 0, ipv6, protocol=6, checksum_at=16, kind=0)
+
+
 def udp_superframe(payload: bytes, segment: int = 1300, *, ipv6: bool = False) -> bytes:
     """UDP with segmentation offload."""
     udp = struct.pack(">HHHH", 40000, 53, 8 + len(payload), 0)

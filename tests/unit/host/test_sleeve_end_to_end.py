@@ -29,7 +29,7 @@ from tulle.host.sleeve.segmentation import packets
 from tulle.host.sleeve.sleeve import Sleeve
 from tulle.host.sleeve.vnet_header import PREFIX, TAP_HEADER, VNET, read_tap_header, read_vnet
 from tulle.mesh.peername import PeerName
-from unit.host.sleeve_wire import PATH, tap_frame, tcp_superframe
+from unit.host.sleeve_wire import PATH, tap_frame, tcp_superframe, tcp_syn
 
 A, B, RELAY = PeerName(10), PeerName(11), PeerName(12)
 NAMES = {ShortId(1): A, ShortId(2): B, ShortId(3): RELAY}
@@ -121,6 +121,24 @@ def test_encrypted_frames_are_valid_packets() -> None:
     other.take(*plain)
     assert other.got
     assert other.sealed.dropped == 0
+
+
+def announced_mss(relay_only: frozenset[PeerName]) -> int:
+    one, other = End(A), End(B)
+    one.sealed.set_keys(EncryptEndToEnd(A, MTU, {B: b"b"}, one.common, relay_only=relay_only))
+    other.take(*one.send(addressed(tcp_syn(b"\x02\x04" + (MTU - 40).to_bytes(2)))))
+    return int.from_bytes(other.got[0][0][-2:])
+
+
+def test_a_segment_of_the_clamped_mss_is_the_largest_that_takes_one_datagram() -> None:
+    size = announced_mss(frozenset({B})) - 12  # time stamps
+    for extra, datagrams in ((0, 1), (1, 2)):
+        parcels = End(A).send(addressed(tcp_superframe(bytes(size + extra))))
+        assert sum(len(list(packets(bytearray(parcel)))) for parcel in parcels) == datagrams
+
+
+def test_the_mss_is_not_clamped_while_a_direct_path_may_follow() -> None:
+    assert announced_mss(frozenset({RELAY})) == MTU - 40
 
 
 def test_small_ones_travel_together_until_there_is_no_more() -> None:

@@ -132,6 +132,8 @@ class EncryptEndToEnd:
 
     Keys are renewed, and gossip takes time. So received frames may also use a peer's ``other_keys``, and our
     previous key pair, whose secrets ``previous_common`` returns. ``generation`` counts our key pairs.
+
+    No direct path is expected to ``relay_only`` peers, so new TCP connections get an MSS that suits a relay.
     """
 
     me: PeerName
@@ -144,6 +146,7 @@ class EncryptEndToEnd:
     previous_common: Callable[[PeerName, bytes], bytes | None] | None = field(
         default=None, repr=False, compare=False
     )
+    relay_only: frozenset[PeerName] = frozenset()
 
     @property
     def generations(self) -> tuple[int, ...]:

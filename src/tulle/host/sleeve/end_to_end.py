@@ -11,6 +11,9 @@ message is needed before the first frame.
 
 The sender ends its session for good when a key changes, or when it loses the peer or the path to the relay. A
 VM that returns to a snapshot loses its paths, and would repeat nonces if it continued.
+
+A packet of the containers' MTU takes two such datagrams, and so is lost twice as often. MSS clamping avoids
+that for TCP. A connection keeps its MSS, so it is not clamped while a direct path may still replace the relay.
 """
 
 import secrets
@@ -36,6 +39,7 @@ from tulle.host.sleeve.buffers import SealBuffers
 from tulle.host.sleeve.datagram_format import HEADER
 from tulle.host.sleeve.decryption_failures import REPAIR_AFTER, REPORT_AFTER, DecryptionFailures
 from tulle.host.sleeve.inbound_sessions import InboundSessions
+from tulle.host.sleeve.mss_clamping import clamp_mss
 from tulle.host.sleeve.relayed_datagrams import HEADERS, MAX_FRAME, RelayedDatagrams, unpack
 from tulle.host.sleeve.sending import PathSender
 from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, ROUTE
@@ -138,6 +142,8 @@ class EndToEndEncryption:
         if peer is None or (sender := self._sender(peer, via)) is None:
             self.without_key += 1
             return True
+        if peer in self._settings.relay_only:
+            clamp_mss(frame, sender.outward.max_frame)
         sender.packets.route = dst, src, via
         if alone:
             sender.outward.alone(frame)

@@ -73,6 +73,11 @@ class PathSender:
         self._allowed_group = order.group
         self._group = 1 if self._may_be_slow else order.group
 
+    @property
+    def max_frame(self) -> int:
+        """Bytes of the largest frame that takes one datagram."""
+        return self._piece - self._tag
+
     def use_secret(self, secret: bytes) -> None:
         """Encrypt with this secret from now on. Epochs start again; datagram numbers continue."""
         assert self._keys is not None

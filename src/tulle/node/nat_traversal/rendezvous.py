@@ -119,6 +119,8 @@ class Rendezvous(OnlyUnicasts):
         self._local_addresses = local_addresses
         self._rng = rng
         self._encounters: dict[PeerName, Encounter] = {}
+        self.relay_only: frozenset[PeerName] = frozenset()
+        """The peers to which the last attempt has failed, so their frames will probably stay on a relay."""
         self._events: list[OpenDirectPath | CloseDirectPath] = []
         self._rate_limit = TokenBucket(_BURST, _PER_SECOND)
         self._load = load or Load()
@@ -198,6 +200,7 @@ class Rendezvous(OnlyUnicasts):
             encounter.path, encounter.try_until = Path.MET, math.inf
             encounter.met_at, encounter.due, encounter.reason = now.mono, math.inf, ""
             encounter.end_exchange()
+            self.relay_only -= {peer}
 
     def path_lost(self, peer: PeerName, reason: str, now: Instant) -> None:
         """The path to this peer is lost. The sleeve keeps trying until it is replaced."""
@@ -384,6 +387,8 @@ class Rendezvous(OnlyUnicasts):
     def _retry_later(self, encounter: Encounter, reason: str, mono: float) -> None:
         """The attempt failed. The leader tries again later."""
         encounter.reason = reason
+        if encounter.path is not Path.MET and not encounter.waits_for_room:  # traffic makes room
+            self.relay_only |= {encounter.peer}
         encounter.due = (
             mono + encounter.backoff.wait(self._rng, fast=False) if encounter.is_initiator else math.inf
         )
@@ -397,6 +402,7 @@ class Rendezvous(OnlyUnicasts):
         encounter.due = begin if encounter.is_initiator else math.inf
 
     def _close_path(self, encounter: Encounter) -> None:
+        self.relay_only -= {encounter.peer}
         if encounter.path is not Path.NONE:
             self._events.append(CloseDirectPath(encounter.peer))
 

@@ -285,6 +285,22 @@ def test_a_try_that_fails_is_given_up(world: World, low: Side, high: Side) -> No
         assert any(event == CloseDirectPath(other) for _, event in side.done)
 
 
+@pytest.mark.parametrize("success", ["direct path", "link"])
+def test_a_peer_is_relay_only_from_a_failed_try_until_a_success(
+    world: World, low: Side, high: Side, success: str
+) -> None:
+    world.run(3)
+    assert low.rendezvous.relay_only == high.rendezvous.relay_only == set()
+    for seconds in (TRY_TIMEOUT, *[1] * 60):
+        world.run(seconds)
+        assert (low.rendezvous.relay_only, high.rendezvous.relay_only) == ({HIGH}, {LOW})
+    if success == "link":
+        low.rendezvous.set_peers({HIGH}, {HIGH}, set(), world.now)
+    else:
+        low.rendezvous.path_works(HIGH, world.now)
+    assert low.rendezvous.relay_only == set()
+
+
 def test_hopeless_pairs_try_every_few_minutes_only(world: World, low: Side) -> None:
     world.run(3600)
     before = len(low.introductions)
@@ -521,6 +537,7 @@ def test_there_are_only_so_many_direct_paths() -> None:
     crowd = Crowd()
     assert len(crowd.met) == MAX_DIRECT_PATHS
     assert all(str(MAX_DIRECT_PATHS) in view.reason for view in crowd.rest)
+    assert crowd.hub.rendezvous.relay_only == set(), "traffic would make room for them"
 
 
 @pytest.mark.parametrize("hub", [1, 1000], ids=["leads", "follows"])
