@@ -6,6 +6,7 @@ tulle is measured from container to container, and Nebula from host to host, whi
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from bench import paths
 from bench.effort import effort
@@ -58,7 +59,13 @@ def _relayed_paths() -> Iterator[tuple[Host, dict[str, Ends]]]:
             lab.wait_connected([relay, host])
         compared = {"tulle": paths.through_tulle(near, far, "relayed"), "rival": _nebula(relay, near, far)}
         wait_until(lambda: "encrypted end to end" in near.view("connections"), 60, "the relayed path")
+        for host in (near, far):
+            wait_until(partial(_has_no_direct_path, host), 60, "a failed attempt, which begins MSS clamping")
         yield near, compared
+
+
+def _has_no_direct_path(host: Host) -> bool:
+    return "no packets get through" in host.view("connections")
 
 
 def _nebula(relay: Host, near: Host, far: Host) -> Ends:
