@@ -59,8 +59,14 @@ Two hosts of an encrypted cluster reach only a third. Their traffic passes all t
 WireGuard. Nebula is measured from host to host, with an MTU of 1,400 and a receive buffer of 8 MB. The WAN
 wire is between the client's host and the relay.
 
-Relayed datagrams must fit the containers' MTU, so a single full-size packet takes two, and is lost twice as
-often. Up to eight datagrams are encrypted together, and one lost datagram loses all of them.
+Headers limit the throughput on the WAN wire. A relayed frame is encrypted end to end and again for each hop,
+so a datagram carries a TCP segment of [1,222 bytes](how-it-works.md#mtu), and Nebula's carries 1,348. Under
+loss, CUBIC's throughput follows the segment size, so expect at most 0.91×. Without loss, segments share
+headers: expect at most 0.97×. More would need another wire format. Up to eight datagrams are encrypted
+together, and one lost datagram loses all of them, but encrypting each by itself was no faster at 1 % loss.
+
+Without a limit, Python's time per packet limits round trips and new connections: the three daemons encrypt or
+decrypt each packet six times, and the relay passes it through its TAP device and back.
 
 {relay}
 ## Unencrypted traffic

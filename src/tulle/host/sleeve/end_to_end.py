@@ -13,7 +13,7 @@ The sender ends its session for good when a key changes, or when it loses the pe
 VM that returns to a snapshot loses its paths, and would repeat nonces if it continued.
 
 A packet of the containers' MTU takes two such datagrams, and so is lost twice as often. MSS clamping avoids
-that for TCP. A connection keeps its MSS, so it is not clamped while a direct path may still replace the relay.
+that for TCP. A connection keeps its MSS, so it is not clamped while a direct path may still follow.
 """
 
 import secrets
