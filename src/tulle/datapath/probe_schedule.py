@@ -45,5 +45,5 @@ class ProbeSchedule:
         return max(earliest, self._spent_until)
 
     def take_retry(self, now: float) -> bool:
-        """Whether a new or lossy path may repeat a probe now. Failed paths cannot use up this share."""
+        """Whether a new, lossy or just lost path may repeat a probe now. Others cannot use up this share."""
         return self._extra_probes.take(now)

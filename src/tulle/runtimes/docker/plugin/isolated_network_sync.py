@@ -194,7 +194,9 @@ class IsolatedNetworkSync:
         """A network was removed from this engine. Docker ignores errors of this, so there are none."""
         if record.ident in self._removing or self._is_leaving():
             return
-        listed = self._listed.get(record.ident)
+        listed, creating = self._listed.get(record.ident), self._ipam.creating
+        if listed is None and creating is not None and creating.id == record.network_id and record.own_ipam:
+            return  # Docker undoes our creation, for example because its disk is full
         if listed is not None:
             self._refusals.discard(listed.name)
         try:
@@ -211,9 +213,10 @@ class IsolatedNetworkSync:
     async def _restore_parts(self) -> None:
         """Create the pruned parts of the shared network again that have stopped containers."""
         for listed in list(self._pruned_parts.values()):
-            if listed.id in _networks_of(await self._engine.containers()):
-                await self._request(listed.name, msgspec.to_builtins(listed) | {"CheckDuplicate": True})
-            del self._pruned_parts[listed.id]
+            is_needed = listed.id in _networks_of(await self._engine.containers())
+            wanted = msgspec.to_builtins(listed) | {"CheckDuplicate": True}
+            if not is_needed or await self._request(listed.name, wanted):
+                del self._pruned_parts[listed.id]
 
     async def synchronize(self) -> bool:
         """Create and remove networks in the engine to match the cluster's networks.
@@ -233,7 +236,8 @@ class IsolatedNetworkSync:
             should_retry = self.lifecycle.finish_removals()
             for action in await self._plan(records, listed_before):
                 should_retry |= await self._apply(action, records)
-            self._refusals.keep_only(self._local_names.union(network.name for network in self.networks.all()))
+            names = {network.name for network in self.networks.all()} | self._local_names
+            self._refusals.keep_only(names.union(part.name for part in self._pruned_parts.values()))
             self._subnet_shortage = await subnet_shortage(self._engine, self.networks.channel.subnets)
             return self.lifecycle.remove_shadowed() or should_retry
 
@@ -352,8 +356,8 @@ class IsolatedNetworkSync:
         finally:
             self._ipam.creating = None
 
-    async def _request(self, name: str, wanted: Mapping[str, object]) -> None:
-        """Let the engine create a network, which has this ``name`` on all hosts."""
+    async def _request(self, name: str, wanted: Mapping[str, object]) -> bool:
+        """Let the engine create a network, which has this ``name`` on all hosts. False: it refuses."""
         here = str(wanted["Name"])
         try:
             await self._engine.request("POST", "/networks/create", body=wanted)
@@ -361,11 +365,13 @@ class IsolatedNetworkSync:
             if await inspect_network(self._engine, here) is None:
                 self._refusals.add(name, error)
                 self.has_failed_creation = True
+                return False
             # Otherwise it was created concurrently, which causes the next call of ``synchronize``.
         else:
             if name not in self._unpublished():
                 self._refusals.discard(name)
             log.info("created the network %s in Docker", here)
+        return True
 
     def _unpublished(self) -> set[str]:
         """The names of networks that users created here, and that other hosts do not have."""

@@ -483,9 +483,12 @@ class Driver:
             advice = "create the network with --ipam-driver tulle"
             if network.isolated:
                 free = await self.ipam.free_address(network)
+                first = ""
+                if isinstance(self.isolated, IsolatedNetworkSync) and record.ident in self.isolated.pinned:
+                    first = "remove the containers that were created with this network's ID, and "
                 advice = (
-                    f"add --ip {free}. If Docker refuses that, stop all containers of this network on this"
-                    " host for 10 seconds; then tulle chooses the addresses"
+                    f"add --ip {free}. If Docker refuses that, {first}stop all containers of this network on"
+                    " this host for 10 seconds; then tulle chooses the addresses"
                     if free is not None
                     else "remove containers that are not needed, because tulle has no other free address here"
                 )

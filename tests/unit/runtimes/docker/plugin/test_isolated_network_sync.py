@@ -83,6 +83,7 @@ class FakeEngine(DockerClient):
 
     ``pruning``: a prune command runs. ``stopped``: the networks of stopped containers. ``created``: the
     network names of containers that have never started. ``labels`` and ``network_mode``: of all containers.
+    ``is_full``: it cannot store a new network, and undoes the creation.
     """
 
     def __init__(self) -> None:
@@ -91,6 +92,7 @@ class FakeEngine(DockerClient):
         self.busy = 0
         self.pruning = False
         self.is_leaving = False
+        self.is_full = False
         self.stopped: list[str] = []
         self.created: list[str] = []
         self.labels: dict[str, str] = {}
@@ -133,9 +135,15 @@ class FakeEngine(DockerClient):
             return json.dumps(summaries).encode()
         if method == "POST":
             more = {key: body[key] for key in ("IPAM", "EnableIPv6", "Attachable")}
-            return self.make(body["Name"], body["IPAM"]["Config"][0]["Subnet"], **more).encode()
+            created = self.make(body["Name"], body["IPAM"]["Config"][0]["Subnet"], **more)
+            if self.is_full:
+                await self.request("DELETE", f"/networks/{created}")
+                raise EngineRefused("no space left on device", 500)
+            return created.encode()
         if ident == "networks":
             return json.dumps(list(self.there.values())).encode()
+        if method == "GET" and ident not in self.there:
+            raise EngineRefused("not found", 404)
         if method == "GET":
             return json.dumps(self.there[ident]).encode()
         if self.busy:
@@ -397,6 +405,27 @@ async def test_prune_removes_no_part_of_the_shared_network_that_a_stopped_contai
     await engine.request("DELETE", f"/networks/{ident}")
     await engine.ours.synchronize()
     assert names(engine) == (["part"] if needed else [])
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_a_network_that_docker_cannot_store_is_created_later(
+    engine: FakeEngine, is_shared: bool
+) -> None:
+    if is_shared:
+        subnets = {"Driver": "tulle", "Config": [{"Subnet": "10.32.7.0/24", "IPRange": "10.32.7.0/25"}]}
+        engine.stopped = [engine.make("shop", "10.32.7.0/24", IPAM=subnets)]
+        await engine.ours.synchronize()
+        engine.pruning = True
+        await engine.request("DELETE", f"/networks/{engine.stopped[0]}")
+        engine.pruning = False
+    else:
+        engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    engine.is_full = True
+    await engine.ours.synchronize()
+    assert "no space left" in str(engine.ours.problems())
+    engine.is_full = False
+    await engine.ours.synchronize()
+    assert (names(engine), engine.ours.problems()) == (["shop"], [])
 
 
 PROJECT = {"com.docker.compose.project": "shop", "com.docker.compose.config-hash": "first"}
