@@ -134,6 +134,9 @@ class Player:
         missing = re.search(r"(?:No such network:|network(?= \S+ not found)) (\S+)", error)
         if missing and missing[1] in words:  # whether the host should have it is a check of its own
             return "rm" in words or missing[1] not in self.cluster.networks(host)
+        if missing and "connect" in words and f"matching network mode {missing[1]}:" in error:
+            # As on a bridge, a container cannot be connected once the network of its `docker run` is gone.
+            return missing[1] not in self.cluster.networks(host)
         if "has just been removed" in error:  # the engine keeps its copy for a moment
             return self.model.uses_removed_network(command)
         if "--ip" in words and self.cluster.has_fault:  # an absent host may own the address
