@@ -36,7 +36,7 @@ BOUNDED_PER_HOST = {
         "host_keys.*",
         "node.host_states.Evidence.removed",
     ),
-    "131,072 entries of the ring (ipam/ring.py)": ("ipam.ring.Ring.entries",),
+    "131,072 entries of the ring (ipam/ring.py)": ("ipam.ring.Ring.entries", "ipam.ring.Ring.tokens"),
     "the blocks of the address range": ("networks.host_advertisements.HostAdvertisements._notes_of_block",),
     "4,096 short IDs": ("datapath.forwarding.Forwarding._last_trees",),
     "4,096 hosts (datapath/outages.py, node/host_states.py)": (
