@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
-from lab import Container, Lab, wait_until
+from lab import Container, Lab, run, wait_until
 from lab.engines import Engine, joined_engines
 from tulle.networks.ipv6 import with_prefix
 
@@ -146,3 +146,23 @@ def test_ipv6_clients_of_ports_keep_their_address(engine_and_far: tuple[Engine, 
     assert "allow outside" not in host.tulle("status")
     engine.docker("rm", "--force", "mail")
     wait_until(lambda: "tulle-ports-docker" not in host.run("nft", "list", "tables").stdout)
+
+
+def test_the_next_daemon_completes_an_interrupted_start(engine_and_far: tuple[Engine, Container]) -> None:
+    """A daemon that is killed after Docker's last request leaves the interface as Docker has set it up."""
+    engine, far = engine_and_far
+    names = "interrupted", "untouched"
+    for name in names:
+        engine.run(name, options=["--network", "tulle"])
+        wait_until(lambda name=name: far.resolve_ipv6(name))
+    engine.host.kill()
+    for name in names:
+        inside = "nsenter", f"--net=/proc/{engine.pid(name)}/ns/net"
+        run([*inside, "sysctl", "-w", "net.ipv6.conf.eth0.disable_ipv6=1"])
+        if name == "interrupted":
+            run([*inside, "ip", "neighbour", "flush", "dev", "eth0", "nud", "permanent"])
+    engine.host.relaunch()
+    expected = with_prefix(place(engine, "interrupted", "tulle")[0])
+    wait_until(lambda: addresses(engine, "interrupted") == {expected}, what="the container has IPv6")
+    wait_until(lambda: far.resolve_ipv6("interrupted") == [expected], what="its name has the address")
+    assert addresses(engine, "untouched") == set()

@@ -441,11 +441,22 @@ class Veths:
                         continue  # this may have turned IPv6 on after ``turn_off_ipv6``
                     if self.endpoints.at(veth_name) == endpoint:
                         self.put(completed)
-                        self._check_ipv6_later(veth_name)
+                    self._check_ipv6_later(veth_name)  # also if the endpoint has changed meanwhile
                     return
                 await asyncio.sleep(_SETUP_PAUSE)
         except (OSError, UserError) as error:  # mostly because the container has exited
             log.info("the interface of the container at %s was not completed: %s", veth_name, error)
+
+    async def resume(self, endpoint: Endpoint) -> None:
+        """``complete`` an interface, if the previous daemon ended while its container started."""
+        resolver = self._config.resolver
+        if resolver is None or not endpoint.container.reference:
+            return
+        try:
+            if not await veth.is_completed(endpoint, resolver):
+                await self.complete(endpoint.veth)
+        except (OSError, UserError) as error:  # mostly because the container has exited
+            log.info("the interface of the container at %s was not checked: %s", endpoint.veth, error)
 
     async def _limit_arp(self, veth_name: str) -> None:
         """Apply ``veth.OWN_ADDRESSES`` if the container has several interfaces. Raises OSError, UserError.

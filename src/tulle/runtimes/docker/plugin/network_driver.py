@@ -132,8 +132,10 @@ class Driver:
         for endpoint in self.endpoints():
             self.networks.joined.add(endpoint.engine_network)
             await self._note_settings(endpoint.veth)
-        if not self.containers.veths.up_to_date:
-            for endpoint in self.endpoints():
+        for endpoint in self.endpoints():
+            if self.containers.veths.up_to_date:
+                self._background.spawn(self.containers.veths.resume(endpoint))
+            else:
                 network = self.networks.find(endpoint.engine_network)
                 mtu = container_mtu(self._wire.mtu, network.mtu if network is not None else None)
                 await self.containers.veths.send_inside(endpoint, partial(_set_mtu, mtu))

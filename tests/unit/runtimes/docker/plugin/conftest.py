@@ -121,6 +121,9 @@ class Veths(FakeVeths):
         self.mtus[wiring.veth] = wiring.mtu
         return await super().connect(container, addresses, wiring, known)
 
+    async def resume(self, endpoint: Endpoint) -> None:
+        """The fake's interfaces are always complete."""
+
     async def moved(self, veth: str, container: Container) -> None:
         self.endpoints.put(replace(self.endpoints.at(veth), container=container))
 
