@@ -136,16 +136,20 @@ def _about_missing_members(report: Report, found: list[Problem]) -> list[Problem
     """Permanent hosts that own no addresses, and that this host does not dial: nothing else reports them."""
     if report.kubernetes:  # the API server decides which nodes exist
         return []
-    excused = {*report.router.awaited, *(peer for problem in found for peer in problem.hosts)}
+    undecided = {host.name for host in report.hosts if host.state not in ("no daemon", "hung", "failed")}
+    excused = undecided.intersection(report.router.awaited).union(*(problem.hosts for problem in found))
     permanent = (host for host in report.hosts if host.role == "permanent")
     missing = [host for host in permanent if not host.connected and host.name not in excused]
     if not missing:
         return []
+    remedy = "start the daemon there"
+    if not any(host.name in report.router.awaited for host in missing):
+        remedy += ", or run `tulle host rm --force HOST` if the host is gone for good"
     return [
         Problem(
             Code.HOST_UNREACHABLE,
             f"{some_of(label(host.name, host.nick_name) for host in missing)} cannot be reached",
-            "start the daemon there, or run `tulle host rm --force HOST` if the host is gone for good",
+            remedy,
             hosts=tuple(host.name for host in missing),
         )
     ]

@@ -119,8 +119,12 @@ def test_a_missing_member_without_addresses_is_a_problem() -> None:
     assert "02:00:00:00:00:04(h4)" in line
     assert "`tulle host rm --force" in line
 
-    restarting = msgspec.structs.replace(report.router, awaited=[gone.name])
-    assert problems.find_problems(msgspec.structs.replace(report, router=restarting)) == []
+    restarting = msgspec.structs.replace(
+        report, router=msgspec.structs.replace(report.router, awaited=[gone.name])
+    )
+    assert "host rm" not in provoked_alone(Code.HOST_UNREACHABLE, problems.find_problems(restarting))
+    suspected = [*report.hosts[:-1], msgspec.structs.replace(gone, state="suspect")]
+    assert problems.find_problems(msgspec.structs.replace(restarting, hosts=suspected)) == []
     dialled = msgspec.structs.replace(report.router, connections=[lost(gone.name, "", "timed out")])
     provoked_alone(
         Code.CONNECTION_DOWN, problems.find_problems(msgspec.structs.replace(report, router=dialled))
