@@ -27,9 +27,22 @@ def checks(model: Model) -> Checks:
     for container in model.connected:
         if all(is_internal(network.name) for network in container.endpoints):
             continue
-        yield f"egress of {container}", partial(_check_egress, model, container)
+        if not _overlaps_internal_network(model, container):
+            yield f"egress of {container}", partial(_check_egress, model, container)
         if container.docker_port and not container.is_paused:
             yield f"ports of {container}", partial(_check_docker_port, model, container)
+
+
+def _overlaps_internal_network(model: Model, container: Container) -> bool:
+    """The manual: it then has no egress, if that network has containers on the same host."""
+    return any(
+        is_internal(network.name) and endpoint.subnet.overlaps(own.subnet)
+        for other in model.connected
+        if other.host == container.host
+        for network, endpoint in other.endpoints.items()
+        for own_network, own in container.endpoints.items()
+        if not is_internal(own_network.name)
+    )
 
 
 async def _check_reach(

@@ -113,7 +113,9 @@ class Driver:
         self._scope = scope
         self._routed = routed if wire.resolver is not None else None
         if self._routed is not None:
-            self._routed.add_source(networks.routed)
+            self._routed.add_source(
+                lambda: networks.routed({endpoint.engine_network for endpoint in self.endpoints()})
+            )
         self._is_gateway = False
         self._background = Tasks()
         self._routing: asyncio.Task[None] | None = None
@@ -265,6 +267,8 @@ class Driver:
                 await self.ipam.free(address.ip)
             raise
         self.networks.joined.add(record.ident)
+        if not record.routed:  # see ``NetworkRecords.routed``
+            await self.route()
         if name:
             self._naming.choose(veth, name)
         made = self.containers.endpoints.at(veth)
@@ -287,6 +291,8 @@ class Driver:
         record = self.networks.find(endpoint.engine_network)
         if record is None or not record.own_ipam:
             await self.ipam.free(endpoint.addresses[0].ip)
+        if record is not None and not record.routed:
+            self._routing = self._background.spawn(self.route())
 
     async def join(self, request: EndpointReference) -> Response:
         """Return the interface, gateway and routes for a container that starts or is connected."""

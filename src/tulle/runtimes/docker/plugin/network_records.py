@@ -4,7 +4,7 @@ Docker passes a network's settings only when it creates the network, so each rec
 applies in memory. This module also validates the options of new networks.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from ipaddress import IPv4Address, IPv4Network
@@ -151,12 +151,20 @@ class NetworkRecords:
             if text is not None
         }
 
-    def routed(self) -> Routed:
-        """The subnets with and without the host as their default gateway."""
-        by_routed: dict[bool, list[IPv4Network]] = {True: [], False: []}
-        for network in self._known.values():
-            by_routed[network.routed].append(network.subnet)
-        return Routed.of(by_routed[True], by_routed[False])
+    def routed(self, in_use: Collection[str]) -> Routed:
+        """The subnets with and without the host as their default gateway.
+
+        Isolated networks can overlap after a partition, and the firewall knows only subnets. The network
+        without a gateway takes precedence then, but only if its id is ``in_use``: it has containers here.
+        """
+        routed = [network.subnet for network in self._known.values() if network.routed]
+
+        def yields(network: NetworkRecord) -> bool:
+            is_unused = network.scope is Scope.ISOLATED and network.ident not in in_use
+            return is_unused and any(map(network.subnet.overlaps, routed))
+
+        unrouted = (network for network in self._known.values() if not network.routed)
+        return Routed.of(routed, [network.subnet for network in unrouted if not yields(network)])
 
     def add(self, network: NetworkRecord) -> None:
         """Store a network. Raises UserError if it overlaps another one, StorageError."""

@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from ipaddress import IPv4Address, IPv4Network
 from itertools import permutations
 
+import msgspec
 import pytest
 
 from tulle.errors import UserError
@@ -101,6 +102,23 @@ async def test_the_host_is_the_gateway_of_networks_with_a_way_out(docker: Docker
     await docker.call("NetworkDriver.DeleteNetwork", NetworkID="n3")
     await docker.driver.stop()
     assert docker.routed.without == {own}
+
+
+async def test_an_overlapping_internal_network_ends_egress_only_while_it_has_containers(
+    docker: Docker,
+) -> None:
+    subnet = IPv4Network("10.41.0.0/24")
+    await docker.network("n1", str(subnet), **{"com.docker.network.internal": True})
+    internal = msgspec.structs.replace(docker.networks.get("n1"), isolated="internal")
+    docker.networks.add(internal)
+    docker.networks.add(msgspec.structs.replace(internal, ident="n2", isolated="routed", internal=False))
+    await docker.driver.route()
+    assert docker.routed == Routed.of([subnet], [])
+    await docker.endpoint("n1", ONE, "10.41.0.1/24")
+    assert docker.routed == Routed.of([subnet], [subnet]), "before the container starts"
+    await docker.call("NetworkDriver.DeleteEndpoint", NetworkID="n1", EndpointID=ONE)
+    await docker.driver.stop()
+    assert docker.routed == Routed.of([subnet], [])
 
 
 @pytest.mark.parametrize("order", list(permutations(range(3))))
