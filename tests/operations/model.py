@@ -28,6 +28,8 @@ class Model:
         """The networks that hosts may have created without knowing of each other."""
         self.interrupted_starts: set[int] = set()
         """The PIDs of containers that started in a step that also stopped or killed their host's daemon."""
+        self.has_voted = False
+        """Whether tulle has chosen an address, before which the hosts vote once on the address range."""
         self._established_networks: set[str] = set()
         self._stopped_daemons: set[str] = set()
 
@@ -47,9 +49,15 @@ class Model:
             if container.host in self._stopped_daemons and all(container.pid != old.pid for old in before):
                 self.interrupted_starts.add(container.pid)
         self._stopped_daemons.clear()
+        self.has_voted = self.has_voted or any(map(self._has_address_from_tulle, self.connected))
         if self.cluster.has_fault:
             self.created_apart |= set().union(*map(self.cluster.networks, HOSTS)) - self._established_networks
         return before != self.containers
+
+    def _has_address_from_tulle(self, container: Container) -> bool:
+        names = {network.name for network in container.endpoints} - container.fixed_addresses.keys()
+        networks = self.cluster.docker_networks(container.host)
+        return any(network["Name"] in names and network["IPAM"]["Driver"] == "tulle" for network in networks)
 
     def note_command(self, command: str) -> None:
         match command.split():
