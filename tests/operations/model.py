@@ -73,6 +73,10 @@ class Model:
     def uses_removed_network(self, command: str) -> bool:
         return any(network in command.split() for _, network in list(self.removed_networks))
 
+    def has_orphan(self, host: str, network: str) -> bool:
+        orphans = (container for container in self.containers if container.id in self.orphans)
+        return any(orphan.host == host and network in orphan.configured_networks for orphan in orphans)
+
     def note_failure(self, command: str) -> None:
         """Docker keeps the network of a failed ``connect`` or ``run`` in the settings, on a bridge too."""
         match command.split():

@@ -137,6 +137,8 @@ class Player:
         if missing and "connect" in words and f"matching network mode {missing[1]}:" in error:
             # As on a bridge, a container cannot be connected once the network of its `docker run` is gone.
             return missing[1] not in self.cluster.networks(host)
+        if missing and self.model.has_orphan(host, missing[1]):  # Compose starts all containers of a project
+            return missing[1] not in self.cluster.networks(host)
         if "has just been removed" in error:  # the engine keeps its copy for a moment
             return self.model.uses_removed_network(command)
         if "no address could be had" in error and not self.model.has_voted:  # docs/limits.md, on partitions
