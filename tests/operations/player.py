@@ -27,6 +27,7 @@ _OPERATOR_ERROR = re.compile(
     r"network with name \S+ already exists|is already in use by container|has active endpoints"
     r"|is (already |not )?paused|paused container|[Cc]ontainer \S+ is not running|No such container"
     r"|is not connected to|no container (found|to start)"
+    r"|no endpoint attached to network \S+ found"  # a rename after a failed `network connect`
 )
 """Docker says the same about a bridge."""
 _MET_REPLACEMENT = re.compile(r"network (\S+ )?not found|[Nn]o such network|try again")
