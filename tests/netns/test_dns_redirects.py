@@ -420,6 +420,8 @@ def test_queries_that_wait_for_other_hosts_displace_no_external_name(
     async def work() -> None:
         async with daemon(wiring, tmp_path / "resolv.conf", is_new=True) as (veths, _):
             await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+            # A new link drops packets for a moment, and this client does not repeat its queries.
+            await eventually(lambda: container.resolve("www.example") == [OWN], "the link works")
             with container.socket() as client:
                 client.connect((ENGINES, 53))
                 client.setblocking(False)
