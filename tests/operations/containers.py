@@ -42,6 +42,8 @@ class Container:
     docker_port: int
     """From ``ports:``."""
     fixed_addresses: dict[str, str]
+    first_network: str
+    """Of ``docker run``. Docker needs it to exist, even after the container has left it."""
     configured_networks: list[str]
     endpoints: dict[Network, Endpoint]
     """On tulle networks, while it runs."""
@@ -91,6 +93,7 @@ def parse_container(host: str, inspection: Any) -> Container:
             for network, settings in networks.items()
             if (address := (settings["IPAMConfig"] or {}).get("IPv4Address"))
         },
+        first_network=inspection["HostConfig"]["NetworkMode"],
         configured_networks=sorted(networks),
         endpoints=dict(
             _parse_endpoint(name, network, settings)

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from operations.cluster import Cluster
 from operations.containers import Container, Endpoint, Network, split_networks
-from operations.workloads import HOSTS
+from operations.workloads import HOSTS, SHARED_NETWORK
 
 Checks = Iterator[tuple[str, Callable[[], Awaitable[str]]]]
 """By title, which begins with the kind. A check returns what is wrong now, and is then repeated. It raises
@@ -48,11 +48,18 @@ class Model:
             self.past_endpoints.update(container.endpoints.items())
             if container.host in self._stopped_daemons and all(container.pid != old.pid for old in before):
                 self.interrupted_starts.add(container.pid)
+            if self._has_lost_first_network(container):
+                self.orphans.add(container.id)
         self._stopped_daemons.clear()
         self.has_voted = self.has_voted or any(map(self._has_address_from_tulle, self.connected))
         if self.cluster.has_fault:
             self.created_apart |= set().union(*map(self.cluster.networks, HOSTS)) - self._established_networks
         return before != self.containers
+
+    def _has_lost_first_network(self, container: Container) -> bool:
+        network = container.first_network
+        has_left = network != SHARED_NETWORK and network not in container.configured_networks
+        return has_left and network not in self.cluster.networks(container.host)
 
     def _has_address_from_tulle(self, container: Container) -> bool:
         names = {network.name for network in container.endpoints} - container.fixed_addresses.keys()
