@@ -872,13 +872,19 @@ async def test_a_copy_stays_attachable_if_a_user_has_created_it_so(engine: FakeE
     assert (there["Attachable"], subnets(engine)) == (True, {"shop": shop.subnet})
 
 
-async def test_network_rm_on_a_host_without_containers_ignores_stopped_containers(
-    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def remove_copy_without_containers(engine: FakeEngine) -> Network:
+    """A user removes a Compose network here, whose only containers are stopped on another host."""
     shop = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
     tell_from_elsewhere(engine, has_containers_on(shop.id))
     await engine.ours.synchronize()
     await engine.request("DELETE", f"/networks/{next(iter(engine.there))}")
+    return shop
+
+
+async def test_network_rm_on_a_host_without_containers_ignores_stopped_containers(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = await remove_copy_without_containers(engine)
     await engine.ours.synchronize()
     assert (names(engine), engine.ours.networks.all()) == ([], [shop]), "it may be `up` on both hosts"
     let_time_pass(monkeypatch)
@@ -889,10 +895,7 @@ async def test_network_rm_on_a_host_without_containers_ignores_stopped_container
 async def test_up_directly_after_down_has_the_network_on_a_host_without_containers(
     engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
-    tell_from_elsewhere(engine, has_containers_on(shop.id))
-    await engine.ours.synchronize()
-    await engine.request("DELETE", f"/networks/{next(iter(engine.there))}")
+    shop = await remove_copy_without_containers(engine)
     engine.make("shop", "172.18.0.0/16", Labels=PROJECT)
     await engine.ours.synchronize()
     assert subnets(engine) == {"shop": shop.subnet}
