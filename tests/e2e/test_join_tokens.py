@@ -38,6 +38,15 @@ def test_an_invited_host_needs_neither_the_password_nor_the_inviting_host(lab: L
     wait_until(lambda: here.pings(address), what="a ping after a restart without any option")
 
 
+def test_an_invited_host_allocates_addresses_while_the_first_host_is_down(lab: Lab) -> None:
+    first, new = lab.make_hosts(2)
+    first.launch("--password", "correct horse")
+    new.launch(*shlex.split(first.tulle("invite"))[2:])
+    wait_until(lambda: new.report()["IPAM"]["Entries"], 20, "the vote")
+    first.kill()
+    assert new.attach(new.container("a"))
+
+
 def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
     """The network stays closed after a restart without any option, also if somebody deletes the password."""
     one, two, stranger = lab.make_hosts(3)
@@ -60,6 +69,7 @@ def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
     one.launch("--invitation", Invitation(PeerName(1), bytes(32), bytes(16)).token())
     assert "`tulle host connect HOST` connects it" in provoked(Code.NOT_JOINED, one.report())
     assert "`tulle host connect HOST` connects it" in str(one.refuses("rotate"))
+    assert not one.report()["IPAM"]["Entries"], "a ring of its own would keep it out of the cluster"
 
 
 def test_without_a_password_nobody_needs_an_invitation(lab: Lab) -> None:

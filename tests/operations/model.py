@@ -28,8 +28,6 @@ class Model:
         """The networks that hosts may have created without knowing of each other."""
         self.interrupted_starts: set[int] = set()
         """The PIDs of containers that started in a step that also stopped or killed their host's daemon."""
-        self.has_voted = False
-        """Whether tulle has chosen an address, before which the hosts vote once on the address range."""
         self._established_networks: set[str] = set()
         self._stopped_daemons: set[str] = set()
 
@@ -51,7 +49,6 @@ class Model:
             if self._has_lost_first_network(container):
                 self.orphans.add(container.id)
         self._stopped_daemons.clear()
-        self.has_voted = self.has_voted or any(map(self._has_address_from_tulle, self.connected))
         if self.cluster.has_fault:
             self.created_apart |= set().union(*map(self.cluster.networks, HOSTS)) - self._established_networks
         return before != self.containers
@@ -60,11 +57,6 @@ class Model:
         network = container.first_network
         has_left = network != SHARED_NETWORK and network not in container.configured_networks
         return has_left and network not in self.cluster.networks(container.host)
-
-    def _has_address_from_tulle(self, container: Container) -> bool:
-        names = {network.name for network in container.endpoints} - container.fixed_addresses.keys()
-        networks = self.cluster.docker_networks(container.host)
-        return any(network["Name"] in names and network["IPAM"]["Driver"] == "tulle" for network in networks)
 
     def note_command(self, command: str) -> None:
         match command.split():

@@ -142,8 +142,6 @@ class Player:
             return missing[1] not in self.cluster.networks(host)
         if "has just been removed" in error:  # the engine keeps its copy for a moment
             return self.model.uses_removed_network(command)
-        if "no address could be had" in error and not self.model.has_voted:  # docs/limits.md, on partitions
-            return self.cluster.has_fault
         if "--ip" in words and self.cluster.has_fault:  # an absent host may own the address
             return True
         return bool(_OPERATOR_ERROR.search(error))
