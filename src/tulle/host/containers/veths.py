@@ -441,7 +441,7 @@ class Veths:
                         continue  # this may have turned IPv6 on after ``turn_off_ipv6``
                     if self.endpoints.at(veth_name) == endpoint:
                         self.put(completed)
-                    self._check_ipv6_later(veth_name)  # also if the endpoint has changed meanwhile
+                    self._check_ipv6_later(veth_name)  # even if the endpoint has changed meanwhile
                     return
                 await asyncio.sleep(_SETUP_PAUSE)
         except (OSError, UserError) as error:  # mostly because the container has exited

@@ -267,12 +267,23 @@ class Driver:
                 await self.ipam.free(address.ip)
             raise
         self.networks.joined.add(record.ident)
-        if not record.routed:  # see ``NetworkRecords.routed``
-            await self.route()
         if name:
             self._naming.choose(veth, name)
         made = self.containers.endpoints.at(veth)
+        if made is not None and not record.routed:
+            await self._block_egress(made, record)
         return {"Interface": {} if given.mac_address or made is None else {"MacAddress": made.mac}}
+
+    async def _block_egress(self, endpoint: Endpoint, network: NetworkRecord) -> None:
+        """See ``NetworkRecords.routed``. If that fails, remove the endpoint and raise UserError."""
+        await self.route()
+        if self._routed is not None and not self._is_gateway and self.networks.overlaps_routed(network):
+            await self._remove_endpoint(endpoint)
+            raise UserError(
+                f"{network.subnet} overlaps a network with egress, and tulle cannot update the firewall to"
+                " block that for this container; `tulle status` shows the cause",
+                503,
+            )
 
     async def delete_endpoint(self, request: EndpointReference) -> Response:
         """Remove the endpoint, and free its address unless Docker asks the IPAM driver to do so.

@@ -161,10 +161,14 @@ class NetworkRecords:
 
         def yields(network: NetworkRecord) -> bool:
             is_unused = network.scope is Scope.ISOLATED and network.ident not in in_use
-            return is_unused and any(map(network.subnet.overlaps, routed))
+            return is_unused and self.overlaps_routed(network)
 
         unrouted = (network for network in self._known.values() if not network.routed)
         return Routed.of(routed, [network.subnet for network in unrouted if not yields(network)])
+
+    def overlaps_routed(self, network: NetworkRecord) -> bool:
+        """Whether the host is the default gateway for a part of this network's subnet."""
+        return any(other.routed and other.subnet.overlaps(network.subnet) for other in self._known.values())
 
     def add(self, network: NetworkRecord) -> None:
         """Store a network. Raises UserError if it overlaps another one, StorageError."""

@@ -104,15 +104,34 @@ async def test_the_host_is_the_gateway_of_networks_with_a_way_out(docker: Docker
     assert docker.routed.without == {own}
 
 
-async def test_an_overlapping_internal_network_ends_egress_only_while_it_has_containers(
-    docker: Docker,
-) -> None:
+async def add_overlapping_networks(docker: Docker) -> IPv4Network:
+    """The internal network n1 and the routed network n2, as after a partition. Returns their subnet."""
     subnet = IPv4Network("10.41.0.0/24")
     await docker.network("n1", str(subnet), **{"com.docker.network.internal": True})
     internal = msgspec.structs.replace(docker.networks.get("n1"), isolated="internal")
     docker.networks.add(internal)
     docker.networks.add(msgspec.structs.replace(internal, ident="n2", isolated="routed", internal=False))
     await docker.driver.route()
+    return subnet
+
+
+async def test_no_container_starts_on_an_internal_network_that_the_firewall_still_routes(
+    docker: Docker, refused: Refused
+) -> None:
+    await add_overlapping_networks(docker)
+    docker.no_firewall = True
+    with refused("firewall"):
+        await docker.endpoint("n1", ONE, "10.41.0.1/24")
+    assert docker.driver.endpoints() == []
+    await docker.network("n3", "10.42.0.0/24", **{"com.docker.network.internal": True})
+    await docker.endpoint("n3", TWO, "10.42.0.1/24")
+    assert docker.at(TWO), "other internal networks need no firewall"
+
+
+async def test_an_overlapping_internal_network_ends_egress_only_while_it_has_containers(
+    docker: Docker,
+) -> None:
+    subnet = await add_overlapping_networks(docker)
     assert docker.routed == Routed.of([subnet], [])
     await docker.endpoint("n1", ONE, "10.41.0.1/24")
     assert docker.routed == Routed.of([subnet], [subnet]), "before the container starts"
