@@ -175,7 +175,8 @@ def test_stacks_find_their_services_and_do_not_hear_each_other(swarm: list[Engin
         python(engine, task(engine, f"{stack}_db"), SAY, stack).communicate()
         assert listeners[stack].communicate()[0].strip() == stack
     for stack in ("red", "blue"):
-        manager.docker("stack", "rm", stack)
+        # Swarm refuses to remove the network while it still shuts down a task of the removed services.
+        wait_until(lambda stack=stack: manager.docker("stack", "rm", stack), 60, f"{stack} is removed")
     for engine in swarm:
         wait_until(lambda engine=engine: no_endpoints(engine), 60, f"no pair is left on {engine.host.short}")
 
