@@ -3,7 +3,7 @@
     python -m bench            one more run of each part; after an interruption, of those that lack it
     python -m bench PART...    one more run of these parts
 
-A run is not saved if the machine is busy before or after it.
+A timed run is not saved if the machine is busy before or after it.
 With SMOKE=1, the parts make few rounds, and results and pages go to build/bench-smoke.
 A part that fails keeps its previous result, and the others still run. The exit status is 2 if a part failed,
 and otherwise 1 if a result misses a requirement.
@@ -16,13 +16,15 @@ import signal
 import sys
 import time
 from contextlib import suppress
+from types import ModuleType
 
-from bench import page, requirements, results
-from bench.effort import SMOKE
+from bench import ROOT, page, requirements, results
+from bench.effort import SMOKE, effort
 from bench.idle import is_idle
-from bench.parts import PARTS
+from bench.parts import PARTS, whole_run
 
 CLEANUP_SECONDS = 30
+PROGRESS = ROOT / "build" / effort("bench-progress", "bench-smoke-progress")
 
 
 def main() -> int:
@@ -32,11 +34,11 @@ def main() -> int:
         sys.exit("bench: this creates network namespaces; run it as root")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("bench: terminated"))  # the parts inherit it
     began = time.monotonic()
-    failed = [part for part in sys.argv[1:] or results.outstanding() if not _measure_in_process(part)]
+    failed = [part for part in sys.argv[1:] or whole_run(PROGRESS) if not _measure_in_process(part)]
     written = page.write_pages()
     print(f"bench: wrote {' and '.join(written)} after {(time.monotonic() - began) / 60:.1f} minutes")
-    runs = [(part, run) for part, entry in results.load().items() for run in entry["runs"]]
-    missed = [requirement for part, run in runs for requirement in requirements.missed(part, run)]
+    entries = results.load().items()
+    missed = [line for part, entry in entries for line in requirements.missed(part, entry["runs"])]
     for requirement in missed:
         print(f"bench: MISSED: {requirement}", file=sys.stderr)
     if failed:
@@ -65,15 +67,16 @@ def _measure_in_process(part: str) -> bool:
 def _measure(part: str) -> None:
     os.setsid()
     module, origin = importlib.import_module(f"bench.{part}"), results.origin()
-    _require_idle()
+    _require_idle(module)
     result = module.run()
-    _require_idle()
+    _require_idle(module)
     rivals = module.rivals() if hasattr(module, "rivals") else {}
     results.add_run(part, origin | {"rivals": rivals}, result)
 
 
-def _require_idle() -> None:
-    if not SMOKE and not is_idle():
+def _require_idle(part: ModuleType) -> None:
+    is_timed = part.is_timed() if hasattr(part, "is_timed") else True
+    if is_timed and not SMOKE and not is_idle():
         sys.exit("bench: the machine is busy, so nothing is recorded; stop other work, or use SMOKE=1")
 
 

@@ -61,7 +61,7 @@ wire is between the client's host and the relay.
 
 Headers limit the throughput on the WAN wire. A relayed frame is encrypted end to end and again for each hop,
 so a datagram carries a TCP segment of [1,222 bytes](how-it-works.md#mtu), and Nebula's carries 1,348. Under
-loss, CUBIC's throughput follows the segment size, so expect at most 0.91×. Without loss, segments share
+loss, CUBIC's throughput follows the segment size, so expect about 0.91×. Without loss, segments share
 headers: expect at most 0.97×. More would need another wire format. Up to eight datagrams are encrypted
 together, and one lost datagram loses all of them, but encrypting each by itself was no faster at 1 % loss.
 
@@ -95,7 +95,8 @@ TCP between two hosts that have containers and Docker's firewall rules.
 {host_traffic}
 This traffic and published ports pass tulle's nftables chains and routing rules. Skipping those would also
 [skip the host's firewall](dev/datapath.md#cost-of-the-ip-stack). `make bench` also runs the previous release,
-and fails if this traffic or a published port has become more than {noise:.0f} % slower.
+and fails if this traffic or a published port has become more than {noise:.0f} % slower in the median of
+the runs.
 
 ## DNS
 
@@ -164,8 +165,8 @@ and its end are noticed.
 ## Repeat the measurements
 
 Run `make bench` as root on an idle machine; it takes about 35 minutes, and resumes after an interruption.
-Each call adds one run to the results of the same source and machine. A run is discarded if the machine is
-busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
+Each call adds one run to the results of the same source and machine. A timed run is discarded if the machine
+is busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
 daemons, and needs 10 GB.
 
 {sources}{unrecorded}"""

@@ -1,8 +1,11 @@
 """The list of parts.
 
 A part is a module of this package. Its ``run()`` returns the figures. If it compares with other software,
-its ``rivals()`` then returns their versions.
+its ``rivals()`` then returns their versions. It needs an idle machine unless its ``is_timed()`` is false.
 """
+
+from collections.abc import Iterator
+from pathlib import Path
 
 PARTS = {
     "bare_wire": 2,
@@ -27,3 +30,14 @@ PARTS = {
 
 ON_REQUEST = {"large_cluster"}
 """Parts that run only if they are specified."""
+
+
+def whole_run(progress: Path) -> Iterator[str]:
+    """All regular parts, or those that an interrupted run has left in the file ``progress``."""
+    remaining = progress.read_text().split() if progress.exists() else PARTS
+    parts = [part for part in PARTS if part in remaining and part not in ON_REQUEST]
+    progress.parent.mkdir(parents=True, exist_ok=True)
+    for index, part in enumerate(parts):
+        progress.write_text(" ".join(parts[index:]))
+        yield part
+    progress.unlink(missing_ok=True)

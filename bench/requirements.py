@@ -1,9 +1,10 @@
 """What the results of a release must meet."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from bench.results import NO_PARTITION
+from bench.spread import merge
 from bench.wire import WAN
 from tulle.sim.promises import FAILOVER, WAN_FAILOVER
 
@@ -19,12 +20,25 @@ FAILURES = "power", "udp"
 _FAILOVER_SECONDS = {"failover": FAILOVER, "wan_failover": WAN_FAILOVER}
 
 
-def missed(part: str, run: Any) -> Iterator[str]:
-    """One line for each requirement that this run does not meet."""
+def missed(part: str, runs: Sequence[Any]) -> Iterator[str]:
+    """One line for each requirement that these runs do not meet."""
+    yield from _regressions(part, runs)
+    for run in runs:
+        yield from _missed_in_run(part, run)
+
+
+def _regressions(part: str, runs: Sequence[Any]) -> Iterator[str]:
+    """The median decides: a single run can differ by more than ``NOISE`` even if the path is unchanged."""
     for case in AGAINST_PREVIOUS.get(part, ()):
-        for measure, found in run.get(case, {}).items():
-            if round(1 - found["ratio"], 2) > NOISE:
-                yield f"{part}, {case}, {measure}: {found['ratio']:.2f} of the previous release"
+        for measure, found in merge(runs).get(case, {}).items():
+            if round(1 - found["ratio"].median, 2) > NOISE:
+                yield (
+                    f"{part}, {case}, {measure}: {found['ratio']:.2f} of the previous release;"
+                    f" `make bench PARTS={part}` adds a run, and the median decides"
+                )
+
+
+def _missed_in_run(part: str, run: Any) -> Iterator[str]:
     if part in _FAILOVER_SECONDS:
         for event, clients in run.items():
             worst, limit = (

@@ -11,7 +11,7 @@ from typing import Any
 
 from bench import ROOT
 from bench.effort import effort
-from bench.parts import ON_REQUEST, PARTS
+from bench.parts import PARTS
 from bench.spread import merge
 from tulle import __version__
 
@@ -35,14 +35,6 @@ def load() -> Entries:
 
 def figures(entries: Entries) -> Figures:
     return {part: merge(entry["runs"]) for part, entry in entries.items()}
-
-
-def outstanding() -> list[str]:
-    """The parts with the fewest runs of the current source: an interrupted round is completed first."""
-    source = source_digest()
-    done = {part: len(entry["runs"]) for part, entry in load().items() if entry["source"] == source}
-    runs = {part: done.get(part, 0) for part in PARTS if part not in ON_REQUEST}
-    return [part for part, count in runs.items() if count == min(runs.values())]
 
 
 def add_run(part: str, conditions: dict[str, Any], result: Any) -> None:

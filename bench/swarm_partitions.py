@@ -26,6 +26,11 @@ SITUATIONS = {
 rivals = docker_version
 
 
+def is_timed() -> bool:
+    """It only counts, and the control without a partition shows whether the machine was too busy."""
+    return False
+
+
 def run() -> dict[str, dict[str, dict[str, int]]]:
     """By situation and system, how many commands were tried and how many succeeded."""
     use_newest_docker()

@@ -29,6 +29,11 @@ from tulle.mtu import DEFAULT_MTU as MTU
 ROUNDS, MILLISECONDS = effort(9, 2), 100
 
 
+def is_timed() -> bool:
+    """Other work does not change the clock of the guest."""
+    return is_available()
+
+
 def run() -> dict[str, Any]:
     """tulle's ratios to ``routed`` containers and to the ``hosts`` themselves, and the kernel's version."""
     with tempfile.TemporaryDirectory() as directory:

@@ -2,13 +2,14 @@
 
 import re
 from importlib import import_module
+from itertools import islice
 from pathlib import Path
 
 import pytest
 from bench import requirements, results
 from bench.headlines import BEGIN, END, with_headlines
 from bench.page import page, pages
-from bench.parts import ON_REQUEST, PARTS
+from bench.parts import ON_REQUEST, PARTS, whole_run
 
 CONDITIONS = {
     "version": "9.8.7",
@@ -92,18 +93,18 @@ def test_repeating_a_run_changes_only_the_counts() -> None:
 
 def test_runs_accumulate_until_the_source_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "DIRECTORY", tmp_path)
-    monkeypatch.setattr(results, "source_digest", lambda: "1")
-    first, *others = regular = [part for part in PARTS if part not in ON_REQUEST]
-    results.add_run(first, CONDITIONS, 1)
-    assert results.outstanding() == others
-    for part in others:
-        results.add_run(part, CONDITIONS, 1)
-    assert results.outstanding() == regular
-    results.add_run(first, CONDITIONS | {"commit": "only the manual changed"}, 2)
-    assert results.load()[first]["runs"] == [1, 2]
-    results.add_run(first, CONDITIONS | {"source": "2"}, 3)
-    assert results.load()[first]["runs"] == [3]
-    assert results.outstanding() == [first]
+    results.add_run("sleeve", CONDITIONS, 1)
+    results.add_run("sleeve", CONDITIONS | {"commit": "only the manual changed"}, 2)
+    assert results.load()["sleeve"]["runs"] == [1, 2]
+    results.add_run("sleeve", CONDITIONS | {"source": "2"}, 3)
+    assert results.load()["sleeve"]["runs"] == [3]
+
+
+def test_only_an_interrupted_run_skips_parts(tmp_path: Path) -> None:
+    progress, regular = tmp_path / "progress", [part for part in PARTS if part not in ON_REQUEST]
+    assert list(islice(whole_run(progress), 3)) == regular[:3]
+    assert list(whole_run(progress)) == regular[2:]
+    assert list(whole_run(progress)) == regular
 
 
 def test_only_the_text_between_the_markers_changes() -> None:
@@ -132,4 +133,10 @@ def test_only_the_text_between_the_markers_changes() -> None:
     ],
 )
 def test_requirements(part: str, run: object, is_missed: bool) -> None:
-    assert len(list(requirements.missed(part, run))) == is_missed
+    assert len(list(requirements.missed(part, [run]))) == is_missed
+
+
+@pytest.mark.parametrize(("streams", "is_missed"), [((0.95, 1.0, 1.02), False), ((0.95, 0.96, 1.02), True)])
+def test_the_median_decides_on_a_regression(streams: tuple[float, ...], is_missed: bool) -> None:
+    runs = [{"previous": ratios(stream=stream)} for stream in streams]
+    assert len(list(requirements.missed("published", runs))) == is_missed
