@@ -42,7 +42,7 @@ def test_an_invited_host_allocates_addresses_while_the_first_host_is_down(lab: L
     first, new = lab.make_hosts(2)
     first.launch("--password", "correct horse")
     new.launch(*shlex.split(first.tulle("invite"))[2:])
-    wait_until(lambda: new.report()["IPAM"]["Entries"], 20, "the vote")
+    wait_until(lambda: len(new.owners()) == 2, 20, "both hosts own addresses")
     first.kill()
     assert new.attach(new.container("a"))
 
