@@ -278,16 +278,18 @@ def about_paths(report: Report) -> list[Problem]:
 
 
 def _about_routes(report: Report) -> list[Problem]:
-    """Hosts that gossip reaches and frames do not. In a partial mesh, no connection may show that."""
+    """Hosts that gossip reaches and frames do not, if this host has no connection that shows it."""
     router = report.router
     routed = {router.name, *(route.dest for route in router.unicast_routes)}
     routed |= {path.peer for path in router.direct_paths if path.state == "direct"}
     reported = {connection.peer for connection in router.connections}
     reported |= {host.name for host in router.unreachable}
     failed = {peer.name for peer in router.peers if peer.connections} - routed - reported
-    hosts = [peer.nick_name or peer.name for peer in router.peers if peer.name in failed]
     is_partial_mesh = router.idle_peers or len(router.peers) > FULL_MESH_LIMIT
-    if not hosts or not is_partial_mesh:
+    if not is_partial_mesh:  # here a host without a route may still be connecting
+        failed &= {host.name for host in report.hosts if host.state == "failed"}
+    hosts = [peer.nick_name or peer.name for peer in router.peers if peer.name in failed]
+    if not hosts:
         return []
     return [
         Problem(

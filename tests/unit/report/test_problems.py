@@ -468,6 +468,21 @@ def test_a_failed_host_without_a_connection_is_a_problem() -> None:
     assert problem.startswith(f"no frames get through to {failed.nick_name};")
 
 
+@pytest.mark.parametrize(("state", "is_problem"), [("connecting", False), ("failed", True)])
+def test_a_relayed_host_without_a_path_is_a_problem_in_a_small_cluster(state: str, is_problem: bool) -> None:
+    """Two hosts behind NAT have no connection to each other that could show the fault."""
+    report = recorded("three-peers")
+    relayed = next(peer for peer in report.router.peers if peer.name != report.router.name)
+    router = msgspec.structs.replace(
+        report.router,
+        connections=[],
+        unicast_routes=[route for route in report.router.unicast_routes if route.dest != relayed.name],
+    )
+    host = HostReport(name=relayed.name, nick_name="b", role="permanent", state=state, connected=True)
+    found = find_problems(msgspec.structs.replace(report, router=router, hosts=[host]))
+    assert [problem.code for problem in found] == [Code.PATH_BLOCKED] * is_problem
+
+
 def test_the_codes_of_a_troubled_host() -> None:
     problems = find_problems(troubled())
     assert "will be tried again" in provoked(Code.CONNECTION_DOWN, problems)
