@@ -32,12 +32,12 @@ def _encrypted(merged: Figures) -> Iterator[tuple[str, str]]:
         yield (
             "wireguard",
             (
-                f"Encrypted traffic has {wireguard['routed']['stream']['ratio']:.2f}× the TCP throughput of"
-                f" containers routed over plain WireGuard{condition}"
+                f"With kernel WireGuard, encrypted traffic has {wireguard['routed']['stream']['ratio']:.2f}×"
+                f" the TCP throughput of containers routed over plain WireGuard{condition}"
             ),
         )
     if wan := merged.get("sleeve_wan"):
-        yield "sleeve_wan", f"Without kernel WireGuard, encrypted traffic has {_on_wan(wan, 'wireguard-go')}"
+        yield "sleeve_wan", f"Without kernel WireGuard, it has {_on_wan(wan, 'wireguard-go')}"
     if relay := merged.get("relay"):
         yield "relay", f"Relayed traffic has {_on_wan(relay['wan'], 'Nebula')}"
 

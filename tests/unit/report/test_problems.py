@@ -479,7 +479,7 @@ def test_a_relayed_host_without_a_path_is_a_problem_in_a_small_cluster(state: st
         unicast_routes=[route for route in report.router.unicast_routes if route.dest != relayed.name],
     )
     host = HostReport(name=relayed.name, nick_name="b", role="permanent", state=state, connected=True)
-    found = find_problems(msgspec.structs.replace(report, router=router, hosts=[host]))
+    found = problems.find_problems(msgspec.structs.replace(report, router=router, hosts=[host]))
     assert [problem.code for problem in found] == [Code.PATH_BLOCKED] * is_problem
 
 
