@@ -28,6 +28,8 @@ class Model:
         """The networks that hosts may have created without knowing of each other."""
         self.interrupted_starts: set[int] = set()
         """The PIDs of containers that started in a step that also stopped or killed their host's daemon."""
+        self._failed_connects: set[tuple[str, str]] = set()
+        """The IDs of containers, and the networks that a ``connect`` has failed to give them."""
         self._established_networks: set[str] = set()
         self._stopped_daemons: set[str] = set()
 
@@ -46,7 +48,7 @@ class Model:
             self.past_endpoints.update(container.endpoints.items())
             if container.host in self._stopped_daemons and all(container.pid != old.pid for old in before):
                 self.interrupted_starts.add(container.pid)
-            if self._has_lost_first_network(container):
+            if self._has_lost_first_network(container) or self._has_lost_unjoined_network(container):
                 self.orphans.add(container.id)
         self._stopped_daemons.clear()
         if self.cluster.has_fault:
@@ -57,6 +59,16 @@ class Model:
         network = container.first_network
         has_left = network != SHARED_NETWORK and network not in container.configured_networks
         return has_left and network not in self.cluster.networks(container.host)
+
+    def _has_lost_unjoined_network(self, container: Container) -> bool:
+        """After a failed ``connect``, only ``inspect`` shows the network. Prune removes a bridge, too."""
+        unjoined = set(container.configured_networks) - {network.name for network in container.endpoints}
+        return any(
+            (container.id, network) in self._failed_connects
+            and network not in self.cluster.networks(container.host)
+            for network in unjoined
+            if container.pid
+        )
 
     def note_command(self, command: str) -> None:
         match command.split():
@@ -79,18 +91,18 @@ class Model:
     def note_failure(self, command: str) -> None:
         """Docker keeps the network of a failed ``connect`` or ``run`` in the settings, on a bridge too."""
         match command.split():
-            case [host, "docker", "network", "connect", *_, name] | [
-                host,
-                "docker",
-                "run",
-                _,
-                "--name",
-                name,
-                *_,
-            ]:
-                if self.uses_removed_network(command):
-                    users = self.cluster.containers()
-                    self.orphans |= {user.id for user in users if (user.host, user.name) == (host, name)}
+            case [host, "docker", "network", "connect", *options, name]:
+                ids = self._ids_of(host, name)
+                self._failed_connects.update((container_id, options[-1]) for container_id in ids)
+            case [host, "docker", "run", _, "--name", name, *_]:
+                ids = self._ids_of(host, name)
+            case _:
+                return
+        if self.uses_removed_network(command):
+            self.orphans |= ids
+
+    def _ids_of(self, host: str, name: str) -> set[str]:
+        return {found.id for found in self.cluster.containers() if (found.host, found.name) == (host, name)}
 
     def _note_orphans(self, networks: set[str], hosts: tuple[str, ...]) -> None:
         for container in self.containers:
