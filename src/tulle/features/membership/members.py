@@ -249,7 +249,8 @@ class Members:
         await self._runner.saved()
         await self.write_file()
         await wait_until(lambda: not self._is_pending(members), MAX_WAIT, _PAUSE)
-        outdated = self._names(members.view.outdated())
+        # This host has the change, even before its rate-limited description confirms that.
+        outdated = self._names(members.view.outdated() - {members.own.public})
         return PasswordChange(password_file=str(self._file), outdated=outdated, disconnected=disconnected)
 
     def _names(self, keys: Iterable[bytes]) -> list[str]:
