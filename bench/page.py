@@ -120,7 +120,8 @@ host: no system reaches the other side. Both rivals keep working on a side that 
   container, pings it by name from the same host, and removes it.
 - **etcd** has three members among five hosts, and stores addresses and names with compare-and-swap and
   linearizable reads. In three partitions, of which one leaves no majority, each host allocates and releases
-  addresses, and registers and resolves names. An operation fails after 3 s.
+  addresses, and registers and resolves names. An operation fails after 3 s. Each partition begins when all
+  hosts have reconnected: two hosts that still wait to redial each other would miss each other's names.
 
 {partitions}
 ## Failover
