@@ -166,7 +166,7 @@ and its end are noticed.
 
 ## Repeat the measurements
 
-Run `make bench` as root on an idle machine; it takes about 35 minutes, and resumes after an interruption.
+Run `make bench` as root on an idle machine; it takes about 30 minutes, and resumes after an interruption.
 Each call adds one run to the results of the same source and machine. A timed run is discarded if the machine
 is busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
 daemons, and needs 10 GB.
