@@ -114,7 +114,7 @@ def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
             ]
             (problem,) = (step for step in steps if step["status"] == "problem")
             assert problem["text"] == "accepts nobody"
-            assert f"`tulle policy add store {rule}` on {one.short}" in problem["advice"]
+            assert f"`tulle policy add store.{place.network} {rule}` on {one.short}" in problem["advice"]
         said = notes(one, "allow", "store", "web:5432/tcp")
         assert f"store also runs on {two.short}, where nothing was changed" in said
         assert attempt(web, address, 5432, wait=20) == ANSWERED
@@ -139,6 +139,26 @@ def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
     assert f"runs on {two.short}; change its rules there" in str(one.refuses("allow", web.reference, "store"))
     assert "no running container is called 'nothing'" in str(one.refuses("allow", "nothing"))
     assert "names no port from 1 to 65535" in str(one.refuses("allow", "store", "web:http"))
+
+
+def test_a_name_on_two_networks_changes_no_policy(hosts: list[Host]) -> None:
+    """Such as `db` in two Compose projects."""
+    host, shop, blog = hosts[0], Place(hosts), Place(hosts)
+    for place in (shop, shop, blog):
+        place.start(host, "cache")
+    _, shared_address = Place(hosts, shared=True).start(host, "cache")
+
+    def networks_with_rules() -> list[str]:
+        listed = json.loads(host.tulle("policy", "ls", "cache", "--json"))["containers"]
+        return [container["network"] for container in listed if container["allow"] is not None]
+
+    refusal = host.refuses("policy", "add", "cache", "web").stderr
+    for choice in (f"cache.{shop.network}", f"cache.{blog.network}", str(shared_address)):
+        assert refusal.count(choice) == 1
+    assert networks_with_rules() == []
+    host.tulle("policy", "add", f"cache.{shop.network}", "web")
+    host.refuses("policy", "reset", "cache")
+    assert networks_with_rules() == [shop.network, shop.network]
 
 
 @pytest.mark.parametrize("shared", [False, True], ids=["isolated", "shared"])

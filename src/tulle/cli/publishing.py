@@ -114,8 +114,8 @@ def _note_rules(session: Session, name: str, network: str, protocol: str, port: 
         if container["network"] == network and not is_open:
             note(
                 f"{container['name']} on {container['host']} refuses its clients, as it accepts"
-                f" {format_rules(rules)}; run `tulle policy add {name} {OUTSIDE}:{port}` there, or add that"
-                f" to its label {LABEL}"
+                f" {format_rules(rules)}; run `tulle policy add {container['name']} {OUTSIDE}:{port}` there,"
+                f" or add that to its label {LABEL}"
             )
 
 

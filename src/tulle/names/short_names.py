@@ -16,6 +16,13 @@ def short_name(name: str, domain: str, network: str = "") -> str:
     return plain.removeprefix(f"{UNHEALTHY}.")
 
 
+def qualified_name(name: str, network: str, in_dns: Iterable[str]) -> str:
+    """``db.shop_default`` for ``db``, if the container has that DNS name; otherwise ""."""
+    qualified = f"{name}.{zone_of(network)}".lower()
+    registered = (complete.lower().removeprefix(f"{UNHEALTHY}.") for complete in in_dns)
+    return qualified if any(complete.startswith(f"{qualified}.") for complete in registered) else ""
+
+
 def short_id(ident: str) -> str:
     """The id of a container; for an engine's container, the id's first characters, as engines show it."""
     return ident[:12] if is_engine_id(ident) else ident

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tulle.names.readiness import Readiness
+from tulle.names.short_names import qualified_name
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.policy import LABEL, NOBODY
 from tulle.trace.facts import (
@@ -68,8 +69,9 @@ class End:
         text = (
             "accepts nobody" if rules == NOBODY else f"accepts only {rules or 'what its lost rules allowed'}"
         )
-        host = self.location.host
-        advice = f"run `tulle policy add {self} {missing}` on {host}, or add that to its label {LABEL}"
+        location, host = self.location, self.location.host
+        name = qualified_name(location.name, location.network, location.names) or location.name
+        advice = f"run `tulle policy add {name} {missing}` on {host}, or add that to its label {LABEL}"
         return self.step("problem", text, advice)
 
     @property
