@@ -61,6 +61,7 @@ def test_a_label_opens_a_port_on_all_hosts(pair: list[Engine]) -> None:
     for host in (one.host, two.host):
         wait_until(lambda host=host: read(one.host, host, 443) == "web", what=f"the page at {host}")
     assert "443" not in one.host.view("status"), "no other name wants it"
+    assert f"without the label {LABEL}" in one.host.refuses("port", "add", "443", "other").stderr
     two.docker("rm", "-f", "web")
     wait_until(lambda: not read(two.host, one.host, 443))
 

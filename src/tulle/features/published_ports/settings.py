@@ -83,9 +83,14 @@ class PortSettings:
         for other, service in published.items():
             if other.overlaps(port) and service.name != name_of(wanted):
                 raise UserError(
-                    f"port {other} of all hosts belongs to {service.name}: choose another port, or run"
-                    f" `tulle port rm {other}` first",
+                    f"port {other} of all hosts belongs to {service.name}: choose another port, or"
+                    f" {self._how_to_free(other)} first",
                     409,
                 )
             if other.overlaps(port) and other.numbers != port.numbers:
-                raise UserError(f"port {other} overlaps it; run `tulle port rm {other}` first", 409)
+                raise UserError(f"port {other} overlaps it; {self._how_to_free(other)} first", 409)
+
+    def _how_to_free(self, port: Port) -> str:
+        if any(port_of(setting).overlaps(port) for setting in self._settings()):
+            return f"run `tulle port rm {port}`"
+        return f"recreate its containers without the label {LABEL}"
