@@ -205,6 +205,15 @@ def test_gateways_stay_while_daemons_are_down(lab: Lab, servers: ExitStack) -> N
     leaves(box, FAR, two)
 
 
+def test_a_removed_gateway_is_not_reported_as_unreachable(lab: Lab) -> None:
+    """Its replacement may have the same name, and be connected."""
+    one, two = lab.cluster(2)
+    one.attach(one.container("box"))
+    wait_until(lambda: one.tulle("gateway", "add", "--internet", "h2", "--json"))
+    two.tulle("cluster", "leave")
+    wait_until(lambda: "it has left the cluster, so repeat `tulle gateway add`" in one.view("status"), 30)
+
+
 def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     one.tulle("network", "create", "--internal", "quiet")

@@ -100,6 +100,10 @@ class Hosts:
         """Whether gossip and RPCs reach a host."""
         return peer == self.me or peer in self._mesh.routes.unicast_all
 
+    def has_left(self, peer: PeerName) -> bool:
+        """Whether a host is gone for good. The state LEFT also covers hosts that were only forgotten."""
+        return not self.is_connected(peer) and (peer in self._departed() or peer in self._expelled())
+
     def connected(self, role: Role | None = None) -> set[PeerName]:
         """The hosts that gossip and RPCs reach, including this one."""
         peers = {self.me, *self._mesh.routes.unicast_all}

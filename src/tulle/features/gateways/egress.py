@@ -347,6 +347,8 @@ class EgressGateways:
         return f"the kernel refused the routes to egress gateways ({self._write_error}); tulle keeps trying"
 
     def _host_problem(self, gateway: Gateway, host: PeerName) -> str:
+        if self._hosts.has_left(host):
+            return "it has left the cluster, so repeat `tulle gateway add` with the current hosts"
         if self._hosts.is_able(host) is False:
             return self._hosts.why_unable(host)
         return {

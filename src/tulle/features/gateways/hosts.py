@@ -94,6 +94,10 @@ class GatewayHosts:
         """Whether packets reach this host, and it can be a gateway."""
         return host in self._ids and (host == self.me or host in self._node.reachable)
 
+    def has_left(self, host: PeerName) -> bool:
+        """Whether it has left, or was removed or revoked. A new host with its name does not replace it."""
+        return self._node.hosts.has_left(host)
+
     def is_able(self, host: PeerName) -> bool | None:
         """Whether the host can be a gateway, and use those on other hosts; None if that is unknown."""
         known = self._node.hosts[host]
