@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 
 
 @dataclass
@@ -345,3 +345,11 @@ def test_two_projects_with_the_same_service_names(lab: Lab) -> None:
     start(one, "web", "shop")
     note = "here means web on the network shop, not web on the network blog"
     wait_until(lambda: note in str(traced()["steps"]), what=note, interval=1)
+
+
+def test_an_encrypted_cluster_is_advised_to_open_one_port() -> None:
+    with Lab(mode=Mode.README) as lab:
+        one, two = lab.cluster(2)
+        two.nft("table inet cloud { chain in { type filter hook prerouting priority -450; }; }")
+        two.nft("add rule inet cloud in meta l4proto udp drop")
+        wait_until(lambda: "let UDP port 6783 pass" in one.refuses("trace", "h1", "h2").stdout, 30)

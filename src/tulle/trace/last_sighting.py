@@ -59,7 +59,9 @@ def _dropped_between(path: TracedPath, leg: _Leg) -> Step:
     if "tunnel" not in leg.left:
         return _dropped_by_host(path, leg.source, what)
     text = f"{what} leave {leg.source.location.host}, but do not arrive at {leg.target.location.host}"
-    advice = "open UDP ports 6783 and 6784 between the hosts, in both directions"
+    is_plain_vxlan = any(hop.transport == "fastdp" for hop in path.hops)
+    ports = "ports 6783 and 6784" if is_plain_vxlan else "port 6783"
+    advice = f"open UDP {ports} between the hosts, in both directions"
     return path.step("problem", text, advice)
 
 

@@ -16,7 +16,10 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     problem, advice = found.problem, found.advice
     if not problem and parse_ip_address(text) is not None:
         problem = "no container or host that can be reached has this address"
-        advice = "only paths within the cluster are tested; `tulle ps` lists the addresses of a host"
+        advice = (
+            "only paths within the cluster are tested; `tulle ps` lists the addresses of a host, and"
+            " `tulle gateway ls` the network to which each egress gateway applies"
+        )
     elif not problem:
         problem = "no host that can be reached has a container called so"
         advice = "`tulle ps` lists the containers of a host, and `tulle dns ls` all names"

@@ -221,6 +221,16 @@ def test_packets_stop_after_the_last_place_that_sees_them(
     assert [problem in one for one in problems(found)] == [True]
 
 
+@pytest.mark.parametrize("transport", ["fastdp", "wireguard", "sleeve"])
+def test_only_plain_vxlan_needs_a_second_port(transport: str) -> None:
+    start, end = replace(HEALTHY.start, seen=Sightings(sent=SENT)), replace(HEALTHY.end, seen=Sightings())
+    hop = msgspec.structs.replace(DIRECT, transport=transport)
+    found = diagnose(replace(HEALTHY, replies=SILENT, start=start, end=end, hops=[hop]))
+    (advice,) = (step.advice for step in found.steps if step.status == "problem")
+    assert "6783" in advice
+    assert ("6784" in advice) == (transport == "fastdp")
+
+
 def test_answers_that_come_too_late_are_not_dropped() -> None:
     seen = Sightings(sent=SENT, received=SENT)
     start, end = replace(HEALTHY.start, seen=seen), replace(HEALTHY.end, seen=seen)

@@ -59,7 +59,9 @@ class Hops:
         via = next(
             (unicast_route.via for unicast_route in router.unicast_routes if unicast_route.dest == peer), peer
         )
-        advice = f"let UDP ports {router.port} and {router.port + 1} pass between {here} and {there}"
+        encrypts_all = router.encryption and not router.trusted_subnets
+        ports = f"port {router.port}" if encrypts_all else f"ports {router.port} and {router.port + 1}"
+        advice = f"let UDP {ports} pass between {here} and {there}"
         advice += f": {reason}" if reason else ""
         if reason == NO_COMMON_FAMILY:
             advice = f"for a direct path, give {here} and {there} addresses of the same IP version"
