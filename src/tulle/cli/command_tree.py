@@ -89,7 +89,7 @@ _PORT = {
     "add": Entry(
         "publishing:publish",
         "Publish a port on all hosts.",
-        "443:8080 web",
+        "127.0.0.1:8080:80 web",
         fixed={"remove": False},
         required=("port", "container"),
         help="Publish a PORT on all hosts. Connections go to the containers called NAME, on any host.\n\n"
@@ -100,7 +100,7 @@ _PORT = {
     "rm": Entry(
         "publishing:publish",
         "Stop publishing a port.",
-        "443",
+        "127.0.0.1:8080",
         fixed={"remove": True},
         only=("port", "udp", "as_json"),
         required=("port",),

@@ -27,7 +27,7 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
     sent from A. B can have a port, as in db:5432. Exit status 0: B is reachable; 1: it is not.
 
     If A is the address of an external client, the path through each host's published port is tested. If B is
-    an external address, its egress gateway is shown.
+    an external address, its egress gateway is shown, and the status is 1 because B is not tested.
     """
     if not start.strip() or not end.strip():
         raise click.UsageError("name two containers or hosts")
