@@ -283,7 +283,7 @@ class Store:
         text = str(error)
         if isinstance(error, MemoryError):
             cause = shortage(error)
-        elif "full" in text or "No space left" in text:
+        elif _is_full(error):
             cause = f"the disk is full; free some space there (df {self.path.parent})"
         elif "readonly" in text or "read-only" in text.lower():
             cause = "the file system is read-only; make it writable, or use another --state-dir"

@@ -123,6 +123,12 @@ def test_a_full_disk_writes_nothing_and_heals(store: Store) -> None:
     assert store.load()[0].value == b"new"
 
 
+def test_no_room_for_the_shared_memory_file_is_a_full_disk(store: Store) -> None:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR_SHMSIZE
+    assert "the disk is full" in store._explain(error)
+
+
 def test_a_lack_of_memory_writes_nothing_and_heals(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if there is not even memory to end the transaction."""
 

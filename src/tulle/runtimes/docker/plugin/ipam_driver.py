@@ -283,17 +283,18 @@ class Ipam:
         is_idle = address in self.idle and not self._veths.endpoints.with_address(address)
         return self.holder(address) == ident and not is_idle
 
-    async def set_idle(self, used: Container[IPv4Address]) -> None:
+    def set_idle(self, used: Container[IPv4Address]) -> None:
         """After a restart, find the chosen addresses that are not ``used``, and remove their names.
 
-        Their containers exited while no daemon was running.
+        Their containers exited while no daemon was running. This does not wait for the disk, because the
+        daemon must start even if it is full.
         """
         held = self.held()
         self.idle = {
             address for address, ident in held.items() if ident.startswith(CHOSEN) and address not in used
         }
         for address in self.idle:
-            await self._remove_names(held[address])
+            self._names.container_gone(held[address])
 
     def free_idle(self, addresses: Iterable[IPv4Address]) -> None:
         """Free the idle addresses among these."""

@@ -32,7 +32,7 @@ class Leftovers:
         running, held = await self._driver.running(), self._ipam.held()
         self._unclaimed = {endpoint.veth for endpoint in running if endpoint.addresses[0].ip not in held}
         self.claim(running)
-        await self._ipam.set_idle(self._needed(running))
+        self._ipam.set_idle(self._needed(running))
 
     async def remove(self) -> float:
         """Check once. Returns the seconds until the next check. Raises OSError and UserError."""

@@ -11,6 +11,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from http import HTTPStatus
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
@@ -492,6 +493,8 @@ class Driver:
             elif self.ipam.covers(record.subnet):
                 await self.ipam.claim(address, record.subnet)
         except UserError as error:
+            if error.status == HTTPStatus.INSUFFICIENT_STORAGE:
+                raise  # no conflict, so another address would not help
             if isinstance(self.isolated, IsolatedNetworkSync) and self.isolated.is_being_replaced(record):
                 raise UserError(
                     f"Docker chose {address}, which is in use on another host. tulle is taking over the"

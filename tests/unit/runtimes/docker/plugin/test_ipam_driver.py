@@ -123,7 +123,7 @@ async def test_names_go_with_the_address(docker: Docker) -> None:
 async def test_names_of_containers_that_ended_without_the_daemon_are_removed(docker: Docker) -> None:
     docker.daemon.dns = DnsService("tulle.internal.", RESOLVER, 53)
     docker.daemon.holders = {f"{CHOSEN}{one}": [IPv4Interface(f"10.32.0.{one}/12")] for one in (1, 2)}
-    await docker.ipam.set_idle({IPv4Address("10.32.0.1")})
+    docker.ipam.set_idle({IPv4Address("10.32.0.1")})
     assert docker.daemon.names_removed == [NameRequest(f"{CHOSEN}2", None)]
 
 
