@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from install.two_hosts import Pings, connect_containers
-from lab import Lab
+from lab import Lab, wait_until
 from lab.debian import Debian
 
 SUITES = os.environ.get("SUITES", "bookworm trixie").split()
@@ -41,3 +41,32 @@ def test_from_the_package_to_a_ping_by_name(
         assert pings.lost() == 0
         one.sh("apt-get purge -y tulle")
         assert one.sh("find / -xdev -iname '*tulle*' ! -path '/mnt/*'").stdout == ""
+
+
+@pytest.mark.timeout(900)
+def test_only_a_command_keeps_the_service_down(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    machine = Debian(lab, "bookworm")
+    machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle init")
+
+    def unit(field: str) -> str:
+        return machine.sh(f"systemctl show --value --property={field} tulle").stdout.strip()
+
+    machine.sh(f"kill -TERM {unit('MainPID')}")
+    wait_until(lambda: (unit("NRestarts"), unit("SubState")) == ("1", "running"), 60, "the restart")
+
+    drop_ins = "/run/systemd/system/tulle.service.d"
+    machine.sh(f"mkdir {drop_ins}; printf '[Service]\\nRestartSec=1h\\n' >{drop_ins}/slow.conf")
+    machine.sh(f"systemctl daemon-reload; kill -KILL {unit('MainPID')}")
+    wait_until(lambda: unit("SubState") == "auto-restart", what="the pause before a restart")
+    machine.sh("tulle daemon stop")
+    assert unit("ActiveState") in ("inactive", "failed")
+
+
+@pytest.mark.timeout(900)
+def test_a_removal_reports_saved_tables(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    """They would return at the next boot, without a daemon to remove them."""
+    machine = Debian(lab, "bookworm")
+    package = machine.put(debian_packages[0])
+    for table, is_reported in (("tulle-admin", False), ("tulle", True)):
+        machine.sh(f"echo 'table inet {table} {{' >/etc/nftables.conf; dpkg --install {package}")
+        assert ("/etc/nftables.conf" in machine.sh("dpkg --purge tulle").stderr) == is_reported

@@ -34,11 +34,23 @@ def stop(session: Session, as_json: bool) -> None:
     """
     client = session.client
     pid = client.pid()
-    with may_be_missing(session, NotRunning):
-        client.post("stop")
-        wait_until_exited(client, pid)
+    was_starting = pid is None and _stop_starting_service(session)
+    if not was_starting:
+        with may_be_missing(session, NotRunning):
+            client.post("stop")
+            wait_until_exited(client, pid)
     if as_json:
-        say_result(pid is not None)
+        say_result(was_starting or pid is not None)
+
+
+def _stop_starting_service(session: Session) -> bool:
+    """Between two restarts, no daemon takes the request. Returns whether the service was stopped."""
+    from tulle.cli import service
+
+    is_starting = os.geteuid() == 0 and service.manages(session) and service.is_starting()
+    if is_starting:
+        service.stop()
+    return is_starting
 
 
 @click.command()

@@ -319,6 +319,11 @@ def is_active() -> bool:
     return SYSTEMD.exists() and not _systemctl("is-active", "--quiet", _UNIT).returncode
 
 
+def is_starting() -> bool:
+    """Whether systemd is starting the daemon, or waits to restart it."""
+    return _systemctl("is-active", _UNIT).stdout.strip() == "activating"
+
+
 def units_for(program: str) -> dict[str, str]:
     """The systemd units for this executable, by name."""
     return {
