@@ -31,7 +31,7 @@ def test_upgrade_and_downgrade(lab: Lab) -> None:
         host.relaunch()
         if upgraded:
             start(engine, "tulle", "-p", "80", "-p", "81/udp", "-p", "91")
-            wait_until(lambda: "forward to a second address" in host.view("status"))
+            wait_until(lambda: "container old forward to a second address" in host.view("status"))
         wait_served(Box(engine, "tulle"), client)
         wait_until(lambda: exchange(client, (str(host.address), 8080), old, ("", 80)))
         assert old.default_interfaces() == ["eth1"]

@@ -59,7 +59,7 @@ class WireguardKeys:
             return "the peer has not announced its WireGuard key yet"
         if self._owners[inside_address(key)] > 1:
             return (
-                "another host has the same key; if one is a copy of the other, delete the state directory of"
-                " the copy and join again"
+                "another host has the same key; if one is a copy of the other, run `tulle down`,"
+                " `tulle cluster leave` and `tulle join` on the copy"
             )
         return key

@@ -75,6 +75,10 @@ class Port(NamedTuple):
         return range(self.number, self.number + self.size)
 
     @property
+    def is_loopback(self) -> bool:
+        return bool(self.address) and ip_address(self.address).is_loopback
+
+    @property
     def is_extended(self) -> bool:
         """Whether it has a form that version 0.6 lacks."""
         return self.size > 1 or bool(self.address) or self.affinity

@@ -56,7 +56,9 @@ class PortReports:
                     f"{target.address}:{target.port}" for target in sorted(port_status.service.targets)
                 ],
                 problem=str(self._problem_of(port_status) or port_status.gaps or ""),
-                firewalls=[] if self._problem_of(port_status) else self._firewalls,
+                firewalls=[]
+                if port_status.port.is_loopback or self._problem_of(port_status)
+                else self._firewalls,
                 families=[f"IPv{version}" for version in port_status.ip_versions],
             )
             for port_status in self._controller.status

@@ -14,8 +14,8 @@ MAX_REMEMBERED = 32
 """The limit for each kind of problem."""
 
 RENAME = (
-    "if one machine is a copy of the other, leave the original alone; on the copy, stop tulle, remove its"
-    " state directory and join again. If neither is, start one of them with another --name"
+    "if one machine is a copy of the other, leave the original alone; on the copy, run `tulle down`,"
+    " `tulle cluster leave` and `tulle join`. If neither is, start one of them with another --name"
 )
 
 _UNKNOWN_HOST = "another host has our name"

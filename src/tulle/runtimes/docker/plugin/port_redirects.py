@@ -90,10 +90,10 @@ class PortRedirects:
         try:
             is_set_up = await run_in_new_thread(work)
         except BpfUnavailable as error:
-            _report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
+            self._report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
             return None
         except port_redirect.NotRedirected as error:
-            _report(endpoints[0], Code.SETTING_IGNORED, error, "restart it on a kernel with eBPF")
+            self._report(endpoints[0], Code.SETTING_IGNORED, error, "restart it on a kernel with eBPF")
             return None
         except UserError as error:
             if not naming.means_gone(error):
@@ -105,6 +105,13 @@ class PortRedirects:
             return 0.0 if is_joining else None
         self._joining -= veths
         return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
+
+    def _report(self, endpoint: Endpoint, code: Code, cause: Exception, remedy: str) -> None:
+        container = self._inventory.of(endpoint)
+        name = container.name if container is not None else f"at {endpoint.addresses[0].ip}"
+        effect = f"the `ports` of the container {name} forward to a second address"
+        remedy = f"let its servers listen on 0.0.0.0, or {remedy}"
+        failures.report("ports", code, effect, cause, remedy, of=endpoint.veth)
 
     def _rank(self, endpoint: Endpoint) -> tuple[int, str, str]:
         """Docker's order: by ``gw_priority``, which it tells only after the start, and then by name."""
@@ -118,12 +125,6 @@ async def _release_host_ports(address: IPv4Address) -> None:
     """A masqueraded flow keeps its host port for as long as the remote end sends, so the next container with
     that port would get nothing. Docker deletes only the flows of the address on docker_gwbridge."""
     await asyncio.to_thread(forget_udp_from, address)
-
-
-def _report(endpoint: Endpoint, code: Code, cause: Exception, remedy: str) -> None:
-    effect = f"the `ports` of the container at {endpoint.addresses[0].ip} forward to a second address"
-    remedy = f"let its servers listen on 0.0.0.0, or {remedy}"
-    failures.report("ports", code, effect, cause, remedy, of=endpoint.veth)
 
 
 def _can_have_route(endpoint: Endpoint) -> bool:
