@@ -77,6 +77,7 @@ nav:
       - Details and exceptions:
           - Installation: reference/install.md
           - Hosts: reference/hosts.md
+          - Save the firewall: reference/saved-firewall.md
           - Downgrades to older versions: reference/downgrades.md
           - Docker: reference/docker.md
           - Kubernetes: reference/kubernetes.md

@@ -1,5 +1,7 @@
 """A ruleset that was saved with `nft list ruleset` loads at boot, and brings back nothing outdated."""
 
+from pathlib import Path
+
 from e2e.test_clients import closed_network
 from lab import Host, Lab, wait_until
 from lab.saved_firewall import assert_loads_at_boot
@@ -47,3 +49,20 @@ def test_the_ingress_chain_of_version_0_10_is_removed(lab: Lab) -> None:
     host.nft("table netdev tulle { chain answers { type filter hook ingress device tulle priority 0; }; }")
     host.launch()
     assert_loads_at_boot(host)
+
+
+def test_the_manuals_recipe_saves_and_reloads_only_the_administrators_table(lab: Lab, tmp_path: Path) -> None:
+    page = (Path(__file__).parents[2] / "docs/reference/saved-firewall.md").read_text()
+    recipe, saved = page.partition("```sh")[2].partition("```")[0], tmp_path / "nftables.conf"
+    (host,) = lab.cluster(1)
+    host.nft(OWN_FIREWALL.replace("tulle-admin", "filter"))
+    host.nft("table ip docker")
+    wait_until(lambda: "tulle:" in host.run("nft", "list", "table", "inet", "filter").stdout)
+    host.run("sh", "-ec", recipe.replace("/etc/nftables.conf", str(saved)))
+    host.run("nft", "-f", saved)
+    assert tables(host) >= {"filter", "docker", "tulle"}
+    assert host.run("nft", "list", "table", "inet", "filter").stdout.count('iif "lo" accept') == 1
+
+    booted = lab.host()
+    booted.run("nft", "-f", saved)
+    assert tables(booted) == {"filter"}
