@@ -11,6 +11,7 @@ import pytest
 
 from lab import Host, Lab, run, wait_until
 from problem_codes import provoked
+from tulle.host.store import Record, Store
 from tulle.problems import Code
 
 
@@ -59,6 +60,20 @@ def test_a_full_disk(lab: Lab) -> None:
     assert one.knows(kept.name) == {address}
     filler.unlink()
     assert wait_until(lambda: one.attach(late), what="it works again").ip != address
+
+
+def test_the_first_start_after_an_encryption_needs_no_free_space(lab: Lab) -> None:
+    """It finds that the period for unencrypted tunnels has ended, possibly months ago."""
+    host = lab.host()
+    lab.small_state(host, 2048)
+    host.launch()
+    address = host.attach(host.container("web"), "--hostname", "web")
+    host.stop()
+    with closing(Store(database(host))) as store:
+        store.commit([Record("daemon", "open-tunnels", b"1.0")])
+    fill(host)
+    host.relaunch()
+    assert host.knows("web") == {address.ip}
 
 
 def test_a_state_directory_that_is_deleted_is_written_again(lab: Lab) -> None:

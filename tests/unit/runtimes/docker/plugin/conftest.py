@@ -76,6 +76,9 @@ class Addresses:
         self.names_removed.append(request)
         return 1
 
+    def container_gone(self, container: str) -> None:
+        self.names_removed.append(NameRequest(container, None))
+
     def _give(self, ident: str, interface: IPv4Interface) -> IPv4Interface:
         self.holders.setdefault(ident, []).append(interface)
         return interface
