@@ -204,3 +204,23 @@ def test_the_rules_of_attach_also_count_on_networks_of_docker(engine: Engine) ->
     assert engine.inside("beside", *ping, check=False) == ""
     engine.docker("rm", "--force", "twice", "beside")
     engine.docker("network", "rm", "both")
+
+
+def test_two_projects_on_one_network_keep_their_own_rules(engine: Engine) -> None:
+    host, projects = engine.host, {"red1": "red", "red2": "red", "blue1": "blue"}
+    engine.docker("network", "create", "--driver", "tulle", "common")
+    for name, project in projects.items():
+        labels = [f"--label=com.docker.compose.{label}" for label in (f"project={project}", "service=queue")]
+        engine.run(name, options=["--network", "common", "--network-alias", "queue", *labels])
+    wait_until(lambda: rules(host, "queue") == [None] * 3)
+    refusal = host.refuses("policy", "add", "queue", "web").stderr
+    assert address_of(engine, "blue1") in refusal
+    assert "queue.common" not in refusal
+    assert rules(host, "queue") == [None] * 3
+
+    engine.docker("rm", "--force", "blue1")
+    engine.docker("network", "connect", "--alias", "queue", "tulle", "red2")
+    wait_until(lambda: len(rules(host, "queue")) == 3)
+    host.tulle("policy", "add", "queue", "web")
+    assert rules(host, "queue") == [["web"]] * 3
+    engine.docker("rm", "--force", "red1", "red2")

@@ -160,6 +160,10 @@ def test_a_name_on_two_networks_changes_no_policy(hosts: list[Host]) -> None:
     host.refuses("policy", "reset", "cache")
     assert networks_with_rules() == [shop.network, shop.network]
 
+    shop.start(host, "mail")
+    blog.start(hosts[1], "mail")
+    assert "also runs" not in notes(host, "policy", "add", "mail", "cache")
+
 
 @pytest.mark.parametrize("shared", [False, True], ids=["isolated", "shared"])
 def test_rules_come_and_go_while_packets_flow(hosts: list[Host], shared: bool) -> None:

@@ -79,7 +79,9 @@ def _change_rules(session: Session, body: dict[str, Any], as_json: bool) -> None
     _show_response(response)
     if absent := sorted({name for listed in changed for name in listed["absent"]}):
         note(f"no running container on its network is called {' or '.join(absent)}")
-    if others := sorted({listed["host"] for listed in response["containers"] if not listed["changed"]}):
+    networks = {listed["network"] for listed in changed}
+    replicas = (listed for listed in response["containers"] if listed["network"] in networks)
+    if others := sorted({listed["host"] for listed in replicas if not listed["changed"]}):
         note(f"{body['container']} also runs on {', '.join(others)}, where nothing was changed")
 
 
