@@ -63,6 +63,11 @@ class Project:
             wait_for_new_record(machine, f"intruder-probed-{address}")
             assert_policy_held(machine)
 
+    def wait_for_wireguard(self) -> None:
+        in_kernel = "tulle status connections | grep -E 'established +(encrypted +)?wireguard'"
+        for machine in self.machines:
+            wait_until(partial(machine.sh, in_kernel), TIMEOUT, "kernel WireGuard", interval=3)
+
     def _run_on_both(self, script: str) -> None:
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda machine: machine.sh(script), self.machines))

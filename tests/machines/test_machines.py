@@ -8,11 +8,61 @@ import pytest
 from lab import wait_until
 from machines.project import Project, assert_policy_held
 from machines.qemu import HAS_KVM, TIMEOUT, shut_down
-from release.build import released_package
+from machines.traffic import Traffic
+from release.build import VERSIONS, documented_steps, released_package
 
 pytestmark = pytest.mark.timeout(7200)
 
 SLOW_START = "/run/systemd/system/tulle.service.d/slow.conf"
+OWN_FIREWALL = """table inet admin {
+    chain input {
+        type filter hook input priority 0; policy drop
+        iif lo accept; ct state established,related accept; tcp dport 22 accept
+    }
+}"""
+MORE_FEATURES = """
+ip route add 192.0.2.0/24 dev $(basename /sys/class/net/en*) table 100
+ip route add default via 192.0.2.254 table 100; ip rule add from {address} table 100
+tulle expose
+tulle client add laptop --through h1
+tulle gateway add 198.51.100.0/24 h1
+tulle port add 4443:8080 web --network shop_default
+docker run -d --name ports --network shop_default -p 8081:80 adminer sleep infinity
+"""
+FEWER_FEATURES = """
+tulle hide; tulle client rm laptop; tulle gateway rm 198.51.100.0/24; tulle port rm 4443; docker rm -f ports
+"""
+
+
+def test_a_rolling_upgrade_and_downgrade_with_ports(without_tulle: Project, package: Path) -> None:
+    """With the documented commands, from the previous release and back to it."""
+    project, (new, old) = without_tulle, VERSIONS[:2]
+    old_package = released_package(old)
+    project.install(old_package)
+    project.wait_for_wireguard()
+    project.first.write(f"/tmp/tulle_{new}_amd64.deb", package.read_bytes())
+    for machine in project.machines:
+        machine.write(f"/tmp/{old_package.name}", old_package.read_bytes())
+
+    def check(version: str) -> None:
+        for machine in project.machines:
+            assert machine.sh("tulle report -f '{{.Version}}'").stdout.startswith(version)
+        project.wait_for_wireguard()
+        project.check()
+
+    with Traffic(project, port=8081) as of_old_containers:
+        project.first.sh(f"cd /tmp; {documented_steps(f'Upgrade from {old}')}")
+        check(new)
+        assert of_old_containers.failures() == []
+        with Traffic(project, port=8082) as of_new_containers:
+            for machine in project.machines:
+                machine.sh(f"cd /tmp; {documented_steps(f'Downgrade to {old}')}")
+                project.wait_for_wireguard()
+            check(old)
+            assert of_old_containers.failures() + of_new_containers.failures() == []
+    for machine in project.machines:
+        machine.sh("rm /tmp/tulle_*.deb")
+    project.purge()  # the other cases need the current version
 
 
 def test_tulle_is_upgraded_from_0_8(without_tulle: Project, package: Path) -> None:
@@ -40,8 +90,7 @@ def test_the_package_is_purged(project: Project) -> None:
 def test_the_readme(without_tulle: Project, package: Path) -> None:
     project = without_tulle
     project.install(package)
-    in_kernel = "tulle status connections | grep -E 'established +(encrypted +)?wireguard'"
-    wait_until(lambda: project.first.sh(in_kernel), TIMEOUT, "kernel WireGuard", interval=3)
+    project.wait_for_wireguard()
 
 
 def test_the_disk_is_cloned(project: Project) -> None:
@@ -127,3 +176,24 @@ def test_both_machines_lose_power(project: Project) -> None:
         machine.cut_power()
     project.boot()
     project.check()
+
+
+def test_a_saved_firewall_loads_at_boot(project: Project) -> None:
+    """The file has features that are off by the time of the boot. Last, because the firewall stays."""
+    machine = project.first
+    machine.sh(f"nft '{OWN_FIREWALL}'")
+    machine.sh(MORE_FEATURES.format(address=machine.address))
+    outdated = {"tulle-clients", "tulle-uplinks", "4443"}
+
+    def in_ruleset() -> set[str]:
+        return outdated.intersection(machine.sh("nft --stateless list ruleset").stdout.split())
+
+    wait_until(lambda: in_ruleset() == outdated, TIMEOUT, "the rules of all features", interval=3)
+    machine.sh("nft list ruleset >/etc/nftables.conf; systemctl enable nftables")
+    machine.sh(FEWER_FEATURES)
+    shut_down(machine)
+    project.boot()
+    machine.sh("systemctl status nftables docker; nft list chain inet admin input | grep 'policy drop'")
+    project.check()
+    project.wait_for_wireguard()
+    assert in_ruleset() == set()

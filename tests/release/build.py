@@ -1,4 +1,4 @@
-"""The settings of the tested release, and the Debian packages of released versions."""
+"""The settings of the tested release, and the packages and upgrade steps of released versions."""
 
 import re
 import subprocess
@@ -32,3 +32,12 @@ def released_package(version: str) -> Path:
     run(["ln", "-sfn", REPOSITORY / ".venv", source / ".venv"])
     run([source / "scripts" / "build-deb"], timeout=1800)
     return package
+
+
+def documented_steps(heading: str) -> str:
+    """The shell block of a section such as "Upgrade from 0.9.0" or "Downgrade to 0.9.0"."""
+    pages = (REPOSITORY / "docs" / page for page in ("upgrades.md", "reference/downgrades.md"))
+    text = CHANGELOG + "".join(page.read_text() for page in pages)
+    section = text.partition(f"## {heading}\n")[2].partition("\n##")[0]
+    (block,) = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+    return str(block)

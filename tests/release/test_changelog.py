@@ -1,6 +1,5 @@
 """The documented steps to upgrade from the two previous versions, and to return to them, as written."""
 
-import re
 from itertools import pairwise
 from pathlib import Path
 
@@ -9,14 +8,12 @@ import pytest
 from install.two_hosts import PING, Pings, can_log_in, connect_containers
 from lab import Lab, wait_until
 from lab.debian import Debian
-from release.build import CHANGELOG, NATIVE, VERSIONS, released_package
+from release.build import NATIVE, VERSIONS, documented_steps, released_package
 from release.machines import INIT, OTHER_HOST, fresh_machine, running_version
 from tulle import __version__
 
 pytestmark = pytest.mark.timeout(3600)
 
-DOCS = Path(__file__).parents[2] / "docs"
-STEPS = CHANGELOG + (DOCS / "upgrades.md").read_text() + (DOCS / "reference" / "downgrades.md").read_text()
 KERNEL_STATE = """
 nft list tables; ip -brief link | cut -d ' ' -f 1
 for family in -4 -6; do ip $family rule; ip $family route show table all; done"""
@@ -26,8 +23,7 @@ SOURCE_ROUTING = "ip rule add from {} table 100; ip route add 10.99.0.0/16 dev e
 
 def follow(heading: str, machine: Debian, other: Debian) -> None:
     """Run the shell block of a section, in the directory that has the packages."""
-    section = STEPS.partition(f"## {heading}\n")[2].partition("\n##")[0]
-    (block,) = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+    block = documented_steps(heading)
     commands = block.replace(OTHER_HOST, other.address).replace("_amd64.deb", f"_{NATIVE}.deb")
     machine.sh(f"cd /mnt\n{commands}", timeout=900)
 
