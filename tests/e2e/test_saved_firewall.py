@@ -58,7 +58,9 @@ def test_the_manuals_recipe_saves_and_reloads_only_the_administrators_table(lab:
     host.nft(OWN_FIREWALL.replace("tulle-admin", "filter"))
     host.nft("table ip docker")
     wait_until(lambda: "tulle:" in host.run("nft", "list", "table", "inet", "filter").stdout)
+    saved.write_text("# written by hand")
     host.run("sh", "-ec", recipe.replace("/etc/nftables.conf", str(saved)))
+    assert [backup.read_text() for backup in tmp_path.glob("*~")] == ["# written by hand"]
     host.run("nft", "-f", saved)
     assert tables(host) >= {"filter", "docker", "tulle"}
     assert host.run("nft", "list", "table", "inet", "filter").stdout.count('iif "lo" accept') == 1
