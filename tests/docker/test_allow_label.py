@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from e2e.test_policy import notes
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed
@@ -223,4 +224,7 @@ def test_two_projects_on_one_network_keep_their_own_rules(engine: Engine) -> Non
     wait_until(lambda: len(rules(host, "queue")) == 3)
     host.tulle("policy", "add", "queue", "web")
     assert rules(host, "queue") == [["web"]] * 3
+    advice = notes(host, "port", "add", "5672", "queue", "--network", "common")
+    assert "`tulle policy add red1 outside:5672`" in advice
+    host.tulle("port", "rm", "5672")
     engine.docker("rm", "--force", "red1", "red2")

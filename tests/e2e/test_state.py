@@ -74,6 +74,7 @@ def test_the_first_start_after_an_encryption_needs_no_free_space(lab: Lab) -> No
     fill(host)
     host.relaunch()
     assert host.knows("web") == {address.ip}
+    wait_until(lambda: "the disk is full" in host.view("status"))
 
 
 def test_a_state_directory_that_is_deleted_is_written_again(lab: Lab) -> None:
