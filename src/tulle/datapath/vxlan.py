@@ -57,7 +57,7 @@ IN_USE_FOR = 1.5 * INTERVAL
 """Seconds after a report of traffic for which a path is in use: long enough for its next regular echo."""
 
 
-class _Path(msgspec.Struct):
+class _Path(msgspec.Struct, eq=False):
     neighbour: Neighbour
     heartbeats: Heartbeats
     echoes: EchoMonitor
@@ -118,7 +118,8 @@ class VxlanTransport:
         """The UDP port that firewalls must let through, for messages."""
         self._paths: dict[LinkId, _Path] = {}
         self._due_times = DueTimes[LinkId]()
-        self._by_id: dict[ShortId, LinkId] = {}
+        self._by_id: dict[ShortId, list[_Path]] = {}
+        """A peer has two paths while a link replaces a direct path. ``conn_uid`` tells their frames apart."""
         self._watch = FailureDetector()
         self._watch_uid = watch_uid
         self._events: list[TransportEvent] = []
@@ -130,7 +131,7 @@ class VxlanTransport:
         path = _Path(neighbour, Heartbeats(now.mono), EchoMonitor(now.mono, self._schedule), now.mono)
         self._paths[neighbour.link] = path
         if neighbour.short_id is not None:
-            self._by_id[neighbour.short_id] = neighbour.link
+            self._by_id.setdefault(neighbour.short_id, []).append(path)
         self._probe(path, now.mono)
 
     def link_down(self, link: LinkId, now: Instant) -> None:
@@ -148,7 +149,7 @@ class VxlanTransport:
         self._forget_id(path)
         path.neighbour = replace(path.neighbour, short_id=short_id)
         if short_id is not None:
-            self._by_id[short_id] = link
+            self._by_id.setdefault(short_id, []).append(path)
         path.heartbeats.next_send = min(path.heartbeats.next_send, now.mono + heartbeat.FAST)
         path.echoes.next_probe = now.mono
         self._review(path, now.mono)
@@ -258,8 +259,9 @@ class VxlanTransport:
     # Received frames
 
     def _heartbeat(self, frame: ControlFrame, now: float) -> None:
-        path = self._path_of(frame.src)
-        if path is None or not heartbeat.is_valid(frame.payload, path.neighbour.conn_uid):
+        paths = self._by_id.get(frame.src, ())
+        path = next((one for one in paths if heartbeat.is_valid(frame.payload, one.neighbour.conn_uid)), None)
+        if path is None:
             return
         if self._permanent_reason(path.neighbour):  # it belongs to another transport
             return
@@ -275,8 +277,9 @@ class VxlanTransport:
         if echo.uid == self._watch_uid:
             self._watch.answered(frame.src, now)
             return
-        path = self._path_of(frame.src)
-        if path is None or echo.uid != path.neighbour.conn_uid:
+        paths = self._by_id.get(frame.src, ())
+        path = next((one for one in paths if echo.uid == one.neighbour.conn_uid), None)
+        if path is None:
             return
         if frame.remote_ip != _sender(path.neighbour):  # it came over a relay, or by another transport
             return
@@ -401,14 +404,12 @@ class VxlanTransport:
             return f"no heartbeat from the peer on UDP port {port}"
         return f"no answer from the peer on UDP port {port}; a firewall between may block it"
 
-    def _path_of(self, short_id: ShortId) -> _Path | None:
-        link = self._by_id.get(short_id)
-        return None if link is None else self._paths.get(link)
-
     def _forget_id(self, path: _Path) -> None:
         short_id = path.neighbour.short_id
-        if short_id is not None and self._by_id.get(short_id) == path.link:
-            del self._by_id[short_id]
+        if short_id is not None:
+            self._by_id[short_id].remove(path)
+            if not self._by_id[short_id]:
+                del self._by_id[short_id]
 
 
 def _sender(neighbour: Neighbour) -> str:

@@ -463,3 +463,15 @@ def test_garbage_from_the_tap_is_ignored(frames: list[bytes]) -> None:
         w.transport.frame(ControlFrame(ME, OTHER, 0, data).encode(), w.now)
     w.settle()
     assert not any(isinstance(event, Lost) for event in w.news())
+
+
+@pytest.mark.parametrize("overlap", [0, 10])
+def test_a_second_path_to_a_peer_does_not_take_the_replies_of_the_first(overlap: float) -> None:
+    """A direct path can open just after a link, before the topology shows that link."""
+    host, direct_path = world(), replace(NATIVE, link=LinkId(-3), conn_uid=78)
+    host.transport.link_up(direct_path, host.now)
+    host.run(overlap)
+    host.transport.link_down(direct_path.link, host.now)
+    host.run(20)
+    assert host.state is TransportState.ESTABLISHED
+    assert not [event for event in host.news() if isinstance(event, Lost)]
