@@ -20,7 +20,7 @@ from functools import partial
 
 from stress.histories.ephemeral_histories import EphemeralHistory, ephemeral_history
 from stress.histories.monitor import Monitor
-from stress.histories.old_histories import OldHistory, old_history
+from stress.histories.old_histories import old_history
 from stress.histories.random_histories import (
     History,
     form_cluster,
@@ -30,9 +30,10 @@ from stress.histories.random_histories import (
 )
 from tulle.sim.plan import Step
 from tulle.sim.promises import Violation
-from tulle.sim.settings import WAN
 from tulle.sim.shrink import drop_steps
 from tulle.sim.world import World
+
+KINDS = {"ephemeral": ephemeral_history, "old": old_history, "relays": relay_history, "wan": wan_history}
 
 
 def parse_options() -> argparse.Namespace:
@@ -47,12 +48,11 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--max-cost", type=float, default=math.inf, help="skip histories with more host-seconds"
     )
-    parser.set_defaults(make=random_history)
-    add_kind = partial(parser.add_mutually_exclusive_group().add_argument, action="store_const", dest="make")
-    add_kind("--ephemeral", const=ephemeral_history, help="most hosts are ephemeral")
-    add_kind("--old", const=old_history, help="the cluster is five years old")
-    add_kind("--relays", const=relay_history, help="two hosts need a kernel relay")
-    add_kind("--wan", const=wan_history, help="all paths have delay and loss")
+    add_kind = partial(parser.add_mutually_exclusive_group().add_argument, action="store_const", dest="kind")
+    add_kind("--ephemeral", const="ephemeral", help="most hosts are ephemeral")
+    add_kind("--old", const="old", help="the cluster is five years old")
+    add_kind("--relays", const="relays", help="two hosts need a kernel relay")
+    add_kind("--wan", const="wan", help="all paths have delay and loss")
     return parser.parse_args()
 
 
@@ -71,7 +71,7 @@ def main() -> int:
 def by_cluster(options: argparse.Namespace) -> Iterator[list[History]]:
     seeds = options.seed or [random.SystemRandom().randrange(10**9)]
     count = options.count or round(options.minutes * options.jobs * 60)  # none takes less than a second
-    histories = map(options.make, itertools.count(seeds[0]) if count else seeds)
+    histories = map(KINDS.get(options.kind, random_history), itertools.count(seeds[0]) if count else seeds)
     affordable = (history for history in histories if history.cost <= options.max_cost)
     for _, group in itertools.groupby(
         itertools.islice(affordable, count or None), lambda history: (history.cluster_seed, history.settings)
@@ -91,7 +91,8 @@ def play_cluster(options: argparse.Namespace, deadline: float, histories: Sequen
         report = f"seed {history.seed}, {summary(history)}, {ended_at:g} s: {failure or 'passed'}"
         if failure:
             seconds = options.shrink if options.steps is None else 0
-            report += "\n" + explanation(whole, shortest(player, history, failure, ended_at, seconds))
+            steps = shortest(player, history, failure, ended_at, seconds)
+            report += "\n" + explanation(whole, steps, options.kind)
         print(report, flush=True)
     return results
 
@@ -166,16 +167,14 @@ def summary(history: History) -> str:
     return f"{settings.hosts} hosts, {mesh} mesh, {encrypted if settings.password else 'fastdp'}"
 
 
-def explanation(history: History, steps: Sequence[Step]) -> str:
+def explanation(history: History, steps: Sequence[Step], kind: str | None) -> str:
     numbers = " ".join(str(number) for number, step in enumerate(history.steps) if step in steps)
     lines = [
         f"site {site.hosts} in {site.subnet}, {site.kind.name.lower() if site.kind else 'no'} NAT"
         for site in history.settings.sites
     ]
     lines += [*map(str, steps), f"{history.end:9.3f} s  all failures end"]
-    flags = {EphemeralHistory: "--log --ephemeral", OldHistory: "--log --old"}.get(type(history), "--log")
-    if history.settings.quality == WAN:
-        flags += " --wan"
+    flags = f"--log --{kind}" if kind else "--log"
     lines.append(
         "replay: PYTHONPATH=tests .venv/bin/python -m stress.histories "
         f"{flags} --seed {history.seed} --steps {numbers}"
