@@ -220,6 +220,8 @@ class Forwarding:
             # What it announced just before it left is only in the new view.
             announced = view.connections.get(name, last.connections.get(name, frozenset()))
             connections = announced | self.outages.still_connected(name)
+            if name in view.recent:  # it may have closed the link to this hung daemon, but keeps the hop
+                connections |= {view.me}
             self.outages.add(
                 Outage(
                     short_id=short_id,

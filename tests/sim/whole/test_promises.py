@@ -112,7 +112,7 @@ def test_random_histories_on_a_wan() -> None:
 
 
 def test_random_histories_with_a_kernel_relay() -> None:
-    _play_histories([70001, 70002, 70003], "--relays")
+    _play_histories([70001, 70002, 70003, 70203], "--relays")
 
 
 def _play_histories(seeds: list[int], *options: str) -> None:
