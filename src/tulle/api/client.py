@@ -4,21 +4,18 @@ import json
 import os
 import select
 import socket
-import struct
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from tulle.api.unix_http import DEFAULT_SOCKET, MAX_URL, URL_TOO_LONG, send_request
+from tulle.api.unix_http import DEFAULT_SOCKET, MAX_URL, URL_TOO_LONG, peer_pid, send_request
 from tulle.errors import UserError
 from tulle.host.system.system_calls import pidfd_open
 from tulle.kubernetes_remedies import DAEMON_PODS
 
 TIMEOUT = 30.0
 """Timeout in seconds, except for requests that may wait without limit."""
-
-_CREDENTIALS = struct.Struct("3i")
 
 
 class NotRunning(UserError):
@@ -143,10 +140,7 @@ class Client:
                 return None
             except OSError as error:
                 raise self._unreachable(error) from None
-            pid: int = _CREDENTIALS.unpack(
-                probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            )[0]
-            return pid
+            return peer_pid(probe)
 
     def _unreachable(self, error: Exception, timeout: float = TIMEOUT) -> UserError:
         if isinstance(error, (FileNotFoundError, ConnectionRefusedError, NotADirectoryError)):

@@ -8,15 +8,13 @@ import contextlib
 import errno
 import os
 import socket
-import struct
 from pathlib import Path
 from typing import NamedTuple
 
-from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.api.unix_http import DEFAULT_SOCKET, peer_pid
 from tulle.errors import UserError
 
 _NAME = "\0tulle-daemon"
-_CREDENTIALS = struct.Struct("3i")
 _MODULE = "tulle.daemon"
 
 
@@ -60,10 +58,9 @@ def find() -> RunningDaemon | None:
         probe.settimeout(2)
         try:
             probe.connect(_NAME)
-            credentials = probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            pid = peer_pid(probe)
         except OSError:
             return None
-    pid = _CREDENTIALS.unpack(credentials)[0]
     return RunningDaemon(pid, _control_socket(pid))
 
 

@@ -1,12 +1,20 @@
 """One HTTP request over a unix socket. It has few imports, because every command loads it."""
 
 import socket
+import sys
 
 DEFAULT_SOCKET = "/run/tulle/tulle.sock"
 """The control socket of the daemon."""
 MAX_URL = 256 * 1024
 """Bytes in the path and query of a request: enough for the longest template, with each character quoted."""
 URL_TOO_LONG = f"the request is too long (limit {MAX_URL} bytes); give fewer or shorter arguments"
+_UCRED_SIZE, _PID_SIZE = 12, 4
+
+
+def peer_pid(connection: socket.socket) -> int:
+    """The process at the other end of a unix socket. Raises OSError."""
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED_SIZE)
+    return int.from_bytes(credentials[:_PID_SIZE], sys.byteorder)
 
 
 def send_request(path: str, request: bytes, timeout: float | None) -> tuple[int, str]:

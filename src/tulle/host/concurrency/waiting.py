@@ -1,9 +1,11 @@
-"""Polls for something that sends no notification."""
+"""Waits for a limited time: for a result, or by polling for something that sends no notification."""
 
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from typing import TypeVar, overload
+
+from tulle.errors import UserError
 
 T = TypeVar("T")
 
@@ -26,3 +28,12 @@ async def wait_until(look: Callable[[], object], seconds: float, pause: float) -
         if result or is_last:
             return result
         await asyncio.sleep(pause)
+
+
+async def within(seconds: float, work: Awaitable[T], message: str) -> T:
+    """The result of ``work``. A timeout is a temporary UserError with this ``message``."""
+    try:
+        async with asyncio.timeout(seconds):
+            return await work
+    except TimeoutError:
+        raise UserError(message, 503) from None

@@ -8,7 +8,7 @@ import asyncio
 import json
 import os
 import re
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TypeVar
 from urllib.parse import quote
@@ -138,6 +138,12 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     port_bindings: dict[str, object] | None = None
 
     @property
+    def network_of(self) -> str:
+        """The container whose network namespace it uses, or "". Docker stores the id, even for a name."""
+        mode, _, owner = self.network_mode.partition(":")
+        return owner if mode == "container" else ""
+
+    @property
     def disables_ipv6(self) -> bool:
         """Whether the user has turned IPv6 off for all interfaces, or for new ones."""
         return not {"all", "default"}.isdisjoint(self.interfaces_without_ipv6)
@@ -218,6 +224,10 @@ class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
     network_settings: NetworkSettings = NetworkSettings()
     image: str = ""
     mounts: list[Mount] | None = None
+
+    @property
+    def networks(self) -> Mapping[str, EndpointSettings]:
+        return self.network_settings.networks or {}
 
     @property
     def ready(self) -> bool:
@@ -332,6 +342,10 @@ class DockerClient:
         """A container by id, id prefix or name. EngineRefused with 404: there is none."""
         return await self.get(f"/containers/{quote(container, safe='')}/json", Inspected)
 
+    async def find(self, container: str) -> Inspected | None:
+        """Like ``inspect``; None if there is no such container."""
+        return await unless_missing(self.inspect(container))
+
     async def remaps_users(self) -> bool:
         """Whether containers have user namespaces (`--userns-remap`, or an engine without root)."""
         options = (await self.get("/info", Info)).security_options or []
@@ -435,8 +449,20 @@ class DockerClient:
             yield
         except TimeoutError as error:
             raise EngineUnreachable(self.socket, "no answer in time", Kind.SILENT) from error
+        except aiohttp.ClientConnectorError as error:
+            raise EngineUnreachable(self.socket, error.os_error.strerror or str(error.os_error)) from error
         except (aiohttp.ClientError, LineTooLong, OSError) as error:
-            raise EngineUnreachable(self.socket, _reason(error)) from error
+            raise EngineUnreachable(self.socket, str(error) or type(error).__name__) from error
+
+
+async def unless_missing(request: Awaitable[T]) -> T | None:
+    """The response; None if the engine has no such object."""
+    try:
+        return await request
+    except EngineRefused as error:
+        if error.status == 404:
+            return None
+        raise
 
 
 def _file_identity(path: str) -> tuple[int, int] | None:
@@ -462,9 +488,3 @@ def _message(data: bytes) -> str:
     except (msgspec.MsgspecError, ValueError):
         return data.decode(errors="replace").strip() or "Docker refused without a reason"
     return str(response.get("message", response)) if isinstance(response, dict) else str(response)
-
-
-def _reason(error: Exception) -> str:
-    if isinstance(error, aiohttp.ClientConnectorError):
-        return error.os_error.strerror or str(error.os_error)
-    return str(error) or type(error).__name__

@@ -39,7 +39,6 @@ PROBE_INTERVAL, QUICK_PROBE_INTERVAL = 1.0, 0.25
 """Seconds between checks whether a container listens: after its stop timeout, and after an unknown signal."""
 MAX_IMAGES = 64
 """Images whose labels are cached."""
-_EVENT_DETAILS = ("name", "image")
 _SHORT_ID = 12
 
 
@@ -100,7 +99,7 @@ class DockerInventory:
         elif event.action in ("start", "die", "destroy"):
             self._signals.pop(container_id, None)
         if event.action in ("create", "start") and self._inventory.get(container_id) is None:
-            name, image = (attributes.get(key, "") for key in _EVENT_DETAILS)
+            name, image = attributes.get("name", ""), attributes.get("image", "")
             labels = Labels.unread(attributes)
             self._inventory.put(
                 ContainerInfo(id=container_id, runtime=Runtime.DOCKER, name=name, image=image, labels=labels)
@@ -128,11 +127,7 @@ class DockerInventory:
     async def _check(self, container_id: str) -> float | None:
         """Returns the seconds until a container that got a stop signal is checked again."""
         async with self._limit:
-            try:
-                found = await self._engine.inspect(container_id)
-            except EngineRefused as error:
-                if error.status != 404:
-                    raise
+            if (found := await self._engine.find(container_id)) is None:
                 self._signals.pop(container_id, None)
                 self._hiding_signals.discard(container_id)
                 self._inventory.remove(container_id)
@@ -188,7 +183,7 @@ class DockerInventory:
 def describe(found: Inspected, labels: Labels) -> ContainerInfo:
     """The inventory's value for a container that is not stopping."""
     config = found.config
-    name, networks = found.name.lstrip("/"), found.network_settings.networks or {}
+    name, networks = found.name.lstrip("/"), found.networks
     aliases = {
         alias for settings in networks.values() for alias in settings.aliases or () if not is_short_id(alias)
     }
@@ -207,7 +202,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         domainname=config.domainname,
         disables_ipv6=found.host_config.disables_ipv6,
         has_chosen_dns=bool(found.host_config.dns),
-        network_of=_network_of(found.host_config.network_mode),
+        network_of=found.host_config.network_of,
         volumes=tuple(sorted(mount.name or mount.source for mount in mounts if mount.writable)),
         has_service_name=any(labels.service in interface.aliases for interface in interfaces),
         links=_links(networks),
@@ -237,22 +232,15 @@ def is_short_id(name: str) -> bool:
 
 
 def _from_summary(summary: Summary) -> ContainerInfo:
-    merged: Mapping[str, str] = summary.labels or {}
     return ContainerInfo(
         id=summary.id,
         runtime=Runtime.DOCKER,
         name=summary.name,
         image=summary.image,
-        labels=Labels.unread(merged),
+        labels=Labels.unread(summary.labels or {}),
         interfaces=_interfaces(summary.networks, summary.host_config.network_mode),
-        network_of=_network_of(summary.host_config.network_mode),
+        network_of=summary.host_config.network_of,
     )
-
-
-def _network_of(network_mode: str) -> str:
-    """Docker replaces a name after ``container:`` by the id when it creates the container."""
-    mode, _, owner = network_mode.partition(":")
-    return owner if mode == "container" else ""
 
 
 def _run_state(state: State) -> RunState:

@@ -1,16 +1,13 @@
-"""Finds a Docker container by name or id."""
+"""Finds a Docker container by name or id, with its network namespace and default DNS name."""
 
-import logging
 from collections.abc import Callable, Iterable
 
 from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
+from tulle.names.hostname import complete, is_under, of_container
 from tulle.networks.container_reference import ContainerRef
 from tulle.networks.endpoints import Container
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Inspected
-from tulle.runtimes.docker.dns_names import own_name
-
-log = logging.getLogger(__name__)
+from tulle.runtimes.docker.client import DockerClient, EngineUnreachable, Inspected
 
 
 class Finder:
@@ -21,19 +18,10 @@ class Finder:
         self._engine = engine
         self._domain = domain
 
-    async def inspect(self, text: str) -> Inspected | None:
-        """A container by id, id prefix or name; None when there is none. Raises UserError."""
-        try:
-            return await self._engine.inspect(text)
-        except EngineRefused as error:
-            if error.status == 404:
-                return None
-            raise
-
     async def has(self, text: str) -> bool:
         """Whether Docker responds, and has such a container."""
         try:
-            return await self.inspect(text) is not None
+            return await self._engine.find(text) is not None
         except EngineUnreachable:
             return False
 
@@ -41,7 +29,7 @@ class Finder:
         """The full id, from the engine or from ``known``. Raises UserError."""
         unreachable = None
         try:
-            found = await self.inspect(text)
+            found = await self._engine.find(text)
             if found is not None:
                 return found.id
         except EngineUnreachable as error:
@@ -54,7 +42,7 @@ class Finder:
     async def runs(self, container_id: str) -> bool:
         """Whether a container runs; True while the engine is unreachable."""
         try:
-            found = await self.inspect(container_id)
+            found = await self._engine.find(container_id)
         except UserError:
             return True
         return found is not None and found.state.pid != 0
@@ -64,24 +52,24 @@ class Finder:
         is no such container. Raises UserError if it does not run, or uses the host's network.
         """
         try:
-            found = await self.inspect(text)
+            found = await self._engine.find(text)
             if found is None:
                 return None
-            mode, _, other = found.host_config.network_mode.partition(":")
-            return await self.network_of(other) if mode == "container" else self.reference(found, text).id
+            owner = found.host_config.network_of
+            return await self.network_of(owner) if owner else self.reference(found, text).id
         except EngineUnreachable:
             return None
 
     async def default_name(self, container_id: str) -> str:
         """The default name of a container. Raises UserError."""
-        found = await self.inspect(container_id)
+        found = await self._engine.find(container_id)
         if found is None:
             raise no_such(container_id[:12])
         return self.name_of(found)
 
     async def running(self, text: str) -> ContainerRef:
         """A running container with its own network namespace. Raises UserError for all others."""
-        found = await self.inspect(text)
+        found = await self._engine.find(text)
         if found is None:
             raise no_such(text)
         return self.reference(found, text)
@@ -91,10 +79,9 @@ class Finder:
         shown = text or found.id[:12]
         if not found.state.pid:
             raise UserError(f"{shown} does not run; start it first, as it has no network before that", 409)
-        mode, _, other = found.host_config.network_mode.partition(":")
-        if mode == "host":
+        if found.host_config.network_mode == "host":
             raise UserError(f"{shown} uses this host's own network (--net=host); use expose to join the host")
-        if mode == "container":
+        if other := found.host_config.network_of:
             raise UserError(f"{shown} uses the network of another container; attach that one: {other[:12]}")
         return ContainerRef(found.id, f"/proc/{found.state.pid}/ns/net", self.name_of(found))
 
@@ -119,10 +106,25 @@ class Finder:
             if not netns_lookup.means_gone(error):
                 raise
             return None
-        again = await self.inspect(found.id)
+        again = await self._engine.find(found.id)
         return there if again is not None and again.state.same_run(found.state) else None
 
 
 def no_such(text: str) -> UserError:
     """The error for a container that Docker does not know."""
     return UserError(f"Docker has no container {text!r}; `docker ps -a` lists all", 404)
+
+
+def own_name(container: Inspected, domain: str) -> str:
+    """The container's default name in our ``domain``.
+
+    That is its host name (``--hostname``, ``--domainname``), if that can be in our domain, or its container
+    name, as on Docker's own networks. Raises UserError if the result is not a valid host name.
+    """
+    config = container.config
+    chosen = config.hostname if config.hostname != container.id[:12] else ""
+    full = f"{config.hostname}.{config.domainname}" if config.domainname and config.hostname else chosen
+    if is_under(full, domain):
+        return complete(full, domain)
+    host = full.strip(".")
+    return of_container(container.name.removeprefix("/") if "." in host or not host else host, domain)

@@ -13,7 +13,6 @@ import os
 import platform
 import re
 import socket
-import struct
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tulle.api.sockets import accept_connections
+from tulle.api.unix_http import peer_pid
 from tulle.errors import StorageError, UserError
 from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.tasks import Tasks
@@ -33,7 +33,6 @@ Attach = Callable[[str], Coroutine[Any, Any, None]]
 HELPER, GATE = "wait", "gate"
 
 _IDENT = re.compile(rb"[0-9a-f]{64}")
-_CREDENTIALS = struct.Struct("=iII")
 _BACKLOG = 512
 _CHECK_INTERVAL = 4.0
 _MAX_CONNECTIONS = 16
@@ -143,7 +142,7 @@ class StartGate:
 
     async def _serve_helper(self, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        pid = _peer(connection)
+        pid = peer_pid(connection)
         container_id, command = _container_of(pid), _command_of(pid)
         if container_id is None:
             log.warning("process %d uses the wait helper outside of a container; it is not attached", pid)
@@ -156,9 +155,7 @@ class StartGate:
         try:
             await self._attach_and_start(connection, container_id, command)
         finally:
-            self._present[container_id] -= 1
-            if not self._present[container_id]:
-                del self._present[container_id]
+            self._present -= Counter([container_id])  # which drops a count of zero
 
     async def _attach_and_start(self, connection: socket.socket, container_id: str, command: str) -> None:
         loop = asyncio.get_running_loop()
@@ -267,12 +264,6 @@ async def _closed(connection: socket.socket) -> None:
     """Return when the other end of a connection is closed, or sends anything."""
     with contextlib.suppress(ConnectionError):
         await asyncio.get_running_loop().sock_recv(connection, 1)
-
-
-def _peer(connection: socket.socket) -> int:
-    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    pid: int = _CREDENTIALS.unpack(credentials)[0]
-    return pid
 
 
 def _container_of(pid: int) -> str | None:

@@ -23,6 +23,7 @@ from tulle.networks.network import SHARED
 from tulle.runtimes.docker.client import (
     Actor,
     Config,
+    DockerClient,
     EndpointSettings,
     EngineRefused,
     EngineUnreachable,
@@ -40,7 +41,7 @@ RUNS, STOPPED = State(running=True, pid=77), State()
 ADDRESS = IPv4Interface("10.40.0.1/16")
 
 
-class FakeEngine:
+class FakeEngine(DockerClient):
     """Knows one container, in ``state``; None: none, and an exception is raised by every request."""
 
     def __init__(self) -> None:

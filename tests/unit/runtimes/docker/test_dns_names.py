@@ -4,7 +4,7 @@ import pytest
 
 from tulle.errors import UserError
 from tulle.runtimes.docker.client import Config, Inspected, State
-from tulle.runtimes.docker.dns_names import own_name
+from tulle.runtimes.docker.lookup import own_name
 
 ID = "0123456789ab" + "c" * 52
 DOMAIN = "tulle.internal."

@@ -15,7 +15,7 @@ async def test_each_image_is_read_once() -> None:
     engine.get.side_effect = lambda path, _kind: images[path]
     writer = DockerInventory(engine, inventory, AsyncMock())
     for name, image in zip("abcd", ["plain", "labelled"] * 2, strict=True):
-        engine.inspect.return_value = Inspected(name, f"/{name}", State(), config, image=image)
+        engine.find.return_value = Inspected(name, f"/{name}", State(), config, image=image)
         await writer._check(name)
     assert [container.name for container in inventory if container.labels.own] == ["a", "c"]
     assert engine.get.await_count == 2

@@ -11,23 +11,11 @@ from aiohttp import web
 
 from tulle.api.http_listener import HttpListener
 from tulle.errors import StorageError, UserError
-from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.network_driver import Driver
 from tulle.runtimes.docker.plugin.networks.swarm_networks import SwarmNetworks
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
-from tulle.runtimes.docker.plugin.protocol.plugin_messages import (
-    AddressRelease,
-    AddressRequest,
-    EndpointReference,
-    EndpointRequest,
-    Ignored,
-    NetworkAllocation,
-    NetworkCreation,
-    NetworkRemoval,
-    PoolRequest,
-    Response,
-)
-from tulle.runtimes.docker.plugin.socket.responder import ACCEPTED, NOT_READY
+from tulle.runtimes.docker.plugin.protocol.plugin_messages import EndpointReference, Ignored, Response
+from tulle.runtimes.docker.plugin.socket.responder import ACCEPTED, FIXED, NOT_READY
 
 log = logging.getLogger(__name__)
 
@@ -36,17 +24,13 @@ Call = tuple[type[msgspec.Struct], Handler]
 
 CONTENT_TYPE = "application/vnd.docker.plugins.v1.1+json"
 MAX_BODY_SIZE = 1 << 20
-IMPLEMENTS = {"Implements": ["NetworkDriver", "IpamDriver"]}
 
 
 class DriverServer:
     """The drivers of one plugin."""
 
     def __init__(self, driver: Driver) -> None:
-        self._calls = dict(calls(driver, driver.ipam))
-        if isinstance(driver.network_sync, SwarmNetworks):
-            self._calls["NetworkDriver.AllocateNetwork"] = (NetworkAllocation, driver.network_sync.allocate)
-            self._calls["NetworkDriver.FreeNetwork"] = (NetworkRemoval, driver.network_sync.free)
+        self._calls = calls(driver)
         self._http: HttpListener | None = None
 
     async def listen(self, listener: socket.socket) -> None:
@@ -63,50 +47,41 @@ class DriverServer:
             await self._http.stop()
 
 
-def calls(driver: Driver, ipam: Ipam) -> Mapping[str, Call]:
-    """All calls of Docker with their handlers."""
-    network: dict[str, Call] = {
-        "GetCapabilities": (Ignored, lambda _: driver.capabilities()),
-        "CreateNetwork": (NetworkCreation, driver.create_network),
-        "DeleteNetwork": (NetworkRemoval, driver.delete_network),
-        "CreateEndpoint": (EndpointRequest, driver.create_endpoint),
-        "DeleteEndpoint": (EndpointReference, driver.delete_endpoint),
-        "EndpointOperInfo": (EndpointReference, driver.endpoint_info),
-        "Join": (EndpointReference, driver.join),
-        "ProgramExternalConnectivity": (EndpointReference, driver.use_as_gateway),
-        "Leave": (EndpointReference, driver.leave),
-        **dict.fromkeys(_IGNORED, (Ignored, driver.ignore)),
+def calls(driver: Driver) -> Mapping[str, Call]:
+    """All calls of Docker with their handlers. Those that need no state get the responder's responses."""
+    table = {name: _constant(FIXED.get(name, {})) for name in (*FIXED, *ACCEPTED)}
+    table |= {
+        "NetworkDriver.GetCapabilities": (Ignored, driver.capabilities),
+        "NetworkDriver.AllocateNetwork": _constant({}),
+        "NetworkDriver.CreateNetwork": (plugin_messages.NetworkCreation, driver.create_network),
+        "NetworkDriver.DeleteNetwork": (plugin_messages.NetworkRemoval, driver.delete_network),
+        "NetworkDriver.CreateEndpoint": (plugin_messages.EndpointRequest, driver.create_endpoint),
+        "NetworkDriver.DeleteEndpoint": (EndpointReference, driver.delete_endpoint),
+        "NetworkDriver.EndpointOperInfo": (EndpointReference, driver.endpoint_info),
+        "NetworkDriver.Join": (EndpointReference, driver.join),
+        "NetworkDriver.ProgramExternalConnectivity": (EndpointReference, driver.use_as_gateway),
+        "NetworkDriver.Leave": (EndpointReference, driver.leave),
+        "IpamDriver.RequestPool": (plugin_messages.PoolRequest, driver.ipam.request_pool),
+        "IpamDriver.ReleasePool": (plugin_messages.PoolRelease, driver.ipam.ipv6.release_pool),
+        "IpamDriver.RequestAddress": (plugin_messages.AddressRequest, driver.ipam.request_address),
+        "IpamDriver.ReleaseAddress": (plugin_messages.AddressRelease, driver.ipam.release_address),
     }
-    addresses: dict[str, Call] = {
-        "GetCapabilities": (Ignored, lambda _: ipam.capabilities()),
-        "GetDefaultAddressSpaces": (Ignored, lambda _: ipam.default_spaces()),
-        "RequestPool": (PoolRequest, ipam.request_pool),
-        "ReleasePool": (plugin_messages.PoolRelease, ipam.ipv6.release_pool),
-        "RequestAddress": (AddressRequest, ipam.request_address),
-        "ReleaseAddress": (AddressRelease, ipam.release_address),
-    }
-    return {
-        **{f"NetworkDriver.{name}": call for name, call in network.items()},
-        **{f"IpamDriver.{name}": call for name, call in addresses.items()},
-    }
+    if isinstance(swarm := driver.network_sync, SwarmNetworks):
+        table["NetworkDriver.AllocateNetwork"] = (plugin_messages.NetworkAllocation, swarm.allocate)
+        table["NetworkDriver.FreeNetwork"] = (plugin_messages.NetworkRemoval, swarm.free)
+    return table
 
 
-_IGNORED = (
-    "DiscoverNew",
-    "DiscoverDelete",
-    "RevokeExternalConnectivity",
-    "AllocateNetwork",
-    "FreeNetwork",
-)
-"""Notifications about other nodes of a swarm, published ports, and networks that are not on this host yet."""
+def _constant(response: Response) -> Call:
+    async def respond(_request: Ignored) -> Response:
+        return response
+
+    return Ignored, respond
 
 
 def make_app(table: Mapping[str, Call]) -> web.Application:
     """The HTTP application for Docker's requests."""
     app = web.Application(client_max_size=MAX_BODY_SIZE)
-
-    async def activate(_request: web.Request) -> web.Response:
-        return _json_response(IMPLEMENTS)
 
     async def serve(request: web.Request) -> web.Response:
         name = request.match_info["call"]
@@ -129,7 +104,6 @@ def make_app(table: Mapping[str, Call]) -> web.Application:
             log.exception("internal error in Docker's %s", name)
             return _json_response({"Err": "internal error of tulle; its log says more"}, 500)
 
-    app.router.add_post("/Plugin.Activate", activate)
     app.router.add_post("/{call}", serve)
     return app
 

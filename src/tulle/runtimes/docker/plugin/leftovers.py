@@ -53,7 +53,7 @@ class Leftovers:
             if ident in (before or ()) and address not in self._needed(self._driver.endpoints()):
                 await self._ipam.free(address)
             else:
-                await self._ipam.remove_names(address)
+                await self._ipam.remove_names(ident)
         return RECHECK_DELAY if before is None else INTERVAL
 
     def _needed(self, endpoints: list[Endpoint]) -> set[IPv4Address]:

@@ -8,12 +8,12 @@ import contextlib
 import ctypes
 import os
 import socket
-import struct
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 from tulle.api.sockets import listen_unix
+from tulle.api.unix_http import peer_pid
 
 SOCKET = "/run/docker/plugins/tulle.sock"
 """The path inside the plugin; config.json declares it to Docker."""
@@ -73,11 +73,10 @@ def link_namespaces() -> None:
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as engine, contextlib.suppress(OSError):
         engine.connect(ENGINE)
-        pid = struct.unpack("3i", engine.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
         place = Path(NAMESPACES)
         place.parent.mkdir(parents=True, exist_ok=True)
         place.unlink(missing_ok=True)
-        place.symlink_to(f"/proc/{pid}/root{NAMESPACES}")
+        place.symlink_to(f"/proc/{peer_pid(engine)}/root{NAMESPACES}")
 
 
 if __name__ == "__main__":

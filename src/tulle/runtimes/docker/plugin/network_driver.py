@@ -128,7 +128,8 @@ class Driver:
             else:
                 network = self.networks.find(endpoint.engine_network)
                 mtu = container_mtu(self._wire.mtu, network.mtu if network is not None else None)
-                await self.containers.veths.send_inside(endpoint, partial(_set_mtu, mtu))
+                set_mtu = partial(netlink.set_link, attributes=[("IFLA_MTU", mtu)])
+                await self.containers.veths.send_inside(endpoint, set_mtu)
                 self._background.spawn(self.containers.veths.complete(endpoint.veth))
         await self.route()
 
@@ -172,7 +173,7 @@ class Driver:
         taken = await self.containers.veths.in_containers() if self.endpoints() else ()
         return [endpoint for endpoint in self.endpoints() if endpoint.veth in taken]
 
-    async def capabilities(self) -> Response:
+    async def capabilities(self, _request: Ignored) -> Response:
         """The scope of networks: this host, or a swarm."""
         return {"Scope": self._scope, "ConnectivityScope": "global"}
 
@@ -258,7 +259,7 @@ class Driver:
             raise
         self.networks.joined.add(record.ident)
         if name:
-            self._naming.choose(veth, name)
+            self._naming.chosen[veth] = name
         made = self.containers.endpoints.at(veth)
         if made is not None and not record.routed:
             await self._block_egress(made, record)
@@ -330,7 +331,7 @@ class Driver:
 
     async def _assign(self, endpoint: Endpoint, container: Container) -> None:
         """Record an endpoint's container, and wait until the host is ready for its first packet."""
-        name = self._naming.chosen(endpoint.veth)
+        name = self._naming.chosen.get(endpoint.veth)
         if name and await docker_routes.has_link(container.reference, name):
             raise UserError(
                 f"the container has an interface {name} already; choose another interface_name", 409
@@ -456,17 +457,11 @@ class Driver:
             await self._naming.finish(endpoint)
         return {"Value": {"bridge port": endpoint.veth} if endpoint is not None else {}}
 
-    async def ignore(self, _request: Ignored) -> Response:
-        """Ignore a notification."""
-        return {}
-
     async def _claim(self, address: IPv4Address, record: NetworkRecord, network: Network) -> None:
         """Allocate an address that Docker chose, if it is in our range. Raises UserError if it is in use."""
         try:
-            if network.isolated:
-                await self.ipam.claim_isolated(network, address)
-            elif self.ipam.covers(record.subnet):
-                await self.ipam.claim(address, record.subnet)
+            if self.ipam.covers(record.subnet, network):
+                await self.ipam.claim(address, record.subnet, network)
         except UserError as error:
             if error.status == HTTPStatus.INSUFFICIENT_STORAGE:
                 raise  # no conflict, so another address would not help
@@ -516,10 +511,6 @@ def _check_apart(endpoint: Endpoint, others: Sequence[Endpoint]) -> None:
                 " the network tulle, leave room beside it: `tulle set --ipalloc-default-subnet`",
                 409,
             )
-
-
-def _set_mtu(mtu: int, index: int) -> netlink.Request:
-    return netlink.set_link(index, [("IFLA_MTU", mtu)])
 
 
 def _route(destination: str) -> Response:

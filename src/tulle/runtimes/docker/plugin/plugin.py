@@ -16,19 +16,17 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Network
-from pathlib import Path
-
-import msgspec
 
 from tulle.api.sockets import CHECK_INTERVAL
+from tulle.config.options import LaunchOptions
 from tulle.core.containers import Containers
 from tulle.core.containers.inventory import Runtime
 from tulle.core.networks.local_needs import LocalNeeds
+from tulle.core.node.runner import NodeRunner
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
-from tulle.events import Save
 from tulle.host.state.store import Record
-from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
+from tulle.networks.endpoints import DOCKER_NETWORK, Change
 from tulle.problems import Problem
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.client import DockerClient, EngineStopped, Event, Info, Summary
@@ -42,19 +40,17 @@ from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, list_networks
+from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks, networks_of
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.networks.network_problems import ignored_options
 from tulle.runtimes.docker.plugin.networks.network_reconciler import NetworkReconciler
-from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords, RecordStore, Scope
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.removal import remove_all_networks, remove_network
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
-from tulle.runtimes.docker.plugin.socket.socket_lease import Lease, borrow
+from tulle.runtimes.docker.plugin.socket.socket_lease import Lease, borrow, socket_paths
 from tulle.runtimes.docker.rechecks import Rechecks
 
 log = logging.getLogger(__name__)
-
-SOCKETS = Path("/run/docker/plugins")
 
 NETWORK_TIMEOUT = 1.0
 """Seconds for which the start of the daemon waits for its network in Docker. At boot, Docker may wait for the
@@ -64,40 +60,28 @@ LIST_PAUSE = 0.005
 """Seconds for each container between two lists, which limits the load on an engine with many containers."""
 
 
-class PluginOptions(msgspec.Struct, frozen=True):
-    """``name`` is the name of the driver and of its default network; ``whole`` is the cluster's range.
-
-    ``lease`` is the path of the responder's socket.
-    """
-
-    wire: InterfaceOptions
-    whole: IPv4Network | None
-    lease: Path
-    name: str = "tulle"
-    sockets: Path = SOCKETS
-
-
 class Plugin:
     """A service of the daemon that listens to Docker's events."""
 
     def __init__(
         self,
         engine: DockerClient,
-        store: RecordStore,
+        store: NodeRunner,
         records: Sequence[Record],
-        options: PluginOptions,
+        options: LaunchOptions,
+        wire: InterfaceOptions,
         routed: RoutedNetworks,
         containers: Containers,
         is_leaving: Callable[[], bool],
         refresh: Callable[[str], None],
-        keep: Callable[[Save], None],
         is_connected: Callable[[], bool],
     ) -> None:
         """``is_leaving``: whether a reset removes everything from this host. ``refresh``: see
-        ``EndpointNames``. ``keep`` saves a record soon. ``is_connected``: see ``Requester``."""
+        ``EndpointNames``. ``is_connected``: see ``Requester``."""
         self._engine = engine
         self._is_leaving = is_leaving
         self._options = options
+        name, keep = options.plugin_name, store.node.keep
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
@@ -106,27 +90,26 @@ class Plugin:
         containers.veths.listeners.append(former.endpoint_changed)
         requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
-        self._ipam = Ipam(containers, options.whole, on_idle, former, requester)
+        self._ipam = Ipam(containers, options.ipalloc_range, on_idle, former, requester)
         self._isolated = None
         if containers.addresses.default_subnet is not None:
             needs = LocalNeeds(isolated, Runtime.DOCKER, records, keep)
             self._isolated = IsolatedNetworkSync(
-                engine, isolated, self._networks, self._ipam, options.name, needs, is_leaving
+                engine, isolated, self._networks, self._ipam, name, needs, is_leaving
             )
             isolated.listeners.append(self._networks_changed)
-        wire = options.wire
         self._reconciler = NetworkReconciler(
             engine,
             self._networks,
-            options.name,
-            lambda listed: listed.as_network(options.name, wire.mtu, wire.multicast, wire.ipv6),
+            name,
+            lambda listed: listed.as_network(name, wire.mtu, wire.multicast, wire.ipv6),
             self._isolated,
         )
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
         self._driver = Driver(
             self._networks,
             self._ipam,
-            options.wire,
+            wire,
             containers,
             routed=routed,
             network_sync=self._isolated,
@@ -134,8 +117,8 @@ class Plugin:
             names=self._names,
         )
         self._server = DriverServer(self._driver)
-        self.release_if_unused = self._ipam.release_if_unused
-        self._repair = ContainerRepair(engine, options.name, containers.endpoints, store, records)
+        containers.addresses.release_handlers.append(self._ipam.release_if_unused)
+        self.repair = ContainerRepair(engine, name, containers.endpoints, store, records)
         self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._lease: Lease | None = None
         self.problem = ""
@@ -143,11 +126,6 @@ class Plugin:
         self._has_networks = asyncio.Event()
         self._changes, self._changes_seen = 0, 0
         """Equal if ``_reconcile`` only retries networks, which does not concern the containers."""
-
-    @property
-    def path(self) -> Path:
-        """The socket, which Docker finds by the driver's name."""
-        return self._options.sockets / f"{self._options.name}.sock"
 
     async def start(self) -> None:
         """Open the socket immediately if Docker runs or has tulle networks; otherwise when Docker
@@ -173,18 +151,18 @@ class Plugin:
     async def stop(self) -> None:
         """Close the socket, and remove our default network if no container uses it."""
         await self._rechecks.stop()
-        await self._repair.stop()
+        await self.repair.stop()
         wanted = bool(self.problem) or await self._is_wanted()
         await self._server.close()
         await self._driver.stop()
         if self._lease is not None:
             self._lease.give_back(end=not wanted)
         if not wanted:
-            fail_fast_file.remove(self._options.name)
+            fail_fast_file.remove(self._options.plugin_name)
 
     def on_event(self, event: Event) -> None:
         """See Listener. Our default network is created again if it was deleted."""
-        self._repair.on_event(event)
+        self.repair.on_event(event)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._request_reconcile()
         elif event.action == "disconnect":
@@ -233,12 +211,12 @@ class Plugin:
         if self._lease is not None:
             return
         try:
-            self._lease = await borrow(self.path, self._options.lease)
+            self._lease = await borrow(*socket_paths(self._options))
         except UserError as error:
             self.problem = str(error)
             raise
         self.problem = ""
-        fail_fast_file.write(self._options.name)
+        fail_fast_file.write(self._options.plugin_name)
         await self._server.listen(self._lease.listener)
         self._rechecks.request(self._keep_lease, self._lease)
 
@@ -278,7 +256,7 @@ class Plugin:
         if changes != self._changes_seen:
             self._changes_seen = changes
             self._rechecks.request(self._read_containers)
-            self._rechecks.request(self._repair.survey)
+            self._rechecks.request(self.repair.survey)
         return pause
 
     async def _read_containers(self) -> None:
@@ -324,21 +302,19 @@ class Plugin:
     def problems(self) -> list[Problem]:
         """What keeps Docker containers from joining networks."""
         problems = self._isolated.problems() if self._isolated is not None else []
-        problems += self._reconciler.status.problems() + self._repair.problems()
+        problems += self._reconciler.status.problems() + self.repair.problems()
         return problems + ignored_options(self._reconciler.listed)
 
     def unapplied(self) -> list[Unapplied]:
         """The options of networks and containers that have no effect."""
-        of_networks: list[Unapplied] = []
+        found: list[Unapplied] = []
         for network in self._reconciler.listed:
             if (record := self._networks.find(network.id)) is not None:
-                of_networks += unapplied_options.of_network(
-                    network, is_isolated=record.scope is not Scope.SHARED
-                )
+                found += unapplied_options.of_network(network, is_isolated=record.scope is not Scope.SHARED)
         inventory = self._containers.inventory
         dynamic = filter(self._ipam.is_dynamic, self._driver.endpoints())
-        of_networks += unapplied_options.of_ip_ranges(dynamic, inventory)
-        return [*sorted(of_networks), *unapplied_options.of_containers(inventory)]
+        found += unapplied_options.of_ip_ranges(dynamic, inventory)
+        return [*sorted(found), *unapplied_options.of_containers(inventory)]
 
     async def how_to_join(self, container: str, network: str) -> str:
         """The next command that connects a container to a network; "" for the shared network. Raises
@@ -347,25 +323,16 @@ class Plugin:
         Docker connects no container to two networks with overlapping subnets.
         """
         renamed = self._isolated.renamed() if self._isolated is not None else {}
-        wanted = renamed.get(network, network) or self._options.name
+        wanted = renamed.get(network, network) or self._options.plugin_name
         networks = {network.name: network for network in await list_networks(self._engine)}
-        joined = (await self._engine.inspect(container)).network_settings.networks or {}
+        joined = (await self._engine.inspect(container)).networks
         for name in joined.keys() & networks.keys() - {wanted}:
             if wanted in networks and networks[name].overlaps(networks[wanted]):
                 return f"docker network disconnect {name} {container}"
         return f"docker network connect {wanted} {container}"
 
-    async def readdress(self, endpoint: Endpoint) -> str:
-        """Let Docker give a running container another address. Returns the address. Raises UserError."""
-        return await self._repair.readdress(endpoint.veth)
-
-    async def _list(self) -> list[ListedNetwork]:
-        return [
-            network for network in await list_networks(self._engine) if network.driver == self._options.name
-        ]
-
     def _container_subnets(self) -> list[IPv4Network]:
-        whole = self._options.whole
+        whole = self._options.ipalloc_range
         return (
             [] if whole is None else [whole, *(network.range for network in self._containers.networks.all())]
         )
@@ -375,18 +342,15 @@ class Plugin:
 
         For these, the responder must stay, or Docker would wait for the driver again and again.
         """
+        driver = self._options.plugin_name
         try:
             if self._is_leaving():
-                return not await remove_all_networks(self._engine, self._options.name)
-            used = {
-                place.network_id
-                for container in await self._engine.containers()
-                for place in container.networks.values()
-            }
-            for listed_network in await self._list():
-                if listed_network.name == self._options.name and listed_network.id not in used:
-                    await remove_network(self._engine, listed_network)
-            return bool(await self._list())
+                return not await remove_all_networks(self._engine, driver)
+            used = networks_of(await self._engine.containers())
+            for network in await list_networks(self._engine, driver):
+                if network.name == driver and network.id not in used:
+                    await remove_network(self._engine, network)
+            return bool(await list_networks(self._engine, driver))
         except EngineStopped:  # as in each shutdown
             return True
         except UserError as error:

@@ -6,9 +6,9 @@ container is attached. With ``--rewrite-inspect``, ``inspect`` shows the tulle a
 
 import asyncio
 import json
-import logging
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -36,8 +36,6 @@ from tulle.runtimes.docker.proxy.inspect_response import rewritten_inspection
 from tulle.runtimes.docker.proxy.json_fields import words
 from tulle.runtimes.docker.proxy.stream import Stream, copy
 from tulle.runtimes.docker.start_gate import Outcome, StartGate, Waiting
-
-log = logging.getLogger(__name__)
 
 _CHECK_AFTER = 0.5
 """Seconds after which a container is checked whose wait helper has not connected."""
@@ -103,18 +101,18 @@ class Handler:
             case ("start" | "restart", name):
                 await self._start(name, request, client, engine)
             case ("exec", name):
-                await self._wait_attached(name)
-                await _forward_unchanged(request, client, engine)
+                if self.gate.waiting() and (found := await self._find(name)):
+                    await self.gate.wait_attached(found.id)
+                await _relay(request.head() + request.begun, client, engine)
             case ("json", _) if self.joining.options.rewrite_inspect:
                 await self._inspect(request, client, engine)
             case _:
-                await _forward_unchanged(request, client, engine)
+                await _relay(request.head() + request.begun, client, engine)
 
     async def _create(self, request: Request, client: Stream, engine: Stream) -> None:
         body = await request.read_body(client)
         name = request.parameter("name").lstrip("/")
-        await engine.send(request.with_body(await self._container(body, name)))
-        await _relay(client, engine)
+        await _relay(request.with_body(await self._container(body, name)), client, engine)
 
     async def _container(self, body: bytes, name: str) -> bytes:
         """The changed body of a create request. An invalid one stays as it is: the engine explains the
@@ -141,35 +139,32 @@ class Handler:
             config = {}
         if (words(config, "Entrypoint") or [""])[0] == HELPER:
             body = _encoded(rewritten_commit(_object(body), config), body)
-        await engine.send(request.with_body(body))
-        await _relay(client, engine)
+        await _relay(request.with_body(body), client, engine)
 
     async def _start(self, name: str, request: Request, client: Stream, engine: Stream) -> None:
         body = await request.read_body(client)
-        container_id = await self._with_helper(name)
-        if container_id is None:
-            await engine.send(request.with_body(body))
-            await _relay(client, engine)
+        found = await self._find(name)
+        if found is None or (found.config.entrypoint or [""])[0] != HELPER:
+            await _relay(request.with_body(body), client, engine)
             return
         host_config = _object(body)
         if host_config:
             body = _encoded(rewritten_host_config(host_config, self.joining), body)
-        with self.gate.expect(container_id) as waiting:
+        with self.gate.expect(found.id) as waiting:
             await engine.send(request.with_body(body))
             response = await read_response(engine, request.method)
             if response.status == 204:
-                outcome = await self._start_result(container_id, waiting)
+                outcome = await self._start_result(found.id, waiting)
                 if outcome.status:
                     response = refusal(outcome.status, outcome.problem)
         await _send_last(response, client)
 
-    async def _with_helper(self, name: str) -> str | None:
-        """The id of a container that starts with the wait helper; None for others."""
+    async def _find(self, name: str) -> Inspected | None:
+        """None after any refusal, which the engine explains in its response to the client's request."""
         try:
-            inspected = await self.engine.inspect(name)
+            return await self.engine.inspect(name)
         except EngineRefused:
             return None
-        return inspected.id if _begins_with_helper(inspected) else None
 
     async def _start_result(self, container_id: str, waiting: Waiting) -> Outcome:
         """Wait until the container's command runs or has failed, or the container has exited."""
@@ -194,18 +189,8 @@ class Handler:
 
     async def _pid(self, container_id: str) -> int:
         """The first process of a container; 0 if it does not run."""
-        try:
-            return (await self.engine.inspect(container_id)).state.pid
-        except EngineRefused:
-            return 0
-
-    async def _wait_attached(self, name: str) -> None:
-        if self.gate.waiting():
-            try:
-                container_id = (await self.engine.inspect(name)).id
-            except EngineRefused:
-                return
-            await self.gate.wait_attached(container_id)
+        found = await self._find(container_id)
+        return found.state.pid if found is not None else 0
 
     async def _inspect(self, request: Request, client: Stream, engine: Stream) -> None:
         await engine.send(request.head() + request.begun)
@@ -226,13 +211,9 @@ def _action(request: Request) -> tuple[str, str] | None:
     return (what, unquote(found["name"] or "")) if request.method == _METHODS.get(what, "POST") else None
 
 
-async def _forward_unchanged(request: Request, client: Stream, engine: Stream) -> None:
-    await engine.send(request.head() + request.begun)
-    await _relay(client, engine)
-
-
-async def _relay(client: Stream, engine: Stream) -> None:
-    """Copy in both directions until the engine has ended its response or the client has disconnected."""
+async def _relay(request: bytes, client: Stream, engine: Stream) -> None:
+    """Send a request, and copy in both directions until the response ends or the client disconnects."""
+    await engine.send(request)
     upwards = asyncio.create_task(copy(client, engine))
     downwards = asyncio.create_task(copy(engine, client))
     try:
@@ -254,12 +235,10 @@ async def _send_last(response: Response, client: Stream) -> None:
     """
     await client.send(response.encode())
     await client.end()
-    try:
+    with suppress(TimeoutError):
         async with asyncio.timeout(_LINGER):
             while await client.receive():
                 pass
-    except TimeoutError:
-        return
 
 
 def _object(body: bytes) -> dict[str, Any] | None:
@@ -276,10 +255,6 @@ def _encoded(changed: dict[str, Any], original: bytes) -> bytes:
         return json.dumps(changed, allow_nan=False).encode()
     except ValueError:  # a number that JSON does not have: the engine refuses it
         return original
-
-
-def _begins_with_helper(inspected: Inspected) -> bool:
-    return (inspected.config.entrypoint or [""])[0] == HELPER
 
 
 def _is_starting(pid: int) -> bool:

@@ -15,14 +15,7 @@ def rewritten_inspection(body: bytes, containers: list[ContainerReport]) -> byte
         container_id = inspected["Id"]
     except (ValueError, RecursionError, KeyError, TypeError):
         return body
-    attached = next(
-        (
-            container
-            for container in containers
-            if container.container == container_id and container.addresses
-        ),
-        None,
-    )
+    attached = next((each for each in containers if each.container == container_id and each.addresses), None)
     if attached is None or not isinstance(settings, dict):
         return body
     address = IPv4Interface(attached.addresses[0])

@@ -19,6 +19,7 @@ from tulle.host.containers.docker_routes import Sandbox
 from tulle.host.containers.veth import Wiring
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.netlink.requests import NEWROUTE
+from tulle.host.state.store import Record
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import Network
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
@@ -100,7 +101,7 @@ class Records:
             if change.value is None:
                 self.kept.pop(change.key, None)
             else:
-                self.kept[change.key] = change
+                self.kept[change.key] = Record(change.kind, change.key, change.value)
 
 
 class Veths(FakeVeths):
@@ -169,7 +170,7 @@ class Docker:
         services = SimpleNamespace(
             addresses=self.daemon,
             names=self.daemon,
-            networks=SimpleNamespace(addresses=self.daemon),
+            networks=SimpleNamespace(addresses=self.daemon, zone=lambda _network: ""),
             veths=self.veths,
         )
         self.ipam = Ipam(cast(Any, services), WHOLE)
@@ -178,7 +179,7 @@ class Docker:
         self.driver = Driver(
             self.networks, self.ipam, wire, Containers(*cast(Any, parts)), scope, cast(Any, self)
         )
-        self.table = calls(self.driver, self.ipam)
+        self.table = calls(self.driver)
 
     def at(self, endpoint: str) -> Endpoint:
         """The endpoint with this id."""

@@ -80,7 +80,7 @@ class Machine:
         driver = Driver(networks, self.ipam, wire, Containers(*cast(Any, parts)))
         self.leftovers = Leftovers(driver, AsyncMock(return_value=False))
         await self.leftovers.take_over()
-        docker.table = calls(driver, self.ipam)
+        docker.table = calls(driver)
 
     async def kill_daemon(self) -> None:
         """Only what is on disk at this moment survives."""

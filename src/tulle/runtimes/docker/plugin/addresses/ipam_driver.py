@@ -9,15 +9,16 @@ it.
 
 import asyncio
 import secrets
-from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from tulle.core.containers import Containers
 from tulle.core.networks.addresses import ON
 from tulle.core.requests import NameRequest
 from tulle.errors import Kind, UserError
+from tulle.host.concurrency.waiting import within
 from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import SHARED, Network
@@ -32,7 +33,7 @@ from tulle.runtimes.docker.plugin.protocol.plugin_messages import (
     PoolRequest,
     Response,
 )
-from tulle.runtimes.docker.plugin.protocol.pools import SPACE, Pool, choose_pool, parse_pool
+from tulle.runtimes.docker.plugin.protocol.pools import Pool, choose_pool, parse_pool
 
 T = TypeVar("T")
 
@@ -82,17 +83,9 @@ class Ipam:
         self._offers = 0
         """Responses with the default subnet since Docker last created a network."""
 
-    def covers(self, subnet: IPv4Network) -> bool:
-        """Whether tulle allocates the addresses of a subnet."""
-        return self._whole is not None and subnet.subnet_of(self._whole)
-
-    async def capabilities(self) -> Response:
-        """Docker does not have to repeat its requests after a restart."""
-        return {"RequiresMACAddress": False, "RequiresRequestReplay": False}
-
-    async def default_spaces(self) -> Response:
-        """The default address spaces, for this host and for a swarm."""
-        return {"LocalDefaultAddressSpace": SPACE, "GlobalDefaultAddressSpace": SPACE}
+    def covers(self, subnet: IPv4Network, network: Network = SHARED) -> bool:
+        """Whether tulle allocates the addresses of a subnet on this network."""
+        return self._whole is not None and (network.isolated or subnet.subnet_of(self._whole))
 
     async def request_pool(self, request: PoolRequest) -> Response:
         """Choose a subnet for a new network. Its network address stands for "no gateway"."""
@@ -139,26 +132,18 @@ class Ipam:
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None, container_name: str) -> IPv4Address:
         network = self._networks.behind_copy(pool.isolated) if pool.isolated else SHARED
-        if (
-            wanted is None
-            and (former := await self._allocate_former(network, pool, container_name)) is not None
-        ):
+        if wanted is not None:
+            address = wanted
+            await self.claim(address, pool.subnet, network)
+        elif former := await self._allocate_former(network, pool, container_name):
             return former
-        address = await self._allocate_new(network, pool, wanted)
+        elif network.isolated:
+            address = (await _in_time(self._networks.addresses.allocate(network, _new_ident()))).ip
+        else:
+            address = (await _in_time(self._addresses.allocate(_new_ident(), pool.part))).ip
         if self._former is not None:
             self._former.allocated(network, address, to_successor=False)
         return address
-
-    async def _allocate_new(self, network: Network, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
-        if pool.isolated:
-            if wanted is None:
-                return (await in_time(self._networks.addresses.allocate(network, _new_ident()))).ip
-            await self.claim_isolated(network, wanted)
-        elif wanted is None:
-            return (await in_time(self._addresses.allocate(_new_ident(), pool.part))).ip
-        else:
-            await self.claim(wanted, pool.subnet)
-        return wanted
 
     async def _allocate_former(self, network: Network, pool: Pool, container_name: str) -> IPv4Address | None:
         """The address of the container that the requester succeeds; None if there is none, or it is taken."""
@@ -171,20 +156,10 @@ class Ipam:
         if predecessor is None:
             return None
         wanted = IPv4Interface((predecessor.address, pool.part.prefixlen))
-        if not await in_time(self._networks.addresses.allocate_again(network, _new_ident(), wanted)):
+        if not await _in_time(self._networks.addresses.allocate_again(network, _new_ident(), wanted)):
             return None
         self._former.allocated(network, wanted.ip, to_successor=guess is None)
         return wanted.ip
-
-    async def claim_isolated(self, network: Network, address: IPv4Address) -> None:
-        """Allocate an address of an isolated network that a user or Docker chose. UserError if it is in use.
-
-        Docker does not say who chose it. When the address is idle, the engine's configuration tells.
-        """
-        if self._whole is not None:
-            ident = f"{CHOSEN}{secrets.token_hex(8)}{ON}{network.id}"
-            zone = self._networks.zone(network)
-            await self._claim(self._networks.addresses.claim(network, ident, address), address, zone)
 
     async def free_address(self, network: Network) -> IPv4Address | None:
         """An address of an isolated network that a user can choose now; None if this host has none."""
@@ -196,39 +171,38 @@ class Ipam:
             return found.ip
         return None
 
-    async def claim(self, address: IPv4Address, subnet: IPv4Network) -> None:
-        """Allocate a chosen address. Raises UserError if it is in use."""
-        if address not in subnet:
-            raise UserError(f"{address} is not inside {subnet}, the subnet of the network")
-        ident = CHOSEN + secrets.token_hex(8)
-        claim = self._addresses.claim(ident, IPv4Interface((address, subnet.prefixlen)))
-        await self._claim(claim, address)
+    async def claim(self, address: IPv4Address, subnet: IPv4Network, network: Network = SHARED) -> None:
+        """Allocate an address that a user or Docker chose. Raises UserError if it is in use.
 
-    async def _claim(self, claim: Coroutine[Any, Any, object], address: IPv4Address, zone: str = "") -> None:
-        """Wait for a claim. If a container has the address, the error reports its DNS name, which is in
-        ``zone``.
+        Docker does not say who chose it. When the address is idle, the engine's configuration tells.
         """
+        ident = CHOSEN + secrets.token_hex(8)
         try:
-            await in_time(claim)
+            if network.isolated:
+                await _in_time(self._networks.addresses.claim(network, f"{ident}{ON}{network.id}", address))
+            elif address in subnet:
+                await _in_time(self._addresses.claim(ident, IPv4Interface((address, subnet.prefixlen))))
+            else:
+                raise UserError(f"{address} is not inside {subnet}, the subnet of the network")
         except UserError as error:
             if error.status != 409 or error.kind is Kind.OUT_OF_REACH:
                 raise
-            here = any(
-                address == interface.ip
-                for held in self._networks.addresses.held().values()
-                for interface in held
-            )
-            holder = self._names.last_holder(address, zone)
-            if holder is None and not here:
-                raise UserError(f"{error}{HOW_TO_FREE}", 409) from None
-            name, host = holder or ("another container", "")
-            where = "this host" if here else host
-            raise UserError(f"{address} belongs to {name} on {where}{HOW_TO_FREE}", 409) from None
+            raise UserError(f"{self._describe_user(address, network) or error}{HOW_TO_FREE}", 409) from None
+
+    def _describe_user(self, address: IPv4Address, network: Network) -> str:
+        """Which container has an address, by its DNS name; empty if that is unknown."""
+        held = self._networks.addresses.held().values()
+        is_here = any(address == interface.ip for interfaces in held for interface in interfaces)
+        holder = self._names.last_holder(address, self._networks.zone(network))
+        if holder is None and not is_here:
+            return ""
+        name, host = holder or ("another container", "")
+        return f"{address} belongs to {name} on {'this host' if is_here else host}"
 
     def adopt(self, endpoint: Endpoint) -> None:
         """Allocate the address of a running container again after our state was lost."""
         network, interface = endpoint.network, endpoint.addresses[0]
-        if self._whole is not None and (network.isolated or self.covers(interface.network)):
+        if self.covers(interface.network, network):
             self._networks.addresses.adopt(network, DOCKER_HOLDER + endpoint.veth[:16], interface)
 
     async def release_address(self, request: AddressRelease) -> Response:
@@ -256,9 +230,9 @@ class Ipam:
         if self._on_idle is not None and ident.startswith(CHOSEN):
             self.idle.add(address)
             self._on_idle()
-            await self._remove_names(ident)
+            await self.remove_names(ident)
         else:
-            await self._remove_names(ident)
+            await self.remove_names(ident)
             self._addresses.release(ident, None)
 
     async def _is_in_container(self, address: IPv4Address) -> bool:
@@ -271,12 +245,8 @@ class Ipam:
         A daemon that starts before the join takes a chosen address for idle, and may have freed it.
         """
         self.idle.discard(address)
-        if self.holder(address) is not None:
-            return
-        if network.isolated:
-            await self.claim_isolated(network, address)
-        elif self.covers(subnet):
-            await self.claim(address, subnet)
+        if self.holder(address) is None and self.covers(subnet, network):
+            await self.claim(address, subnet, network)
 
     def is_dynamic(self, endpoint: Endpoint) -> bool:
         """Whether tulle has picked the address of an endpoint."""
@@ -318,13 +288,7 @@ class Ipam:
             else:
                 self.free_idle([address])
 
-    async def remove_names(self, address: IPv4Address) -> None:
-        """Remove the DNS names of an address of Docker's."""
-        ident = self.holder(address)
-        if ident is not None:
-            await self._remove_names(ident)
-
-    async def _remove_names(self, ident: str) -> None:
+    async def remove_names(self, ident: str) -> None:
         await self._names.remove(NameRequest(ident, None))
 
     def holder(self, address: IPv4Address) -> str | None:
@@ -361,15 +325,9 @@ class Ipam:
         return wanted
 
 
-async def in_time(work: Coroutine[Any, Any, T]) -> T:
-    """Run ``work`` with a timeout, after which UserError is raised."""
-    try:
-        async with asyncio.timeout(TIMEOUT):
-            return await work
-    except TimeoutError:
-        raise UserError(
-            "no address could be had in time; `tulle status ipam` on this host tells what it waits for", 503
-        ) from None
+async def _in_time(allocation: Awaitable[T]) -> T:
+    message = "no address could be had in time; `tulle status ipam` on this host tells what it waits for"
+    return await within(TIMEOUT, allocation, message)
 
 
 def _new_ident() -> str:

@@ -88,8 +88,8 @@ class ContainerRepair:
         self._intents = {(intent.container, intent.network): intent for intent in stored}
         self._networks: dict[str, str] = {}
         """The IDs of the engine's tulle networks, by name."""
-        self._sidecars: dict[str, list[str]] = {}
-        """The stopped containers that use each container's network namespace."""
+        self._sidecars: list[Summary] = []
+        """The stopped containers that use another container's network namespace."""
         self._failed: dict[tuple[str, str], Problem] = {}
         """By container ID and step."""
         self._without_interface = GracePeriod(EXIT_TIMEOUT)
@@ -121,9 +121,10 @@ class ContainerRepair:
         """Returns when to repeat this: a container may be exiting, or wait for its restart policy. Docker
         does not change such a container, and stops it at the next attempt. Raises UserError.
         """
-        networks, containers = await list_networks(self._engine), await self._engine.containers()
-        self._networks = {network.name: network.id for network in networks if network.driver == self._driver}
-        self._sidecars = _stopped_sidecars(containers)
+        networks = await list_networks(self._engine, self._driver)
+        containers = await self._engine.containers()
+        self._networks = {network.name: network.id for network in networks}
+        self._sidecars = [each for each in containers if each.host_config.network_of and not each.alive]
         removed = [each.veth for each in self._endpoints if each.engine.moves_interface and not each.index]
         lost, ours = self._without_interface.expired(removed), set(self._networks.values())
         is_unfinished = bool(removed)
@@ -181,7 +182,7 @@ class ContainerRepair:
         async with self._starting:
             if (found := await self._inspect(container_id)) is None:
                 return
-            replaced = {} if found.state.running else self._replaced(found.network_settings.networks or {})
+            replaced = {} if found.state.running else self._replaced(found.networks)
             with self._step(found, "networks", "connected to its networks again", "network connect NETWORK"):
                 for name, former_id in replaced.items():
                     if await inspect_network(self._engine, former_id) is None:
@@ -199,8 +200,9 @@ class ContainerRepair:
                 self._revive_sidecars(container_id)
 
     def _revive_sidecars(self, owner_id: str) -> None:
-        for sidecar_id in self._sidecars.get(owner_id, ()):
-            self._rechecks.request(self._revive, sidecar_id, True)
+        for sidecar in self._sidecars:
+            if sidecar.host_config.network_of == owner_id:
+                self._rechecks.request(self._revive, sidecar.id, True)
 
     def _should_start(self, found: Inspected, is_sidecar: bool) -> bool:
         cause = _OWNER_STOPPED if is_sidecar else self._caused_by_us
@@ -222,7 +224,7 @@ class ContainerRepair:
                         await asyncio.shield(self._reconnect(summary.id, name, place.endpoint, _OPTIONS))
                     finally:
                         self._rechecks.request(self._reconnect, summary.id, name)
-                    found = (await self._engine.inspect(summary.id)).network_settings.networks or {}
+                    found = (await self._engine.inspect(summary.id)).networks
                     if name in found and found[name].address:
                         return found[name].address
         raise UserError("Docker does not know the container")
@@ -235,7 +237,7 @@ class ContainerRepair:
             if (found := await self._inspect(container_id)) is None:
                 self._set_intent(container_id, network, None)
                 return
-            place = (found.network_settings.networks or {}).get(network)
+            place = found.networks.get(network)
             # After a failed connection, Docker may list the network without an endpoint.
             is_connected = place is not None and bool(place.endpoint or not found.state.pid)
             command = f"network connect {network}"
@@ -275,13 +277,9 @@ class ContainerRepair:
 
     async def _inspect(self, container_id: str) -> Inspected | None:
         """None if the container was removed, which ends its problems."""
-        try:
-            return await self._engine.inspect(container_id)
-        except EngineRefused as error:
-            if error.status != 404:
-                raise
-        self._failed = {key: problem for key, problem in self._failed.items() if key[0] != container_id}
-        return None
+        if (found := await self._engine.find(container_id)) is None:
+            self._failed = {key: problem for key, problem in self._failed.items() if key[0] != container_id}
+        return found
 
     @contextmanager
     def _step(self, container: Inspected, step: str, goal: str, command: str) -> Iterator[None]:
@@ -297,12 +295,3 @@ class ContainerRepair:
             self._failed[container.id, step] = problem
             raise
         self._failed.pop((container.id, step), None)
-
-
-def _stopped_sidecars(containers: Iterable[Summary]) -> dict[str, list[str]]:
-    sidecars: dict[str, list[str]] = {}
-    for summary in containers:
-        mode, _, owner_id = summary.host_config.network_mode.partition(":")
-        if mode == "container" and not summary.alive:
-            sidecars.setdefault(owner_id, []).append(summary.id)
-    return sidecars

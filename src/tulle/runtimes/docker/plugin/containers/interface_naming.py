@@ -26,30 +26,22 @@ class InterfaceNaming:
 
     def __init__(self, networks: NetworkRecords, prefix: str) -> None:
         self._networks, self._prefix = networks, prefix
-        self._chosen: dict[str, str] = {}
+        self.chosen: dict[str, str] = {}
         """The names that users chose (``interface_name``), by host-side veth."""
         self._pending: set[str] = set()
         """The host-side veths whose interface still needs its name or altname."""
         self._locks = KeyedLock()
 
-    def choose(self, veth: str, name: str) -> None:
-        """A user wants this name for the interface of an endpoint."""
-        self._chosen[veth] = name
-
     def forget(self, veth: str) -> None:
         """An endpoint was removed."""
-        self._chosen.pop(veth, None)
+        self.chosen.pop(veth, None)
         self._pending.discard(veth)
-
-    def chosen(self, veth: str) -> str:
-        """The name that a user wants; empty without one."""
-        return self._chosen.get(veth, "")
 
     async def join(self, endpoint: Endpoint, others: Sequence[Endpoint], is_attached: bool) -> str:
         """The prefix for Docker. ``others``: the container's other endpoints of the driver. ``is_attached``:
         it also has an interface that Docker does not know of.
         """
-        if name := self.chosen(endpoint.veth):
+        if name := self.chosen.get(endpoint.veth):
             if name[:-1] and name.endswith("0"):
                 return name[:-1]
             self._pending.add(endpoint.veth)
@@ -59,7 +51,7 @@ class InterfaceNaming:
                 self._pending.add(endpoint.veth)
             return DOCKER_PREFIX
         for other in others:  # Docker does not know that their altnames are taken
-            if self._has_eth(other) and not self.chosen(other.veth):
+            if self._has_eth(other) and not self.chosen.get(other.veth):
                 await self.leave(other)
         return f"{self._prefix}-" if is_attached else self._prefix
 
@@ -72,7 +64,7 @@ class InterfaceNaming:
             if endpoint.veth not in self._pending:
                 return True
             try:
-                if name := self.chosen(endpoint.veth):
+                if name := self.chosen.get(endpoint.veth):
                     is_finished = await interface_names.rename(endpoint, name)
                 else:
                     is_finished = await interface_names.add_altname(endpoint, self._prefix)

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from tulle.networks.network import HOST_ADDRESS
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.client import DockerClient, Summary, unless_missing
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, make_network
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import IpamData, NetworkCreation
@@ -96,9 +96,15 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         )
 
 
-async def list_networks(engine: DockerClient) -> list[ListedNetwork]:
-    """Every network. Raises EngineUnreachable, EngineRefused."""
-    return await engine.get("/networks", list[ListedNetwork])
+async def list_networks(engine: DockerClient, driver: str = "") -> list[ListedNetwork]:
+    """The networks of one driver, or of all. Raises EngineUnreachable, EngineRefused."""
+    networks = await engine.get("/networks", list[ListedNetwork])
+    return [network for network in networks if driver in ("", network.driver)]
+
+
+def networks_of(containers: Sequence[Summary]) -> set[str]:
+    """The Docker IDs of their networks."""
+    return {place.network_id for summary in containers for place in summary.networks.values()}
 
 
 async def create_network(engine: DockerClient, settings: Mapping[str, object]) -> None:
@@ -110,12 +116,7 @@ async def create_network(engine: DockerClient, settings: Mapping[str, object]) -
 
 async def inspect_network(engine: DockerClient, ident: str) -> ListedNetwork | None:
     """One network; None if the engine does not have it (yet). Raises as ``list_networks``."""
-    try:
-        return await engine.get(f"/networks/{ident}", ListedNetwork)
-    except EngineRefused as error:
-        if error.status == 404:
-            return None
-        raise
+    return await unless_missing(engine.get(f"/networks/{ident}", ListedNetwork))
 
 
 def _with_length(address: str, subnet: str) -> str:

@@ -28,6 +28,7 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.networks.local_needs import LocalNeeds
 from tulle.errors import StorageError, UserError
+from tulle.host.concurrency.waiting import within
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
@@ -41,6 +42,7 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import (
     ListedNetwork,
     create_network,
     inspect_network,
+    networks_of,
 )
 from tulle.runtimes.docker.plugin.networks.grace_period import GracePeriod
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
@@ -117,7 +119,8 @@ class IsolatedNetworkSync:
         """The tulle network behind a Docker network."""
         if record.scope is Scope.SHARED:
             return SHARED
-        network_id = record.network_id or (await self._published(record)).id
+        too_slow = "Docker did not return the name of this network in time; try again"
+        network_id = record.network_id or (await within(TIMEOUT, self.publish(record.ident), too_slow)).id
         network, channel = self.networks.behind_copy(network_id), self.networks.channel
         is_duplicate = not channel.owns_name(network) and not channel.is_superseded(network)
         if network.range != record.subnet or (is_duplicate and not self.networks.used(network.id)):
@@ -125,15 +128,6 @@ class IsolatedNetworkSync:
                 f"other hosts have a network {network.name}, which is being created here; try again", 503
             )
         return network
-
-    async def _published(self, record: NetworkRecord) -> Network:
-        try:
-            async with asyncio.timeout(TIMEOUT):
-                return await self.publish(record.ident)
-        except TimeoutError:
-            raise UserError(
-                "Docker did not return the name of this network in time; try again", 503
-            ) from None
 
     async def check_subnet(self, subnet: IPv4Network) -> None:
         """Raise UserError if a user cannot create a network with this subnet in this engine."""
@@ -235,7 +229,7 @@ class IsolatedNetworkSync:
 
     async def _restore_part(self, part: ListedNetwork) -> None:
         """Create a pruned part of the shared network again if it has stopped containers."""
-        if part.id in _networks_of(await self._engine.containers()):
+        if part.id in networks_of(await self._engine.containers()):
             await self._request(msgspec.to_builtins(part))
         del self._pruned_parts[part.id]
 
@@ -293,7 +287,7 @@ class IsolatedNetworkSync:
         # A new copy is replaced at once: its first container would get the address that may be in use.
         starting = self._starting(containers).intersection(listed_before)
         return network_plan.plan(
-            copies, cluster, _networks_of(containers), self._records.removed_here, starting
+            copies, cluster, networks_of(containers), self._records.removed_here, starting
         )
 
     def _starting(self, containers: Sequence[Summary]) -> set[str]:
@@ -398,8 +392,3 @@ class IsolatedNetworkSync:
         log.info("the network %s was removed", name)
         self.status.retry_now()
         return False
-
-
-def _networks_of(containers: Sequence[Summary]) -> set[str]:
-    """The Docker IDs of their networks."""
-    return {place.network_id for summary in containers for place in summary.networks.values()}

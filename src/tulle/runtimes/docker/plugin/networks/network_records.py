@@ -4,7 +4,7 @@ Docker passes a network's settings only when it creates the network, so each rec
 applies in memory. This module also validates the options of new networks.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from ipaddress import IPv4Address, IPv4Network
@@ -115,7 +115,11 @@ class NetworkRecords:
         self._store = store
         self._default = default
         records = list(records)
-        self._known = dict(_restored(records))
+        self._known = {
+            key: msgspec.json.decode(value, type=NetworkRecord)
+            for kind, key, value in records
+            if kind == KIND
+        }
         self.removed_here = {record.key for record in records if record.kind == _REMOVED}
         """The ids of isolated networks that a user removed from this engine while other hosts used them."""
         self.joined: set[str] = set()
@@ -223,13 +227,12 @@ def make_network(
     subnet = plugin_messages.subnet(data.pool or "")
     gateway = plugin_messages.interface(data.gateway).ip if data.gateway else None
     own_ipam = data.address_space == SPACE
-    isolated = None if own_ipam else ""
-    if isolated is not None and gateway == subnet.network_address + 1:
-        gateway = None  # Docker's default gateway, which stands for the host
+    if gateway == subnet.network_address or (not own_ipam and gateway == subnet.network_address + 1):
+        gateway = None  # our IPAM driver's "none", or Docker's default gateway, which stands for the host
     return NetworkRecord(
         request.network_id,
         str(subnet),
-        gateway=str(gateway) if _is_host(gateway, subnet) else None,
+        gateway=str(gateway) if gateway else None,
         internal=options.get(plugin_messages.INTERNAL) is True,
         multicast=network_options.multicast(given, multicast),
         mtu=network_options.mtu(given, largest_mtu),
@@ -238,7 +241,7 @@ def make_network(
             str(plugin_messages.interface(str(aux_address)).ip)
             for aux_address in (data.aux_addresses or {}).values()
         ),
-        isolated=isolated,
+        isolated=None if own_ipam else "",
         swarm=given.get(SWARM, ""),
         eth_names=True,
         ipv6=ipv6 or bool(request.ipv6) or network_options.ipv6(given, default=False),
@@ -264,18 +267,6 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
         default, advice = _FIXED.get(name, ("", "leave it out"))
         if value.lower() != default and (default, value) != ("true", "1"):
             raise UserError(f"a tulle network cannot have the option {name[:80]}={value[:60]}: {advice}")
-
-
-def _restored(records: Iterable[Record]) -> Iterator[tuple[str, NetworkRecord]]:
-    for record in records:
-        if record.kind == KIND:
-            network = msgspec.json.decode(record.value, type=NetworkRecord)
-            yield network.ident, network
-
-
-def _is_host(gateway: IPv4Address | None, subnet: IPv4Network) -> bool:
-    """Whether this is the address of a host. The network address stands for "none"."""
-    return gateway is not None and gateway != subnet.network_address
 
 
 def _driver_options(generic: object) -> dict[str, str]:

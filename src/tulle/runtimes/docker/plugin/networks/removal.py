@@ -29,7 +29,7 @@ async def remove_all_networks(engine: DockerClient, driver: str) -> bool:
 
     Raises UserError.
     """
-    networks = {network.id: network for network in await list_networks(engine) if network.driver == driver}
+    networks = {network.id: network for network in await list_networks(engine, driver)}
     for container in await engine.containers():
         for place in container.networks.values():
             if container.alive and place.network_id in networks:
@@ -40,7 +40,7 @@ async def remove_all_networks(engine: DockerClient, driver: str) -> bool:
                     log.warning("Docker keeps %s connected: %s", container.name, error)
     for network in networks.values():
         await remove_network(engine, network)
-    return all(network.driver != driver for network in await list_networks(engine))
+    return not await list_networks(engine, driver)
 
 
 async def remove_without_daemon(docker_socket: str, plugin_socket: Path, lease: Path) -> None:

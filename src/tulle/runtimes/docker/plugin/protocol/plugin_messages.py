@@ -4,6 +4,7 @@ Missing and null fields are the same. Unknown fields are ignored.
 """
 
 import re
+from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network
 from typing import Any, TypeVar
 
@@ -22,9 +23,8 @@ ENDPOINT_NAME = "com.docker.network.endpoint.name"
 """The option of an address request that has the container's name, from Docker 29 on."""
 INTERFACE_NAME = "com.docker.network.endpoint.ifname"
 """The option of an endpoint for Compose's ``interface_name``. Docker does not apply it for remote drivers."""
-MAC = "com.docker.network.endpoint.macaddress"
 
-Message = TypeVar("Message", bound=msgspec.Struct)
+T = TypeVar("T")
 
 Response = dict[str, Any]
 
@@ -120,7 +120,7 @@ class EndpointReference(msgspec.Struct, frozen=True, rename="pascal"):
     options: dict[str, Any] | None = None
 
 
-def decode(body: bytes, kind: type[Message]) -> Message:
+def decode(body: bytes, kind: type[T]) -> T:
     """The body of a request. Raises UserError if it is not one of this kind."""
     try:
         return msgspec.json.decode(body or b"{}", type=kind)
@@ -128,44 +128,23 @@ def decode(body: bytes, kind: type[Message]) -> Message:
         raise UserError(f"invalid request: {error}") from None
 
 
-def address(text: str) -> IPv4Address:
-    """An address of a request. Raises UserError."""
-    try:
-        return IPv4Address(text)
-    except ValueError:
-        raise UserError(f"{text[:60]!r} is not an IPv4 address; tulle's networks have no other") from None
+def _parser(kind: Callable[[str], T], expected: str) -> Callable[[str], T]:
+    """A function that parses one field of a request, and raises UserError."""
+
+    def parse(text: str) -> T:
+        try:
+            return kind(text)
+        except ValueError:
+            raise UserError(f"{text[:60]!r} is not {expected}") from None
+
+    return parse
 
 
-def interface(text: str) -> IPv4Interface:
-    """An address with its prefix length. Raises UserError."""
-    try:
-        return IPv4Interface(text)
-    except ValueError:
-        raise UserError(f"{text[:60]!r} is not an IPv4 address with a prefix length") from None
-
-
-def subnet(text: str) -> IPv4Network:
-    """A subnet. Raises UserError."""
-    try:
-        return IPv4Network(text)
-    except ValueError:
-        raise UserError(f"{text[:60]!r} is not an IPv4 subnet; write it like 10.32.4.0/24") from None
-
-
-def ipv6_address(text: str) -> IPv6Address:
-    """An IPv6 address, with or without its prefix length. Raises UserError."""
-    try:
-        return IPv6Address(text.partition("/")[0])
-    except ValueError:
-        raise UserError(f"{text[:60]!r} is not an IPv6 address") from None
-
-
-def ipv6_subnet(text: str) -> IPv6Network:
-    """An IPv6 subnet. Raises UserError."""
-    try:
-        return IPv6Network(text)
-    except ValueError:
-        raise UserError(f"{text[:60]!r} is not an IPv6 subnet") from None
+address = _parser(IPv4Address, "an IPv4 address; tulle's networks have no other")
+interface = _parser(IPv4Interface, "an IPv4 address with a prefix length")
+subnet = _parser(IPv4Network, "an IPv4 subnet; write it like 10.32.4.0/24")
+ipv6_address = _parser(lambda text: IPv6Address(text.partition("/")[0]), "an IPv6 address")
+ipv6_subnet = _parser(IPv6Network, "an IPv6 subnet")
 
 
 def veth_of(endpoint_id: str) -> str:

@@ -47,7 +47,7 @@ FIXED: dict[str, Response] = {
         "GlobalDefaultAddressSpace": "TulleLocal",
     },
 }
-"""Constant responses, the same as the daemon's."""
+"""Constant responses, which the daemon gives too. Docker need not replay requests after a restart."""
 
 NOT_READY = "[tulle 503]"
 """The end of each error that a later attempt can avoid. Docker stores errors of containers only as text."""

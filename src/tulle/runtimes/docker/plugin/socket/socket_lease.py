@@ -5,7 +5,6 @@ connection closes, even by a crash of the daemon, the responder serves Docker ag
 instead, the daemon keeps serving, and renews the lease with the next responder.
 """
 
-import array
 import asyncio
 import contextlib
 import fcntl
@@ -18,15 +17,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tulle.api.sockets import inode_of
+from tulle.config.options import LaunchOptions
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.problems import Code
-from tulle.runtimes.docker.plugin.socket.responder import MAX_REASON_SIZE
+from tulle.runtimes.docker.plugin.socket.responder import END, MAX_REASON_SIZE
 
 log = logging.getLogger(__name__)
-
-END = b"end"
-"""The message that stops the responder; see ``responder.END``."""
 
 _RESPONDER = Path(__file__).with_name("responder.py")
 _TIMEOUT = 10.0
@@ -103,6 +100,12 @@ class Lease:
         self._lender.close()
 
 
+def socket_paths(options: LaunchOptions) -> tuple[Path, Path]:
+    """The socket that Docker finds by the driver's name, and the responder's socket."""
+    lease = Path(options.socket).with_name("docker-plugin.sock")
+    return Path(f"/run/docker/plugins/{options.plugin_name}.sock"), lease
+
+
 async def borrow(path: Path, lease: Path) -> Lease:
     """Borrow the socket at ``path``. Raises UserError if another daemon has it, or the responder fails."""
     return Lease(path, lease, *await _request(path, lease))
@@ -139,9 +142,8 @@ async def _connect(lease: Path) -> socket.socket | None:
 def _received(lender: socket.socket) -> socket.socket | str:
     """The socket from the responder, or why there is none; empty if another daemon has it."""
     lender.settimeout(_TIMEOUT)
-    size = array.array("i").itemsize
     try:
-        response, files, _, _ = socket.recv_fds(lender, MAX_REASON_SIZE, size)
+        response, files, _, _ = socket.recv_fds(lender, MAX_REASON_SIZE, maxfds=1)
     except OSError as error:
         return f"the responder failed ({error})"
     if not files:
