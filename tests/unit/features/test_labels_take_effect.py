@@ -26,8 +26,8 @@ from tulle.problems import Code
 from tulle.resources.labels import Labels, nearest
 from tulle.resources.policy import ALLOW_ALL, parse_rules
 from tulle.runtimes.docker.plugin import unapplied_options
+from tulle.runtimes.docker.plugin.networks.copy_settings import definition
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
-from tulle.runtimes.docker.plugin.networks.network_definitions import definition
 from tulle.runtimes.docker.plugin.networks.network_problems import ignored_options
 from tulle.runtimes.docker.plugin.networks.network_records import SWARM, check_options
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import GENERIC, NetworkCreation

@@ -6,7 +6,7 @@ Their definitions are gossiped (``networks.channel``), so a network that is crea
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from msgspec import structs
@@ -28,6 +28,7 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import format_name
 from tulle.names.short_names import some_of
 from tulle.networks.channel import NetworkChannel
+from tulle.networks.definitions import is_same_command, is_same_file
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.host_advertisements import has_containers_on, has_legacy_names
 from tulle.networks.lifecycle import Need
@@ -40,7 +41,6 @@ from tulle.networks.network import (
     Network,
     check_size,
     with_subnet,
-    without_subnet,
 )
 from tulle.networks.subnets import PREFIX, check_apart
 from tulle.networks.zones import zone_of
@@ -226,16 +226,21 @@ class IsolatedNetworks:
             options=dict(wanted.options),
             labels=dict(wanted.labels),
         ).with_ipv6_default(self.ipv6_by_default)
-        return self.create(self._as_in_docker(network) if wanted.from_engine else network)
+        if not wanted.from_engine:
+            return self.create(network)
+        automatic_lengths = () if wanted.subnet else range(PREFIX + 1)
+        return self.bring_back(network, automatic_lengths) or self.create(self._as_in_docker(network))
+
+    def bring_back(self, wanted: Network, automatic_lengths: Container[int]) -> Network | None:
+        """Create an equal network again that an unreachable host may still have: see ``is_same_command``."""
+        for former in self.unseen_removals.named(wanted.name):
+            is_equal = is_same_file(wanted, former) or is_same_command(wanted, former, automatic_lengths)
+            if is_equal and not any(map(former.range.overlaps, self.channel.taken())):
+                return self.create(former)
+        return None
 
     def _as_in_docker(self, wanted: Network) -> Network:
         """What the same command defines in Docker, so that both sides of a partition get one network."""
-        for former in self.unseen_removals.named(wanted.name):
-            is_free = not any(map(former.range.overlaps, self.channel.taken()))
-            fits = former.subnet == wanted.subnet if wanted.subnet else former.range.prefixlen <= PREFIX
-            settings = without_subnet(structs.replace(former, engine="", generation=0))
-            if is_free and fits and settings == without_subnet(wanted):
-                return former
         subnet = wanted.range if wanted.subnet else self.channel.free_subnet(wanted)
         shared_range = self.channel.shared_range
         if wanted.gateway or (shared_range is not None and subnet.overlaps(shared_range)):

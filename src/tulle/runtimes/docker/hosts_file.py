@@ -1,6 +1,6 @@
 """Changes a container's hosts file so that its own name has its tulle address.
 
-Docker writes the file whenever the container starts, and mounts it as a file, so it is changed in place.
+Docker writes the file whenever the container starts.
 """
 
 from collections.abc import Sequence
@@ -9,32 +9,9 @@ from pathlib import Path
 
 from tulle.core.containers.attachments import Attachment
 from tulle.host.concurrency import failures
+from tulle.host.containers.etc_hosts import rewrite_hosts
 from tulle.problems import Code
 from tulle.runtimes.docker.client import Inspected
-
-
-def rewritten_hosts(
-    text: str, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
-) -> str:
-    """A hosts file in which ``names`` (of the container, the full one first) have only ``addresses``.
-
-    ``short`` is a further name of the container, which others may have, too, for example by ``--add-host``.
-    """
-    kept = [line for line in text.splitlines() if not _is_entry_of(line, names)]
-    written = " ".join(dict.fromkeys(filter(None, [*names, short])))
-    own = [f"{address.ip}\t{written}" for address in addresses]
-    return "\n".join([*kept, *own]) + "\n"
-
-
-def rewrite_hosts(
-    path: Path, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
-) -> None:
-    """Change the file at ``path``. Raises OSError."""
-    with path.open("r+", encoding="utf-8", errors="surrogateescape") as file:
-        text = rewritten_hosts(file.read(), names, addresses, short)
-        file.seek(0)
-        file.write(text)
-        file.truncate()
 
 
 def rewrite_own_names(
@@ -63,9 +40,3 @@ def write_attached_hosts(found: Inspected, record: Attachment) -> None:
         failures.report("hosts file", Code.SETTING_UNAPPLIED, effect, error, remedy, of=found.id)
     else:
         failures.cured("hosts file", of=found.id)
-
-
-def _is_entry_of(line: str, names: Sequence[str]) -> bool:
-    """Whether a line has an IPv4 address of one of the names. Loopback addresses are ignored."""
-    address, *given = line.partition("#")[0].split() or [""]
-    return "." in address and not address.startswith("127.") and not set(given).isdisjoint(names)

@@ -4,21 +4,10 @@ Docker reports each signal, but neither its purpose nor the timeout of ``docker 
 stopping from its stop signal until its configured timeout, and after that while it does not listen.
 """
 
-import logging
 import signal
 from collections.abc import Mapping
-from functools import partial
 
-from tulle.core.containers import Containers
-from tulle.core.containers.inventory import ContainerInfo
-from tulle.errors import UserError
-from tulle.host.concurrency.threads import run_in_new_thread
-from tulle.host.containers import netns_lookup
-from tulle.host.probes.listeners import reachable_ports
-from tulle.networks.endpoints import Container
 from tulle.runtimes.docker.client import Config
-
-log = logging.getLogger(__name__)
 
 SURVIVAL_MARGIN = 3.0
 """Seconds after its stop timeout at which a container that still runs may have survived its stop signal."""
@@ -59,29 +48,3 @@ def signal_number(text: str) -> int:
     if base in _REAL_TIME and offset[0] in "+-" and offset[1:].isdecimal():
         return _REAL_TIME[base] + int(offset)
     return signal.Signals.__members__.get(f"SIG{name}", signal.SIGTERM).value
-
-
-async def is_listening(containers: Containers, container: ContainerInfo) -> bool:
-    """Whether a container listens on all its published ports, or on any port if it publishes none."""
-    endpoints = [
-        endpoint
-        for endpoint in containers.inventory.endpoints_of(container)
-        if containers.name_holder(endpoint)
-    ]
-    if not endpoints:
-        return False
-    try:
-        listening = await run_in_new_thread(partial(_ports_of, endpoints[0].container))
-    except UserError:  # it has exited
-        return False
-    except OSError as error:
-        log.debug("the ports of %s cannot be read, so it is taken to listen: %s", container.shown, error)
-        return True
-    holders = map(containers.name_holder, endpoints)
-    published = {port for holder in holders for port in containers.names.published_ports(holder)}
-    return bool(listening) and published <= listening
-
-
-def _ports_of(container: Container) -> set[tuple[str, int]]:
-    with netns_lookup.inside(container):
-        return reachable_ports()

@@ -8,9 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tulle.core.containers.attachments import Attachment
+from tulle.host.containers.etc_hosts import rewrite_hosts, rewritten_hosts
 from tulle.networks.endpoints import Container
 from tulle.runtimes.docker.client import Config, Inspected, State
-from tulle.runtimes.docker.hosts_file import rewrite_hosts, rewritten_hosts, write_attached_hosts
+from tulle.runtimes.docker.hosts_file import write_attached_hosts
 
 DOCKERS = "127.0.0.1\tlocalhost web\n::1\tlocalhost\n10.9.9.9\tother\n172.17.0.2\tweb.tulle.internal web\n"
 NAMES = ["web.tulle.internal", "web"]

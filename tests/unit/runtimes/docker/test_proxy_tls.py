@@ -17,7 +17,7 @@ from tulle.api.listen import TcpAddress
 from tulle.config.proxy_options import ProxyOptions
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
-from tulle.runtimes.docker.proxy.stream import PlainStream, Stream, TlsStream, copy
+from tulle.host.sockets.streams import PlainStream, Stream, TlsStream, copy
 from tulle.runtimes.docker.proxy.tls import server_context
 
 LOCAL = ipaddress.IPv4Address("127.0.0.1")

@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from tulle.errors import StorageError, UserError
+from tulle.host.sockets.streams import Stream, copy
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, Inspected
 from tulle.runtimes.docker.daemon_api import DaemonApi
 from tulle.runtimes.docker.proxy.create_request import (
@@ -34,7 +35,6 @@ from tulle.runtimes.docker.proxy.http_message import (
 )
 from tulle.runtimes.docker.proxy.inspect_response import rewritten_inspection
 from tulle.runtimes.docker.proxy.json_fields import words
-from tulle.runtimes.docker.proxy.stream import Stream, copy
 from tulle.runtimes.docker.start_gate import Outcome, StartGate, Waiting
 
 _CHECK_AFTER = 0.5

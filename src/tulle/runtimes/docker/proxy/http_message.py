@@ -13,7 +13,7 @@ import h11
 import msgspec
 
 from tulle.errors import UserError
-from tulle.runtimes.docker.proxy.stream import Stream
+from tulle.host.sockets.streams import Stream
 
 MAX_HEAD_SIZE = 1 << 16
 MAX_BODY_SIZE = 1 << 23

@@ -20,13 +20,13 @@ from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.sockets.client_limit import ClientLimit
+from tulle.host.sockets.streams import PlainStream, Stream, TlsStream
 from tulle.networks.container_reference import ContainerRef
 from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, Event, Summary
 from tulle.runtimes.docker.daemon_api import DaemonApi
 from tulle.runtimes.docker.proxy.create_request import JoinOptions, addresses_wanted
 from tulle.runtimes.docker.proxy.handler import Handler
-from tulle.runtimes.docker.proxy.stream import PlainStream, Stream, TlsStream
 from tulle.runtimes.docker.proxy.tls import ServerTls
 from tulle.runtimes.docker.start_gate import StartGate
 

@@ -18,6 +18,7 @@ import msgspec
 from tulle.errors import StorageError, UserError
 from tulle.events import Save
 from tulle.host.concurrency.checks import RETRY_DELAY
+from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.host.state.store import Record
 from tulle.networks.endpoints import Endpoints
 from tulle.problems import Code, Problem
@@ -30,7 +31,6 @@ from tulle.runtimes.docker.client import (
     Summary,
 )
 from tulle.runtimes.docker.plugin.networks.engine_networks import inspect_network, list_networks
-from tulle.runtimes.docker.plugin.networks.grace_period import GracePeriod
 from tulle.runtimes.docker.plugin.networks.network_records import RecordStore
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 from tulle.runtimes.docker.plugin.socket.responder import NOT_READY

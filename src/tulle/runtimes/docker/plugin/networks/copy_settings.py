@@ -1,4 +1,4 @@
-"""The settings of a network's copy in another engine.
+"""Translates a user's Docker network into a cluster-wide network, and that into copies for other engines.
 
 Tools such as Ansible compare ``docker network inspect`` with their task, and create the network again if
 they differ. So each copy shows what the user asked for, including the settings that tulle does not use.
@@ -9,8 +9,9 @@ from ipaddress import IPv4Address
 import msgspec
 
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
-from tulle.networks.network import HOST_ADDRESS, IPV6_LABEL, OWN_LABELS, Network
+from tulle.networks.network import ENGINE_IPV6_SUBNET, HOST_ADDRESS, IP_RANGE, IPV6_LABEL, OWN_LABELS, Network
 from tulle.runtimes.docker.plugin.networks.engine_networks import IpamConfig, ListedNetwork
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
 
 DECLARED = f"{OWN_LABELS}declared"
 """The label with ``_Declared`` as JSON."""
@@ -26,7 +27,39 @@ class _Declared(msgspec.Struct, frozen=True, omit_defaults=True):
     ipam_options: dict[str, str] = {}
 
 
-def with_declared(network: Network, listed: ListedNetwork) -> Network:
+def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_shared_range: bool) -> Network:
+    """The network for all hosts. ``engine`` is the name of this host.
+
+    Docker's default gateway stands for the host, unless other hosts could allocate that address.
+    """
+    gateway = IPv4Address(record.gateway or record.subnet.network_address + 1)
+    is_default = record.gateway is None or any(
+        gateway in (part.network_address, part.network_address + 1)  # which one depends on Docker's version
+        for part in listed.ip_ranges()
+    )
+    labels = dict(listed.labels or {})
+    if listed.enable_ipv6:
+        labels[IPV6_LABEL] = "true"
+    if listed.enable_ipv6 and listed.ipv6_config:
+        labels[ENGINE_IPV6_SUBNET] = listed.ipv6_config.subnet
+    if ip_ranges := listed.ip_ranges():
+        labels[IP_RANGE] = str(ip_ranges[0])
+    if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
+        labels[HOST_ADDRESS] = str(gateway)
+    network = Network(
+        name=listed.name,
+        subnet=record.subnet_text,
+        engine=engine,
+        internal=record.internal,
+        gateway="" if is_default else str(gateway),
+        shared=record.reserved,
+        options=listed.options or {},
+        labels=labels,
+    )
+    return _with_declared(network, listed)
+
+
+def _with_declared(network: Network, listed: ListedNetwork) -> Network:
     """The network with the label ``DECLARED``, if it needs one."""
     ipv4 = listed.ipv4_configs()[0]
     declared = _Declared(

@@ -28,6 +28,7 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.networks.local_needs import LocalNeeds
 from tulle.errors import StorageError, UserError
+from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.host.concurrency.waiting import within
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
@@ -44,7 +45,6 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import (
     inspect_network,
     networks_of,
 )
-from tulle.runtimes.docker.plugin.networks.grace_period import GracePeriod
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_plan import Action, Copy, Create, Remove, State

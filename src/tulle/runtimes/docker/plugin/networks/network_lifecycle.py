@@ -14,11 +14,11 @@ from collections.abc import Callable, Sequence
 
 from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.core.networks.local_needs import LocalNeeds
+from tulle.host.concurrency.grace_period import GracePeriod
+from tulle.networks.definitions import compose_project
 from tulle.networks.lifecycle import Need, Outcome, Removal, outcome
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, Summary
-from tulle.runtimes.docker.plugin.networks.grace_period import GracePeriod
-from tulle.runtimes.docker.plugin.networks.network_definitions import compose_project
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 
 log = logging.getLogger(__name__)

@@ -9,7 +9,7 @@ give one network on both sides of a partition, and different files give differen
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from ipaddress import IPv4Network
 
 import msgspec
@@ -17,18 +17,14 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.concurrency.waiting import wait_until
+from tulle.networks.definitions import check_change, differences, is_same_file
 from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts
 from tulle.networks.network import SWARM_ENGINE, Network, with_subnet, without_subnet
 from tulle.networks.subnets import PREFIX
 from tulle.runtimes.docker.client import DockerClient, Info
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.networks.copy_settings import definition
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, inspect_network
-from tulle.runtimes.docker.plugin.networks.network_definitions import (
-    compose_digest,
-    definition,
-    differences,
-    is_redefinition,
-)
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
 from tulle.runtimes.docker.plugin.networks.requested_subnets import (
@@ -89,11 +85,13 @@ class NetworkPublisher:
             return self._networks.behind_copy(record.network_id)
         wanted, existing = self._definition(listed, record), self._networks.channel.find(listed.name)
         if existing is None:
-            network = self._bring_back(wanted, requested) or self._create(listed, requested, generation=0)
-        elif self._is_given_up(existing) and not _is_same_file(wanted, existing):
+            automatic_lengths = () if requested.ipv4 else (wanted.range.prefixlen, PREFIX)
+            former = self._networks.bring_back(wanted, automatic_lengths)
+            network = former or self._create(listed, requested, generation=0)
+        elif self._is_given_up(existing) and not is_same_file(wanted, existing):
             network = self._create(listed, requested, existing.generation + 1)
         elif changed := differences(wanted, existing, requested.ipv4):
-            _check_change(wanted, existing, changed)
+            check_change(wanted, existing, changed)
             log.info("the network %s was changed: %s", wanted.name, ", ".join(changed))
             network = self._create(listed, requested, existing.generation + 1)
         else:
@@ -107,14 +105,6 @@ class NetworkPublisher:
         wanted = definition(listed, record, self._networks.own_name, self._ipam.covers(record.subnet))
         wanted = wanted.with_ipv6_default(self._networks.ipv6_by_default)
         return msgspec.structs.replace(wanted, generation=generation)
-
-    def _bring_back(self, wanted: Network, requested: Requested) -> Network | None:
-        """Create an equal network again that an unreachable host may still have."""
-        for former in self._networks.unseen_removals.named(wanted.name):
-            is_free = not any(map(former.range.overlaps, self._networks.channel.taken()))
-            if is_free and (_is_same_file(wanted, former) or _is_same_command(wanted, former, requested)):
-                return self._networks.create(former)
-        return None
 
     def _create(self, listed: ListedNetwork, requested: Requested, generation: int) -> Network:
         """Create a network on all hosts, with Docker's choices if they are known to be unique."""
@@ -157,29 +147,3 @@ class NetworkPublisher:
         if found is not None:
             return found
         raise UserError(f"Docker does not know the network {ident[:12]} that it has just created", 503)
-
-
-def _is_same_file(wanted: Network, existing: Network) -> bool:
-    """docker-compose 1 has no digest, so its networks count as changed."""
-    return compose_digest(wanted) is not None and compose_digest(wanted) == compose_digest(existing)
-
-
-def _is_same_command(wanted: Network, former: Network, requested: Requested) -> bool:
-    """Whether they differ only in what Docker or tulle may have chosen."""
-    if not requested.ipv4 and former.range.prefixlen in (wanted.range.prefixlen, PREFIX):
-        wanted, former = without_subnet(wanted), without_subnet(former)
-    return msgspec.structs.replace(wanted, engine=former.engine, generation=former.generation) == former
-
-
-def _check_change(wanted: Network, existing: Network, changed: Sequence[str]) -> None:
-    """Raise UserError unless a definition may replace the existing network."""
-    if is_redefinition(wanted, existing):
-        return
-    conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
-    if wanted.closed and not existing.closed:
-        conflict = "is not default-deny on other hosts, and cannot change"
-    raise UserError(
-        f"the network {existing.name} {conflict}; remove it with its containers on all hosts and create"
-        " it again, or choose another name",
-        409,
-    )

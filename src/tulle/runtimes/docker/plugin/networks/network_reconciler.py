@@ -5,9 +5,9 @@ from functools import partial
 from ipaddress import IPv4Network
 
 from tulle.host.concurrency.checks import RETRY_DELAY
+from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, create_network, list_networks
-from tulle.runtimes.docker.plugin.networks.grace_period import GracePeriod
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus

@@ -15,10 +15,11 @@ from announcements import describe
 from testlib.problem_codes import provoked, provoked_alone
 from tulle.core.containers.inventory import Runtime
 from tulle.core.networks.creation_lock import CreationLock
-from tulle.core.networks.isolated import RESTART_TIME
+from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.core.networks.local_needs import LocalNeeds
 from tulle.core.networks.unseen_removals import UnseenRemovals
 from tulle.errors import StorageError, UserError
+from tulle.host.concurrency import grace_period
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
@@ -34,7 +35,6 @@ from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin.networks import (
-    grace_period,
     isolated_network_sync,
     network_lifecycle,
     network_status,
@@ -56,6 +56,7 @@ class Here:
 
     ipv6_by_default = True
     own_name = "02:00:00:00:00:01"
+    bring_back = IsolatedNetworks.bring_back
 
     def __init__(self) -> None:
         self.channel = NetworkChannel(PeerName(1))

@@ -1,18 +1,16 @@
-"""Translates a network that a user created in Docker, and compares it with the cluster's network of that
-name.
+"""Compares the network that a user asks for with an existing or removed network of that name.
 
-Nothing is written here. A setting that the user gave must never be dropped because the name exists already:
-``differences`` finds such settings.
+A setting that the user gave must never be dropped because the name exists already: ``differences`` finds such
+settings.
 """
 
-from collections.abc import Mapping
-from ipaddress import IPv4Address
+from collections.abc import Container, Mapping, Sequence
 
-from tulle.networks.network import ENGINE_IPV6_SUBNET, HOST_ADDRESS, IP_RANGE, IPV6_LABEL, OWN_LABELS, Network
+from msgspec import structs
+
+from tulle.errors import UserError
+from tulle.networks.network import IPV6_LABEL, OWN_LABELS, Network, without_subnet
 from tulle.networks.options import specifies_ipv6
-from tulle.runtimes.docker.plugin.networks.copy_settings import with_declared
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
-from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
 
 _COMPOSE = "com.docker.compose."
 _PROJECT, _HASH, _VERSION = (f"{_COMPOSE}{name}" for name in ("project", "config-hash", "version"))
@@ -23,36 +21,34 @@ def compose_project(labels: Mapping[str, str] | None) -> str:
     return (labels or {}).get(_PROJECT, "")
 
 
-def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_shared_range: bool) -> Network:
-    """The network for all hosts. ``engine`` is the name of this host.
+def is_same_file(wanted: Network, existing: Network) -> bool:
+    """docker-compose 1 has no digest, so its networks count as changed."""
+    return compose_digest(wanted) is not None and compose_digest(wanted) == compose_digest(existing)
 
-    Docker's default gateway stands for the host, unless other hosts could allocate that address.
+
+def is_same_command(wanted: Network, former: Network, automatic_lengths: Container[int]) -> bool:
+    """Whether they differ only in what an engine or tulle may have chosen.
+
+    ``automatic_lengths``: the prefix lengths of such subnets; none if the user has specified the subnet.
     """
-    gateway = IPv4Address(record.gateway or record.subnet.network_address + 1)
-    is_default = record.gateway is None or any(
-        gateway in (part.network_address, part.network_address + 1)  # which one depends on Docker's version
-        for part in listed.ip_ranges()
+    if wanted.subnet != former.subnet and former.range.prefixlen not in automatic_lengths:
+        return False
+    wanted = structs.replace(wanted, engine=former.engine, generation=former.generation)
+    return without_subnet(wanted) == without_subnet(former)
+
+
+def check_change(wanted: Network, existing: Network, changed: Sequence[str]) -> None:
+    """Raise UserError unless a definition may replace the existing network."""
+    if is_redefinition(wanted, existing):
+        return
+    conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
+    if wanted.closed and not existing.closed:
+        conflict = "is not default-deny on other hosts, and cannot change"
+    raise UserError(
+        f"the network {existing.name} {conflict}; remove it with its containers on all hosts and create"
+        " it again, or choose another name",
+        409,
     )
-    labels = dict(listed.labels or {})
-    if listed.enable_ipv6:
-        labels[IPV6_LABEL] = "true"
-    if listed.enable_ipv6 and listed.ipv6_config:
-        labels[ENGINE_IPV6_SUBNET] = listed.ipv6_config.subnet
-    if ip_ranges := listed.ip_ranges():
-        labels[IP_RANGE] = str(ip_ranges[0])
-    if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
-        labels[HOST_ADDRESS] = str(gateway)
-    network = Network(
-        name=listed.name,
-        subnet=record.subnet_text,
-        engine=engine,
-        internal=record.internal,
-        gateway="" if is_default else str(gateway),
-        shared=record.reserved,
-        options=listed.options or {},
-        labels=labels,
-    )
-    return with_declared(network, listed)
 
 
 def is_redefinition(wanted: Network, existing: Network) -> bool:

@@ -1,7 +1,7 @@
 """A network that is created again is compared with the cluster's network of that name."""
 
+from tulle.networks.definitions import differences
 from tulle.networks.network import IP_RANGE, Network
-from tulle.runtimes.docker.plugin.networks.network_definitions import differences
 
 LOW, HIGH = "10.1.0.16/28", "10.1.0.128/25"
 

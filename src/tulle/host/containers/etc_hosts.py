@@ -1,0 +1,35 @@
+"""Replaces entries of a hosts file. It is mounted as a file, so it is changed in place."""
+
+from collections.abc import Sequence
+from ipaddress import IPv4Interface
+from pathlib import Path
+
+
+def rewritten_hosts(
+    text: str, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
+) -> str:
+    """A hosts file in which ``names`` (of the container, the full one first) have only ``addresses``.
+
+    ``short`` is a further name of the container, which others may have, too, for example by ``--add-host``.
+    """
+    kept = [line for line in text.splitlines() if not _is_entry_of(line, names)]
+    written = " ".join(dict.fromkeys(filter(None, [*names, short])))
+    own = [f"{address.ip}\t{written}" for address in addresses]
+    return "\n".join([*kept, *own]) + "\n"
+
+
+def rewrite_hosts(
+    path: Path, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
+) -> None:
+    """Change the file at ``path``. Raises OSError."""
+    with path.open("r+", encoding="utf-8", errors="surrogateescape") as file:
+        text = rewritten_hosts(file.read(), names, addresses, short)
+        file.seek(0)
+        file.write(text)
+        file.truncate()
+
+
+def _is_entry_of(line: str, names: Sequence[str]) -> bool:
+    """Whether a line has an IPv4 address of one of the names. Loopback addresses are ignored."""
+    address, *given = line.partition("#")[0].split() or [""]
+    return "." in address and not address.startswith("127.") and not set(given).isdisjoint(names)
