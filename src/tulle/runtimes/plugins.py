@@ -60,7 +60,7 @@ class Plugins(Feature):
         self._offered: dict[str, str] = {}
         self._handled: object = None
         self._seen: object = None
-        """The state of the engines' files at the last ``update``, and at the last poll."""
+        """The state of the engines' files before the last ``update``, and at the last poll."""
 
     @property
     def installed(self) -> list[str]:
@@ -102,8 +102,8 @@ class Plugins(Feature):
         if self._core.runner.node.networks is not None:
             self._needs.local.advertise()
             self.podman.update_needs = self._update_needs
-        self.update()
         self._handled = self._seen = self._files.changes()
+        self.update()
         spawn(
             Check("the list of networks in engines", partial(self._reconcile, self._files), _INTERVAL).run()
         )
@@ -119,7 +119,7 @@ class Plugins(Feature):
         before, self._seen = self._seen, files.changes()
         if before == self._seen != self._handled:
             self.update()
-            self._handled = self._seen = files.changes()
+            self._handled = self._seen  # not the state after it, which may include a user's change
 
     def update(self) -> None:
         """Install what is missing: an engine may be new, or a network.
@@ -131,7 +131,7 @@ class Plugins(Feature):
             return
         there = self.connecting.networks.all()
         for network in [network for network in self._files.removed_by_user() if network in there]:
-            self._needs.local.forget(network.id)  # Podman removes no network that has containers
+            self._needs.forget(network.id)
             try:
                 self.connecting.networks.remove(network, pruned=True)
             except UserError as error:

@@ -118,11 +118,16 @@ class PodmanFiles:
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
             self._files.change(directory / f"{name}.json", None)
+        written = self.offered if self._shared in there else {}  # all return after `podman system reset`
         for name, network in {self._shared: SHARED, **wanted}.items():
-            if name not in there:  # otherwise Podman has created it
-                self._files.change(directory / f"{name}.json", podman_network(name, network))
+            path = directory / f"{name}.json"
+            is_just_removed = name in written and not path.exists()  # left for ``removed_by_user``
+            if name not in there and not is_just_removed:  # a description that Podman has written stays
+                self._files.change(path, podman_network(name, network))
         self.offered = {
-            name: network for name, network in wanted.items() if (directory / f"{name}.json").exists()
+            name: network
+            for name, network in wanted.items()
+            if name in written or (directory / f"{name}.json").exists()
         }
 
 

@@ -15,6 +15,13 @@ class PodmanNeeds:
         self.local = needs
         self._offered_before: Mapping[str, str] = {}
 
+    def forget(self, network_id: str) -> None:
+        """Podman has removed a network. So it has no containers, even if an earlier list still has some."""
+        self.local.forget(network_id)
+        self._offered_before = {
+            name: ident for name, ident in self._offered_before.items() if ident != network_id
+        }
+
     def update(self, names: Set[str], offered: Mapping[str, str]) -> None:
         """``names``: the networks of all containers. ``offered``: the IDs of tulle's networks in Podman.
 
