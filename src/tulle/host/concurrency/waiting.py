@@ -2,7 +2,8 @@
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager
 from typing import TypeVar, overload
 
 from tulle.errors import UserError
@@ -37,3 +38,13 @@ async def within(seconds: float, work: Awaitable[T], message: str) -> T:
             return await work
     except TimeoutError:
         raise UserError(message, 503) from None
+
+
+@asynccontextmanager
+async def take_turn(lock: asyncio.Lock, seconds: float) -> AsyncIterator[None]:
+    """Hold a lock for at most ``seconds``. Work that takes longer continues without it."""
+    await lock.acquire()
+    with ExitStack() as turn:
+        turn.callback(lock.release)
+        turn.callback(asyncio.get_running_loop().call_later(seconds, turn.close).cancel)
+        yield

@@ -19,6 +19,8 @@ from tulle.errors import StorageError, UserError
 from tulle.events import Save
 from tulle.host.concurrency.checks import RETRY_DELAY
 from tulle.host.concurrency.grace_period import GracePeriod
+from tulle.host.concurrency.keyed_lock import KeyedLock
+from tulle.host.concurrency.waiting import take_turn
 from tulle.host.state.store import Record
 from tulle.networks.endpoints import Endpoints
 from tulle.problems import Code, Problem
@@ -52,6 +54,10 @@ EXIT_TIMEOUT = 2.0
 
 NETWORK_TIMEOUT = 60.0
 """Seconds for which a reconnection waits for a network that was removed."""
+
+TURN_TIME = 10.0
+"""Seconds after which a stuck reconnection lets the next begin. They take turns because Docker could give
+the fixed address of a disconnected container to another container."""
 
 _FORMER = "tulle is not running on this host; start it with"
 """What responders of version 0.5 and earlier say without a code. They run until the host restarts."""
@@ -97,6 +103,7 @@ class ContainerRepair:
         self._is_first = True
         self._rechecks = Rechecks("the repair of", reported=(EngineRefused,))
         self._starting, self._reconnecting = asyncio.Semaphore(PARALLEL), asyncio.Lock()
+        self._locks = KeyedLock()
         self._caused_by_us = re.compile(
             rf'{re.escape(NOT_READY)}|{_FORMER}|plugin "{re.escape(driver)}" not found'
             rf"|{re.escape(driver)}\.sock\b|network [0-9a-f]{{64}} not found"
@@ -233,7 +240,7 @@ class ContainerRepair:
         self, container_id: str, network: str, old_endpoint: str | None = None, kept: Iterable[str] = _KEPT
     ) -> None:
         """Disconnect a container if it still has the ``old_endpoint``, and complete its ``Reconnection``."""
-        async with self._reconnecting:
+        async with self._locks.of(container_id), take_turn(self._reconnecting, TURN_TIME):
             if (found := await self._inspect(container_id)) is None:
                 self._set_intent(container_id, network, None)
                 return

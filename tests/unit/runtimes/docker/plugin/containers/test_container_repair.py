@@ -260,3 +260,15 @@ async def test_a_refused_start_is_a_problem_until_the_container_starts(engine: F
     assert "docker start web" in provoked_alone(Code.DOCKER_NETWORK_REFUSED, engine.repair.problems())
     engine.repair.on_event(Event("container", "start", Actor("web")))
     assert engine.repair.problems() == []
+
+
+@pytest.mark.parametrize(("turn", "posts"), [(3600, []), (0, [DISCONNECT, CONNECT])])
+async def test_a_stuck_reconnection_delays_the_next_only_for_its_turn(
+    engine: FakeEngine, turn: int, posts: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(container_repair, "TURN_TIME", turn)
+    for name in ("hangs", "web"):
+        engine.add(name, "running")
+    engine.hanging = {"/containers/hangs/json"}
+    await engine.survey()
+    assert engine.posts == posts
