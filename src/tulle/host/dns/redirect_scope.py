@@ -140,7 +140,7 @@ class RedirectScope:
         """``resolvers`` is None if the files could not be read."""
         endpoints = self._endpoints[namespace].values()
         if resolvers is None and any(endpoint.engine.moves_interface for endpoint in endpoints):
-            resolvers = ALWAYS
+            resolvers = ALWAYS  # on a Docker network, the resolver is Docker's embedded server
         former = self._scopes.get(namespace)
         known_foreign = former.foreign if former else ()
         return Scope.of(resolvers, [*known_foreign, *queried])

@@ -109,6 +109,7 @@ class Driver:
                 lambda: networks.routed({endpoint.engine_network for endpoint in self.endpoints()})
             )
         self._is_gateway = False
+        """Whether the last call of ``route`` has succeeded."""
         self._background = Tasks()
         self._routing: asyncio.Task[None] | None = None
         """The last call of ``route`` that a network has caused."""
@@ -181,22 +182,22 @@ class Driver:
         """Handle ``docker network create``."""
         record = make_network(request, self._wire.mtu, self._wire.multicast, self._wire.ipv6)
         self.ipam.ipv6.end_creation(record.subnet)
-        if self.network_sync is None:
-            record = msgspec.structs.replace(record, isolated=None)
-            if not record.own_ipam and self._scope == "local":
-                self._check_ipam(record)
+        sync = self.network_sync
+        if sync is not None:
+            record = sync.link_created(record)
         else:
-            record = self.network_sync.link_created(record)
-            if record.scope is Scope.UNPUBLISHED and isinstance(self.network_sync, IsolatedNetworkSync):
-                await self.network_sync.check_subnet(record.subnet)
-        if not record.isolated or record.swarm:  # others were checked where a user created them
+            record = msgspec.structs.replace(record, isolated=None)
+            self._check_ipam(record)
+        if isinstance(sync, IsolatedNetworkSync) and record.scope is Scope.UNPUBLISHED:
+            await sync.check_subnet(record.subnet)
+        if record.scope is not Scope.ISOLATED or record.swarm:  # a copy was checked where a user created it
             check_options(request, record)
         self.networks.add(record)
         self.ipam.network_created(map(IPv4Address, record.reserved))
         self._routing = self._background.spawn(self.route())
-        if isinstance(self.network_sync, IsolatedNetworkSync) and record.scope is Scope.UNPUBLISHED:
+        if isinstance(sync, IsolatedNetworkSync) and record.scope is Scope.UNPUBLISHED:
             may_respond = asyncio.Event()
-            self._background.spawn(self._publish(self.network_sync, record.ident, may_respond))
+            self._background.spawn(self._publish(sync, record.ident, may_respond))
             await may_respond.wait()
         return {}
 
@@ -316,7 +317,7 @@ class Driver:
 
         routes = [MULTICAST] if record.multicast and not siblings else []
         route_to_host = self._route_to_host(record, sandbox, siblings)
-        if route_to_host is not None and route_to_host.is_shared:
+        if route_to_host is not None and route_to_host.is_shared:  # Docker would refuse it as a duplicate
             self.finisher.shared_routes[endpoint.veth] = route_to_host.prefix
         elif route_to_host is not None:
             routes.append(route_to_host.prefix)
@@ -473,26 +474,24 @@ class Driver:
                     503,
                 ) from None
             conflict = str(error).removesuffix(HOW_TO_FREE)  # of a container that the user may need
-            advice = "create the network with --ipam-driver tulle"
-            if network.isolated:
-                free = await self.ipam.free_address(network)
-                first = ""
-                if isinstance(sync, IsolatedNetworkSync) and record.ident in sync.pinned:
-                    first = "remove the containers that were created with this network's ID, and "
-                advice = (
-                    f"add --ip {free}. If Docker refuses that, {first}stop all containers of this network on"
-                    " this host for 10 seconds; then tulle chooses the addresses"
-                    if free is not None
-                    else "remove containers that are not needed, because tulle has no other free address here"
-                )
             raise UserError(
                 f"{conflict}. Docker does not know the addresses of other hosts: if it chose this one,"
-                f" {advice}",
+                f" {await self._conflict_remedy(record, network)}",
                 error.status,
             ) from None
 
+    async def _conflict_remedy(self, record: NetworkRecord, network: Network) -> str:
+        if not network.isolated:
+            return "create the network with --ipam-driver tulle"
+        if (free := await self.ipam.free_address(network)) is None:
+            return "remove containers that are not needed, because tulle has no other free address here"
+        steps = "stop all containers of this network on this host for 10 seconds"
+        if isinstance(self.network_sync, IsolatedNetworkSync) and record.ident in self.network_sync.pinned:
+            steps = f"remove the containers that were created with this network's ID, and {steps}"
+        return f"add --ip {free}. If Docker refuses that, {steps}; then tulle chooses the addresses"
+
     def _check_ipam(self, network: NetworkRecord) -> None:
-        if not self.ipam.covers(network.subnet):
+        if self._scope == "local" and not network.own_ipam and not self.ipam.covers(network.subnet):
             raise UserError(
                 f"Docker would allocate the addresses of this network ({network.subnet}) without knowing"
                 " those on other hosts; add --ipam-driver tulle (in a compose file: ipam: {driver: tulle})"
