@@ -1,5 +1,6 @@
 """Hosts without a direct path speak WireGuard through the kernel of a relay."""
 
+import re
 import secrets
 
 import pytest
@@ -40,11 +41,12 @@ def test_a_relay_between_symmetric_nats_needs_no_daemon(lab: Lab) -> None:
     )
     launch(hub, left, right)
     here = left.container("box")
-    left.attach(here)
+    own_address = left.attach(here).ip
     address = right.attach(right.container("box")).ip
     wait_until(lambda: here.pings(address) and uses_kernel_relay(left) and uses_kernel_relay(right), 90)
     assert "over hub, encrypted end to end" in left.view("connections")
     assert "relay hub" in left.tulle("host", "ls")
+    assert re.search(r"wireguard, .*; relayed by hub", left.tulle("trace", own_address, address))
 
     for host in (hub, left, right):
         host.kill()

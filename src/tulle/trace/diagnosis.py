@@ -305,7 +305,8 @@ def _rules(path: TracedPath) -> str:
 
 def _working_path(path: TracedPath) -> Step:
     first, relays = path.hops[0], [hop.via for hop in path.hops if hop.via]
-    texts = list(dict.fromkeys(hop.transport for hop in path.hops if hop.transport))
+    tunnels = [first] if first.end_to_end else path.hops
+    texts = list(dict.fromkeys(hop.transport for hop in tunnels if hop.transport))
     delays = [hop.rtt for hop in path.hops if hop.rtt is not None]
     texts += [f"{sum(delays):.1f} ms"] if delays else []
     loss = max(hop.loss or 0.0 for hop in path.hops)

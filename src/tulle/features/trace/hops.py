@@ -73,6 +73,8 @@ class Hops:
             return await self._unreachable(report, peer, there, reason, rejected)
         hop = _direct(here, there, links[via].attrs if via in links else ConnectionAttrs())
         hop = msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via)
+        if direct_path is not None and direct_path.sealed:
+            hop = msgspec.structs.replace(hop, transport=direct_path.attrs.name or "sleeve", end_to_end=True)
         # The packets of this trace may have just made the host dial.
         has_failed = direct_path is not None or (
             link is not None and (link.failure or link.state == "pending")
