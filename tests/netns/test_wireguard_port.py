@@ -14,7 +14,8 @@ from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import Run
 from tulle.errors import UserError
-from tulle.host.firewall.ruleset import FirewallConfig
+from tulle.host.firewall import nft
+from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
 from tulle.host.firewall.table import Firewall
 from tulle.host.wireguard import device
 
@@ -57,6 +58,22 @@ def test_wireguard_and_the_sleeve_share_a_port(
             assert receive_all([receiver], enough=lambda heard: len(heard) >= enough) == [expected]  # noqa: B023
         wireguard.sendto(HANDSHAKE, (there, 6783))
         assert peer.recvfrom(100)[1][1] == 6783
+
+
+def test_only_the_underlay_reaches_the_shared_port(
+    host: Namespace, make_container: Callable[[], Space]
+) -> None:
+    other = make_container()
+    table = whole_table(FirewallConfig("tulle", wireguard="tulle-wg"), (), Wanted())
+    host.inside(lambda: nft.apply_here(table))
+    with host.socket() as sleeve, other.socket() as sender:
+        sleeve.bind(("", 6783))
+        for number, name in enumerate(("tulle", "docker0", "tulle-wg", "uplink")):
+            host.ip(f"link add {name} type veth peer name {name} netns {other.name}")
+            for namespace, last in ((host, 1), (other, 2)):
+                namespace.ip(f"link set {name} up", f"addr add 192.168.{number}.{last}/24 dev {name}")
+            sender.sendto(name.encode(), (f"192.168.{number}.1", 6783))
+        assert receive_all([sleeve], enough=any) == [[b"uplink"]]
 
 
 def test_a_device_without_its_module_is_explained(host: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -165,6 +165,7 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         return [
             *_bridged(config),
             *_spoofed(config),
+            *_encrypted_traffic(config),
             *wireguard_rules(config.wireguard, config.port),
             *_tunnels(config),
             *_closed(config, wanted.others),
@@ -175,6 +176,7 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     return [
         *_bridged(config),
         *_spoofed(config),
+        *_encrypted_traffic(config),
         *(missing_routes.rules(config.gateway, wanted.can_reject) if config.gateway is not None else ()),
         *(client_rules(config.wireguard, config.bridge) if config.wireguard and wanted.has_clients else ()),
         *wireguard_rules(config.wireguard, config.port),
@@ -215,11 +217,12 @@ def _spoofed(config: FirewallConfig) -> list[Rule]:
     """Drop packets with loopback addresses from outside, as local services rely on it.
 
     From containers, whatever the port is: for ports that Podman publishes, ``route_localnet`` is on, so the
-    kernel does not drop them. For speed, the first rule accepts TCP packets that no later rule matches.
+    kernel does not drop them. For speed, the first rule accepts packets that no later rule matches.
     """
     inside, outside = match(meta("iifname"), config.bridge), match(meta("iifname"), "lo", "!=")
     no_loopback = [match(field("ip", name), prefix(LOOPBACK), "!=") for name in ("saddr", "daddr")]
-    rules: list[Rule] = [("spoofed", "ordinary TCP", [match(meta("l4proto"), "tcp"), *no_loopback, ACCEPT])]
+    no_tunnel = match(field("th", "dport"), config.port + 1, "!=")
+    rules: list[Rule] = [("spoofed", "ordinary packets", [no_tunnel, *no_loopback, ACCEPT])]
     for word, name in (("source", "saddr"), ("destination", "daddr")):
         loopback = match(field("ip", name), prefix(LOOPBACK))
         rules += [
@@ -227,6 +230,24 @@ def _spoofed(config: FirewallConfig) -> list[Rule]:
             ("spoofed", f"loopback as {word} from outside", [outside, loopback, _ports(config), DROP]),
         ]
     return rules
+
+
+def _encrypted_traffic(config: FirewallConfig) -> list[Rule]:
+    """For speed, WireGuard's messages from the underlay skip the other input rules, which do not drop them.
+
+    The packets of published ports have a mark by now, and must reach their rule.
+    """
+    if not config.wireguard:
+        return []
+    to_mesh_port, unmarked = match(field("udp", "dport"), config.port), marks.has(marks.PACKET, 0)
+    from_underlay = [
+        match(meta("iifname"), name, "!=") for name in (*_container_bridges(config), config.wireguard)
+    ]
+    return [("input", "encrypted traffic", [to_mesh_port, unmarked, *from_underlay, _FOR_HOST, ACCEPT])]
+
+
+def _container_bridges(config: FirewallConfig) -> tuple[str, ...]:
+    return config.bridge, "docker0"
 
 
 def _tunnels(config: FirewallConfig) -> list[Rule]:
@@ -254,7 +275,7 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     """Block tulle's ports for containers, on this host and on other ones."""
     rules = [
         ("input", f"no control from {name}", [match(meta("iifname"), name), TCP_UDP, _ports(config), DROP])
-        for name in (config.bridge, "docker0")
+        for name in _container_bridges(config)
     ]
     outwards = [match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge, "!=")]
     ports = match(field("th", "dport"), any_of([config.port, config.port + 1]))
