@@ -1,5 +1,6 @@
 """The rules for kernel relays. Sockets play WireGuard, since not every kernel has it."""
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -15,7 +16,8 @@ from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
 from tulle.host.sleeve.control_messages import UDP_GRO
 from tulle.host.sleeve.udp import UdpSocket
-from tulle.host.wireguard.relay import RelayRules, is_supported
+from tulle.host.wireguard import relay
+from tulle.host.wireguard.relay import RelayRules
 from tulle.mesh.peername import PeerName
 
 MESH_PORT, WIREGUARD_PORT, ALIAS_PORT = 6783, 6786, 900
@@ -106,7 +108,6 @@ def test_a_relay_forwards_only_between_its_clients(cluster: Cluster) -> None:
 
 def test_the_next_daemon_takes_over_and_needs_single_datagrams(cluster: Cluster) -> None:
     def take_over_and_clear(tables: RelayTables) -> None:
-        assert is_supported()
         with (
             closing(UdpSocket(MESH_PORT)) as sleeve,
             socket.socket(fileno=socket.dup(sleeve.fileno())) as raw,
@@ -121,3 +122,26 @@ def test_the_next_daemon_takes_over_and_needs_single_datagrams(cluster: Cluster)
     for host in (cluster.relay, cluster.near):
         assert_loads_at_boot(host)
         host.inside(partial(take_over_and_clear, cluster.tables[host]))
+
+
+def test_rejected_rules_are_reported(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel has the same error for a missing chain as for a missing module."""
+
+    def reject_and_accept() -> None:
+        rules = RelayRules(MESH_PORT, lambda _: None)
+        monkeypatch.setattr(relay, "DROP", {"jump": {"target": "missing"}})
+        for tables in (rules.tables, RelayTables(), rules.tables):
+            rules.use(tables)
+            assert not asyncio.run(rules.differences(complete=True))
+            (problem,) = rules.problems()
+            assert "modprobe -a nft_dup_ipv4 nft_dup_ipv6" in str(problem)
+        monkeypatch.setattr(relay, "REJECTION_LIFETIME", 0)
+        assert not rules.problems()
+
+        monkeypatch.undo()
+        assert rules.problems()
+        asyncio.run(rules.differences(complete=True))
+        assert not rules.problems()
+        assert relay.TABLE in nft.table_names()
+
+    cluster.relay.inside(reject_and_accept)

@@ -107,7 +107,7 @@ class Kernel:
         """The WireGuard device; None if it is not used, for the reason in ``wireguard_use``."""
         self.wireguard_use = wireguard_use
         self.relay_rules: relay.RelayRules | None = None
-        """None if this host cannot use kernel relays."""
+        """None without WireGuard."""
         self.wireguard_listeners: list[Callable[[str], None]] = []
         """Called with the reason why the WireGuard device is missing, and with "" when it exists again."""
         self._wireguard_missing = ""
@@ -168,17 +168,15 @@ class Kernel:
                 wireguard, wireguard_use = None, wireguard_use.without(NO_EBPF)
             if wireguard is None and wireguard_use.has_device:
                 await asyncio.to_thread(remove_wireguard, bridge.name)
-            await exposure.start(path.names.vxlan)
-            can_relay = wireguard is not None and await asyncio.to_thread(relay.is_supported)
-            if not can_relay and wireguard_use.has_device:
                 await asyncio.to_thread(relay.remove_tables)
+            await exposure.start(path.names.vxlan)
             sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
             undo.pop_all()
         veths = Veths(plan.veth, path.names.vxlan)
         kernel = cls(plan, bridge, path, firewall, veths, exposure, sleeve, wireguard, wireguard_use)
         kernel.reannouncer.device = path.names.vxlan
         kernel.reannouncer.sources += [veths.announcements, exposure.announcements]
-        if can_relay:
+        if wireguard is not None:
             kernel.relay_rules = await asyncio.to_thread(relay.RelayRules, plan.port, sleeve.socket.set_gro)
             kernel.reconciler.add(kernel.relay_rules)
         kernel.reconciler.add(stale_tables)
@@ -202,7 +200,8 @@ class Kernel:
 
     def problems(self) -> list[Problem]:
         """What is wrong with tulle's kernel objects, the kernel's tables, or another firewall."""
-        return [*self.reconciler.problems(), *self.full_tables.problems(), *self.firewall.problems()]
+        parts = self.reconciler, self.full_tables, self.firewall, self.relay_rules
+        return [problem for part in parts if part is not None for problem in part.problems()]
 
     @property
     def blocked_by(self) -> Sequence[str]:

@@ -10,6 +10,7 @@ The comments of the rules hold the entries, from which the next daemon reads the
 import asyncio
 import logging
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TypeVar
@@ -24,6 +25,7 @@ from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.wireguard_rules import MESSAGES, datagram_bytes, is_message
 from tulle.host.reconcile.reconciler import Difference
 from tulle.mesh.peer_addresses import is_ipv6
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +41,8 @@ _CHAINS = (
 _BOTH_SLOTS, _SENDER_SLOT, _RECEIVER_SLOT = datagram_bytes(2, 2), datagram_bytes(2, 1), datagram_bytes(3, 1)
 _SOURCE_PORT, _DESTINATION_PORT = field("udp", "sport"), field("udp", "dport")
 _LABELS: dict[type, str] = {RelayedPath: "path", RelayClient: "client"}
+REJECTION_LIFETIME = 600.0
+"""Seconds for which a rejection is reported. Hosts that need the relay try it again within this time."""
 
 _Entry = TypeVar("_Entry", RelayedPath, RelayClient)
 
@@ -53,6 +57,7 @@ class RelayRules:
         self._owned = {family: OwnedTable(TABLE, family) for family in _FAMILIES}
         self._lock = threading.Lock()
         self._is_written = False
+        self._rejection, self._rejected_at = "", 0.0
         comments = [comment for table in self._owned.values() for comment in table.comments()]
         self.tables = RelayTables(_parse(comments, RelayedPath), _parse(comments, RelayClient))
         self.use(self.tables)
@@ -61,19 +66,41 @@ class RelayRules:
         """Blocks, because the rules must change before WireGuard's endpoints do."""
         self.tables = tables
         self._set_gro(tables == RelayTables())
-        try:
-            self._write()
-        except OSError as error:
-            log.warning("the kernel rejected the rules for relays; this is tried again: %s", error)
+        self._try_write()
+
+    def problems(self) -> list[Problem]:
+        """A kernel without ``dup`` is only a problem on a host that others need as their relay."""
+        if not self._rejection or time.monotonic() >= self._rejected_at + REJECTION_LIFETIME:
+            return []
+        return [
+            Problem(
+                Code.TRANSPORT_DEGRADED,
+                f"this host's kernel rejects the nftables table {TABLE} ({self._rejection}), so relayed"
+                " traffic needs another relay or the slower sleeve",
+                "run `modprobe -a nft_dup_ipv4 nft_dup_ipv6`, or boot a kernel that has these modules",
+            )
+        ]
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        restore = partial(asyncio.to_thread, self._write)
         if not self._is_written:
-            return [Difference("firewall", f"the nftables table {TABLE}", "had other rules", restore)]
+            await asyncio.to_thread(self._try_write)
+            return []
+        restore = partial(asyncio.to_thread, self._write)
         return [
             found for table in self._owned.values() for found in await table.differences(complete, restore)
         ]
+
+    def _try_write(self) -> None:
+        try:
+            self._write()
+        except OSError as error:
+            if not self.problems():
+                log.warning("the kernel rejected the rules for relays; this is tried again: %s", error)
+            self._rejection, self._rejected_at = error.strerror or str(error), time.monotonic()
+        else:
+            if self.tables != RelayTables():
+                self._rejection = ""
 
     def _write(self) -> None:
         with self._lock:
@@ -82,18 +109,6 @@ class RelayRules:
                 rules = _rules(self.tables, family, self._port)
                 table.write(nft.whole_table(TABLE, _CHAINS, rules, family=family) if rules else [])
             self._is_written = True
-
-
-def is_supported() -> bool:
-    """Whether the kernel has ``nft_dup_ipv4``. The trial changes nothing. Blocking."""
-    name, rule = f"{TABLE}-probe", ("probe", "", [{"dup": {"addr": "127.0.0.1"}}])
-    table = nft.whole_table(name, [nft.Chain("probe")], [rule], family="ip")
-    try:
-        nft.apply_here([*table, *nft.removal(name, "ip")])
-    except OSError as error:
-        log.info("relayed traffic passes the daemon, because nftables rejects `dup`: %s", error.strerror)
-        return False
-    return True
 
 
 def remove_tables() -> None:
