@@ -7,38 +7,72 @@ import json
 import statistics
 import subprocess
 import time
-from collections import defaultdict
-from typing import Any
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import dns.exception
+import dns.message
+import dns.query
 
 from bench import ROOT
 from bench.dns_in_containers import cpu_time
 from bench.effort import effort
 from bench.load import summarize
 from bench.rivals import docker_version, use_newest_docker
-from lab import wait_until
 from lab.engines import Engine, joined_engines
 from lab.lab import Lab
 from lab.mode import Mode
+from tulle.host.containers import namespace
 from tulle.host.dns.container_probes import NEW_FOR
 
-ROUNDS = effort({20: 3, 100: 1}, {2: 1})
-"""By the number of services."""
+FEW, MANY = effort((20, 100), (2, 3))
+"""The numbers of services."""
+MAX_ROUNDS, TIME_LIMIT = effort(3, 1), 12 * 60
+"""The small project is repeated as long as the part stays within so many seconds."""
 RESTARTS = effort(3, 1)
-SETTLE_SECONDS, IDLE_SECONDS = effort((NEW_FOR + 5, 60), (1, 1))
+SETTLE_SECONDS, IDLE_SECONDS = effort((NEW_FOR, 60), (1, 1))
 """New containers get more probes. The rarest checks of an idle daemon come once a minute."""
 COMMANDS = {"up": "up -d", "restart": "restart", "recreate": "up -d --force-recreate", "down": "down"}
 DRIVERS = {"creating": "tulle", "bridge": "bridge", "joining": "tulle"}
 """By project. The first host has created the network of "joining"."""
+LOOKUP_PAUSE = 0.02
 rivals = docker_version
 
 
+class Cost(NamedTuple):
+    """Of one command: its duration, and the daemon's CPU time."""
+
+    seconds: float
+    cpu_seconds: float
+
+
+Round = dict[str, dict[str, Cost]]
+"""By project and command."""
+
+
 def run() -> dict[str, Any]:
+    deadline = time.monotonic() + TIME_LIMIT
     use_newest_docker()
     with Lab(mode=Mode.README) as lab:
         first, second = joined_engines(lab, 2)
         Project(first, "joining", 1, prefix="remote").run("up")
-        hosts = [_measure_host(second, count) for count in (1, max(ROUNDS))]
-        return {"projects": [_compare(second, count) for count in ROUNDS], "hosts": hosts}
+        for command in ("up", "down"):  # creates docker_gwbridge, and warms the caches
+            Project(second, "joining", 1).run(command)
+        began = time.monotonic()
+        small = [_round(second, FEW, DRIVERS)]
+        round_seconds = time.monotonic() - began
+
+        large = _round(second, MANY, ["creating", "bridge"])
+        project = Project(second, "joining", MANY)
+        large["joining"] = {command: project.run(command) for command in ("up", "restart", "recreate")}
+        hosts = _measure_hosts(first, second)
+        large["joining"]["down"] = project.run("down")
+
+        while len(small) < MAX_ROUNDS and time.monotonic() + round_seconds < deadline:
+            small.append(_round(second, FEW, reversed(small[-1])))
+    return {"projects": [_compare(FEW, small), _compare(MANY, [large])], "hosts": hosts}
 
 
 class Project:
@@ -51,62 +85,84 @@ class Project:
             for number in range(count)
         }
         self._file = json.dumps({"services": services, "networks": {"default": {"driver": DRIVERS[name]}}})
-        self._host = engine.host
+        self._engine, self._title = engine, f"{name} with {count}"
         self._compose = _executable(), "--project-name", name, "--file", "-"
 
-    def run(self, command: str) -> float:
-        """Returns its duration in seconds."""
-        words, began = COMMANDS[command].split(), time.perf_counter()
-        self._host.run(*self._compose, *words, text=self._file, env=self._host.environment(), timeout=600)
-        return time.perf_counter() - began
+    def run(self, command: str) -> Cost:
+        host, words = self._engine.host, COMMANDS[command].split()
+        cpu_before, began = _cpu_seconds(self._engine), time.perf_counter()
+        host.run(*self._compose, *words, text=self._file, env=host.environment(), timeout=600)
+        seconds = time.perf_counter() - began
+        time.sleep(0.5)  # the daemon finishes its work
+        cost = Cost(seconds, _cpu_seconds(self._engine) - cpu_before)
+        print(f"{self._title}, {command}: {seconds:.1f} s, daemon {cost.cpu_seconds:.2f} s", flush=True)
+        return cost
 
 
-def _compare(engine: Engine, count: int) -> dict[str, Any]:
-    seconds = defaultdict[tuple[str, str], list[float]](list)
-    cpu_ms = defaultdict[str, list[float]](list)
-    names = list(DRIVERS)
-    for _ in range(ROUNDS[count]):
-        for name in names:
-            project = Project(engine, name, count)
-            for command in COMMANDS:
-                before = _cpu_seconds(engine)
-                seconds[name, command].append(project.run(command))
-                time.sleep(1)  # the daemon finishes its work
-                if command == "up":
-                    cpu_ms[name].append(1000 * (_cpu_seconds(engine) - before) / count)
-        names.reverse()
+def _round(engine: Engine, count: int, names: Iterable[str]) -> Round:
+    projects = {name: Project(engine, name, count) for name in names}
+    return {
+        name: {command: project.run(command) for command in COMMANDS} for name, project in projects.items()
+    }
+
+
+def _compare(count: int, rounds: Sequence[Round]) -> dict[str, Any]:
+    def seconds(name: str, command: str) -> list[float]:
+        return [costs[name][command].seconds for costs in rounds]
+
     durations = {
-        name: {command: summarize(seconds[name, command], seconds["bridge", command]) for command in COMMANDS}
+        name: {command: summarize(seconds(name, command), seconds("bridge", command)) for command in COMMANDS}
         for name in ("creating", "joining")
     }
-    medians = {name: round(statistics.median(values)) for name, values in cpu_ms.items()}
-    return {"services": count, "cpu_ms": medians, **durations}
+    cpu_ms = {
+        name: round(1000 * statistics.median(costs[name]["up"].cpu_seconds for costs in rounds) / count)
+        for name in DRIVERS
+    }
+    return {"services": count, "rounds": len(rounds), "cpu_ms": cpu_ms, **durations}
 
 
-def _measure_host(engine: Engine, count: int) -> dict[str, float]:
-    """The daemon's idle CPU time and restart time with so many containers."""
-    project = Project(engine, "joining", count)
-    project.run("up")
+def _measure_hosts(first: Engine, second: Engine) -> list[dict[str, float]]:
+    """The idle CPU time and restart time of both daemons: with one container, and with ``MANY``."""
+    hosts = (first, 1, "remote0", "web0"), (second, MANY, "web0", "remote0")
     time.sleep(SETTLE_SECONDS)
-    before = _cpu_seconds(engine)
+    before = {count: _cpu_seconds(engine) for engine, count, *_ in hosts}
     time.sleep(IDLE_SECONDS)
-    percent = 100 * (_cpu_seconds(engine) - before) / IDLE_SECONDS
-    restart = statistics.median(_restart_seconds(engine) for _ in range(RESTARTS))
-    project.run("down")
-    return {"containers": count, "cpu_percent": round(percent, 2), "restart_s": round(restart, 2)}
+    used = {count: _cpu_seconds(engine) - before[count] for engine, count, *_ in hosts}
+    results = []
+    for engine, count, client, name in hosts:
+        restart = statistics.median(_restart_seconds(engine, client, name) for _ in range(RESTARTS))
+        percent = 100 * used[count] / IDLE_SECONDS
+        results.append(
+            {"containers": count, "cpu_percent": round(percent, 2), "restart_s": round(restart, 2)}
+        )
+    return results
 
 
-def _restart_seconds(engine: Engine) -> float:
-    """From the stop signal until a container resolves a name of the other host, which Docker cannot."""
-    namespace = f"--net=/proc/{engine.pid('joining-web0-1')}/ns/net"
-    lookup = "nsenter", namespace, "dig", "+short", "+tries=1", "+time=1", "@127.0.0.11", "remote0"
+def _restart_seconds(engine: Engine, client: str, name: str) -> float:
+    """From the stop signal until a service resolves a name of the other host, which Docker cannot."""
+    host, pid = engine.host, engine.pid(f"joining-{client}-1")
+    assert host.process is not None
     began = time.perf_counter()
-    engine.host.stop()
-    engine.host.relaunch()
-    wait_until(lambda: engine.host.run(*lookup, check=False).stdout[:1].isdigit(), 60, "names resolve")
-    seconds = time.perf_counter() - began
-    time.sleep(effort(5, 0))  # the daemon finishes its start
-    return seconds
+    host.process.terminate()
+    host.wait_for_exit()
+    with ThreadPoolExecutor(1) as thread:
+        resolved_at = thread.submit(_wait_for_answer, pid, name)
+        host.relaunch()
+    time.sleep(effort(2, 0))  # the daemon finishes its start
+    return resolved_at.result() - began
+
+
+def _wait_for_answer(pid: int, name: str) -> float:
+    """Returns when it came. The calling thread stays in the network namespace of the process."""
+    with open(f"/proc/{pid}/ns/net", "rb") as netns:
+        namespace.enter(netns.fileno())
+    query, deadline = dns.message.make_query(name, "A"), time.monotonic() + 60
+    while time.monotonic() < deadline:
+        with suppress(dns.exception.Timeout, OSError):
+            if dns.query.udp(query, "127.0.0.11", timeout=5 * LOOKUP_PAUSE).answer:
+                return time.perf_counter()
+        time.sleep(LOOKUP_PAUSE)
+    raise TimeoutError(f"{name} does not resolve after a restart of the daemon")
 
 
 def _cpu_seconds(engine: Engine) -> float:

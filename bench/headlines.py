@@ -1,5 +1,6 @@
-"""The figures in the README, between two marker comments."""
+"""The figures in the README, between two marker comments, and the restart time in limits.md."""
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
@@ -10,6 +11,7 @@ from bench.spread import Spread
 
 BEGIN, END = "<!-- benchmarks -->", "<!-- /benchmarks -->"
 _HEAD = f"| Traffic | Compared with | Faster, or within {100 * NOISE:.0f} % | Slower |\n|---|---|---|---|\n"
+_RESTART_TIME = re.compile(r"A restart takes .*?\.(?=\s)")
 _MEASURES = {"stream": "throughput", "cubic": "throughput", "connections": "new connections"}
 
 
@@ -30,14 +32,37 @@ def with_headlines(readme: str, entries: Entries) -> str:
     return f"{before}{BEGIN}\n{_HEAD}{rows}{_compose(figures(entries))}{_partitions(figures(entries))}{after}"
 
 
+def with_restart_time(limits: str, entries: Entries) -> str:
+    if "compose" not in entries:
+        return limits
+    single, full = figures(entries)["compose"]["hosts"]
+    sentence = (
+        f"A restart takes about {single['restart_s'].median:.1f} s with one container, and"
+        f" {full['restart_s'].median:.1f} s with {full['containers'].median:.0f}."
+    )
+    text, count = _RESTART_TIME.subn(sentence, limits)
+    if count != 1:
+        raise SystemExit('bench: docs/limits.md needs one sentence that begins with "A restart takes"')
+    return text
+
+
 def _compose(measured: Figures) -> str:
-    ratios = [
-        f"{project['creating']['up']['ratio']:.2f}× with {project['services']} services"
-        for project in measured.get("compose", {}).get("projects", ())
-    ]
-    if not ratios:
+    if not (projects := measured.get("compose", {}).get("projects")):
         return ""
-    return f"\nThe duration of `docker compose up`, compared with a bridge, is {' and '.join(ratios)}.\n"
+    ups = [
+        f"{project['creating']['up']['ratio']:.2f}× with {project['services']} services"
+        for project in projects
+    ]
+    worst = max(
+        times["ratio"].median
+        for project in projects
+        for host in ("creating", "joining")
+        for times in project[host].values()
+    )
+    return (
+        f"\nThe duration of `docker compose up`, compared with a bridge, is {' and '.join(ups)}."
+        f" The worst case of four Compose commands is {worst:.2f}×.\n"
+    )
 
 
 def _partitions(measured: Figures) -> str:

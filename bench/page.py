@@ -5,13 +5,14 @@ from pathlib import Path
 
 from bench import ROOT, results, rows
 from bench.effort import effort
-from bench.headlines import with_headlines
+from bench.headlines import with_headlines, with_restart_time
 from bench.parts import PARTS
 from bench.requirements import NOISE
 from bench.results import Entries
 
 PAGE = effort(ROOT / "docs", results.DIRECTORY) / "measurements.md"
 README = effort(ROOT, results.DIRECTORY) / "README.md"
+LIMITS = PAGE.with_name("limits.md")
 
 _TEXT = """# Benchmarks
 
@@ -192,8 +193,12 @@ def write_pages() -> list[str]:
 
 
 def pages(entries: Entries) -> dict[Path, str]:
-    readme = (ROOT / "README.md").read_text()
-    return {PAGE: page(entries), README: with_headlines(readme, entries)}
+    readme, limits = ((ROOT / name).read_text() for name in ("README.md", "docs/limits.md"))
+    return {
+        PAGE: page(entries),
+        README: with_headlines(readme, entries),
+        LIMITS: with_restart_time(limits, entries),
+    }
 
 
 def page(entries: Entries) -> str:
