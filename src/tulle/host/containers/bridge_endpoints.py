@@ -155,6 +155,7 @@ class Veths:
         self._notifications = Notifications(ROUTING, LINKS, self._notified, self.check)
         self._notifications.accept_only(DELLINK)
         self._veth_changes = Notifications(ROUTING, (LINKS, PROGRAMS), self._veths_changed, self.check, LATER)
+        self._veth_changes.ignore_bridge_containers()
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
         for endpoint in await self._with_ipv6(found.connected):  # so that the listeners hear of each once
             self.put(endpoint)
@@ -418,7 +419,7 @@ class Veths:
 
         Others can turn IPv6 off.
         """
-        there = [endpoint for endpoint in self.endpoints if veth_name in ("", endpoint.veth)]
+        there = list(filter(None, [self.endpoints.at(veth_name)]) if veth_name else self.endpoints)
         for before, now in zip(there, await self._with_ipv6(there), strict=True):
             if before is not now and self.endpoints.at(now.veth) is before:
                 self.put(now)

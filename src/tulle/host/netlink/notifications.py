@@ -7,6 +7,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator
 
 from tulle.host.sockets import socket_filter
+from tulle.host.sockets.socket_buffers import set_buffer_size
 
 ROUTING, NETFILTER = 0, 12
 """Netlink families: routing (links, addresses, bridges) and nftables."""
@@ -24,8 +25,13 @@ _ATTRIBUTE = struct.Struct("=HH")
 _TYPE_BITS = 0x3FFF
 _MAX_DATAGRAM_SIZE = 1 << 18
 _DATAGRAMS_PER_TURN = 64
+_PAUSED_QUEUE_SIZE = 1 << 20
+_NEWLINK, _DELLINK = 16, 17
+_LINK_NAME_OFFSET = 32
+_DOCKER_VETH_NAME = _ATTRIBUTE.pack(16, 3) + b"veth"
+"""The start of the attribute IFLA_IFNAME for "veth" and seven more characters."""
 
-LATER = 0.02
+LATER = 0.1
 """Seconds of ``pause`` for readers that are in no hurry. Connecting a container causes dozens of
 notifications, and reading each immediately would slow down the thread that connects it.
 """
@@ -52,6 +58,8 @@ class Notifications:
             socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
         )
         self._socket.bind((0, 0))
+        if pause:
+            set_buffer_size(self._socket, socket.SO_RCVBUF, _PAUSED_QUEUE_SIZE)
         for group in (groups,) if isinstance(groups, int) else groups:
             self._socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
         self._loop = asyncio.get_running_loop()
@@ -62,6 +70,19 @@ class Notifications:
         is_kind = (socket_filter.EQUAL, 0, 1, socket.htons(kind))
         load = (socket_filter.LOAD_HALF, 0, 0, 4)
         socket_filter.attach(self._socket, [load, is_kind, socket_filter.TAKE, socket_filter.DROP])
+
+    def ignore_bridge_containers(self) -> None:
+        """Let the kernel drop the messages about veths of Docker's bridges, if it can."""
+        program = [
+            (socket_filter.LOAD_HALF, 0, 0, 4),
+            (socket_filter.EQUAL, 1, 0, socket.htons(_NEWLINK)),
+            (socket_filter.EQUAL, 0, 5, socket.htons(_DELLINK)),
+            (socket_filter.LOAD_WORD, 0, 0, _LINK_NAME_OFFSET),
+            (socket_filter.EQUAL, 0, 3, int.from_bytes(_DOCKER_VETH_NAME[:4])),
+            (socket_filter.LOAD_WORD, 0, 0, _LINK_NAME_OFFSET + 4),
+            (socket_filter.EQUAL, 0, 1, int.from_bytes(_DOCKER_VETH_NAME[4:])),
+        ]
+        socket_filter.attach(self._socket, [*program, socket_filter.DROP, socket_filter.TAKE])
 
     def filter_with(self, program: int) -> None:
         """Have the kernel run the eBPF program with this descriptor for each datagram, as it is sent."""

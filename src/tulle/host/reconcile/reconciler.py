@@ -40,6 +40,7 @@ from tulle.host.netlink.notifications import (
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, differences
 from tulle.host.reconcile.repair_limit import PAUSE, RepairLimit
+from tulle.host.reconcile.routine_changes import is_routine_for_firewall, is_routine_for_links
 from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
@@ -53,8 +54,7 @@ COMPLETE_INTERVAL = 10
 DEBOUNCE = 0.2
 """Seconds to wait after a notification, because several changes often follow each other."""
 PACE = 1.0
-"""Minimum seconds between two comparisons, because every container that starts or exits causes notifications.
-"""
+"""Minimum seconds between two comparisons."""
 _PASSES = 3
 """Comparisons in a row, because a repair can reveal other differences: a link that was down has lost its
 routes."""
@@ -149,6 +149,9 @@ class Reconciler:
             "the state of this machine", self._reconcile, INTERVAL, debounce=DEBOUNCE, pace=PACE
         )
         self._looks = itertools.count()
+        self._saw_routine_change = False
+        self._is_routine_transaction = True
+        """Whether all messages of the current nftables transaction were routine."""
         self._lock = asyncio.Lock()
         self._notifications: list[Notifications] = []
         self._tasks = Tasks()
@@ -165,10 +168,10 @@ class Reconciler:
     def start(self) -> None:
         """Start in the running event loop."""
         groups = (LINKS, PROGRAMS, ADDRESSES, IPV6_ADDRESSES, RULES, IPV6_RULES, SETTINGS)
-        self._notifications = [
-            Notifications(ROUTING, groups, self._kernel_changed, self._check.request, LATER),
-            Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._check.request),
-        ]
+        links = Notifications(ROUTING, groups, self._kernel_changed, self._check.request, LATER)
+        links.ignore_bridge_containers()
+        firewall = Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._check.request)
+        self._notifications = [links, firewall]
         self._tasks.spawn(self._check.run())
 
     async def stop(self) -> None:
@@ -283,11 +286,18 @@ class Reconciler:
 
     async def _reconcile(self) -> None:
         is_turn = next(self._looks) % COMPLETE_INTERVAL == 0
-        await self.check(complete=is_turn or self._check.was_requested or bool(self._problems))
+        was_notified, self._saw_routine_change = self._check.was_requested or self._saw_routine_change, False
+        await self.check(complete=is_turn or was_notified or bool(self._problems))
         self._changed_by.clear()
 
+    def _notified(self, is_routine: bool) -> None:
+        if is_routine:
+            self._saw_routine_change = True
+        else:
+            self._check.request()
+
     def _kernel_changed(self, data: bytes) -> None:
-        self._check.request()
+        self._notified(all(itertools.starmap(is_routine_for_links, messages(data))))
         kind = next((_KINDS.get(kind & ~3) for kind, _ in messages(data)), None)
         if kind is not None and (name := _process(sender(data))):
             self._changed_by[kind] = name
@@ -298,7 +308,10 @@ class Reconciler:
                 name = dict(attributes(body[4:])).get(_PROCESS_NAME, b"")
                 if name != _OWN_NAME:
                     self._changed_by["firewall"] = name.rstrip(b"\0").decode(errors="replace")
-                    self._check.request()
+                    self._notified(self._is_routine_transaction)
+                self._is_routine_transaction = True
+            elif self._is_routine_transaction:
+                self._is_routine_transaction = is_routine_for_firewall(kind, body)
 
 
 def _compare(description: Iterable[KernelObject]) -> list[tuple[KernelObject, str]]:

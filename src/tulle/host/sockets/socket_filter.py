@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 _ATTACH, _DETACH = 26, 27
 _INSTRUCTION = struct.Struct("=HBBI")
 _PROGRAM = struct.Struct("@HP")
-_LOAD_WORD, LOAD_HALF, EQUAL, _AT_LEAST, _JUMP, _RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
+LOAD_WORD, LOAD_HALF, EQUAL, _AT_LEAST, _JUMP, _RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
 _UDP_HEADER, _HEAD = 8, 4
 _EVERYTHING = 0xFFFFFFFF
 _MAX_INSTRUCTIONS = 4096
@@ -30,7 +30,7 @@ def program(prefixes: Collection[bytes]) -> list[Instruction]:
     rests: dict[int, list[bytes]] = {}
     for prefix in sorted(set(prefixes)):
         rests.setdefault(int.from_bytes(prefix[:_HEAD], "big"), []).append(prefix[_HEAD:])
-    return [(_LOAD_WORD, 0, 0, _UDP_HEADER), *_search(sorted(rests), rests)]
+    return [(LOAD_WORD, 0, 0, _UDP_HEADER), *_search(sorted(rests), rests)]
 
 
 def _search(heads: Sequence[int], rests: Mapping[int, Sequence[bytes]]) -> list[Instruction]:
@@ -41,7 +41,7 @@ def _search(heads: Sequence[int], rests: Mapping[int, Sequence[bytes]]) -> list[
     code: list[Instruction] = [(EQUAL, 1, 0, head) for head in heads]
     for head in heads:
         code.append(DROP)
-        for size, load in ((4, _LOAD_WORD), (2, LOAD_HALF)):
+        for size, load in ((4, LOAD_WORD), (2, LOAD_HALF)):
             wanted = [int.from_bytes(rest, "big") for rest in rests[head] if len(rest) == size]
             if wanted:
                 code.append((load, 0, 0, _UDP_HEADER + _HEAD))

@@ -76,6 +76,7 @@ class Bypass:
     def start(self) -> None:
         """Start to watch for new veths, in the running event loop."""
         self._notifications = Notifications(ROUTING, (LINKS, PROGRAMS), self._notified, self._missed, LATER)
+        self._notifications.ignore_bridge_containers()
         self._task = asyncio.create_task(self._check.run(immediately=False))
         self._missed()
 

@@ -1,0 +1,55 @@
+"""Recognizes the notifications that every start and exit of a Docker container causes.
+
+They are rarely damage, so they wait for the next periodic comparison. A wrong guess only delays a repair.
+"""
+
+import socket
+import struct
+
+from tulle.host.bpf.filters import PRIORITY
+from tulle.host.netlink.notifications import attributes
+from tulle.host.netlink.requests import SCOPE_LINK
+
+_LINKS, _ADDRESSES, _TC_CHAINS = (16, 17), (20, 21), (100, 101)
+_NEW_QDISC, _NEW_FILTER, _NEW_SETTINGS, _DELETED_SETTINGS = 36, 44, 80, 81
+_LINK_HEADER, _NAME_OFFSET = 16, 20
+"""In a message about a link, whose first attribute is its name."""
+_FEATURES_CHANGED = 44, struct.pack("=I", 2)
+"""The attribute IFLA_EVENT with which a bridge reports its offloads, after each change of its ports."""
+_DOCKER_ENDPOINT = b"te", b"ti"
+_ONE_SETTING = 20
+"""The size of a message about one changed sysctl. A new link reports all of them."""
+_FILTER_INFO = struct.Struct("=16xI")
+
+_NFT_RULES = 10 << 8 | 6, 10 << 8 | 8
+_TABLE, _CHAIN = 1, 2
+_CONTAINER_CHAINS = {
+    (b"raw\0", b"PREROUTING\0"),
+    (b"filter\0", b"DOCKER\0"),
+    (b"nat\0", b"DOCKER\0"),
+    (b"nat\0", b"POSTROUTING\0"),
+}
+"""The chains in which Docker has rules for each container or port."""
+
+
+def is_routine_for_links(kind: int, body: bytes) -> bool:
+    """For a message of rtnetlink. Removed programs and the filters of other tools are never routine."""
+    if kind in _LINKS:
+        is_endpoint = body.startswith(_DOCKER_ENDPOINT, _NAME_OFFSET)
+        return is_endpoint or _FEATURES_CHANGED in attributes(body[_LINK_HEADER:])
+    if kind in _ADDRESSES:
+        family, _length, _flags, scope = body[:4]
+        return (family, scope) == (socket.AF_INET6, SCOPE_LINK)
+    if kind == _NEW_FILTER:
+        return bool(_FILTER_INFO.unpack_from(body)[0] >> 16 == PRIORITY)
+    if kind == _NEW_SETTINGS:
+        return len(body) > _ONE_SETTING
+    return kind in (_NEW_QDISC, _DELETED_SETTINGS, *_TC_CHAINS)
+
+
+def is_routine_for_firewall(kind: int, body: bytes) -> bool:
+    """For a message of nftables."""
+    if kind not in _NFT_RULES:
+        return False
+    rule = dict(attributes(body[4:]))
+    return (rule.get(_TABLE), rule.get(_CHAIN)) in _CONTAINER_CHAINS
