@@ -90,8 +90,11 @@ class ReachableContainers:
             compared |= isolated
             wanted = set(self._reachable(compared, self._hidden))
             await self._table.change(wanted, compared - wanted)
-            if isolated or compared - wanted:
-                await self._table.route(self._table.addresses.intersection(self._isolated))
+            routed = self._table.addresses.intersection(self._isolated)
+            if isolated and isolated < routed and compared == wanted:  # further containers have started
+                await self._table.add_routes(isolated)
+            elif isolated or compared - wanted:
+                await self._table.route(routed)
 
     def _reachable(self, addresses: Iterable[int], hidden: Sequence[IPv4Network]) -> Iterator[int]:
         needed = set(map(_parse, self._needed()))

@@ -40,7 +40,7 @@ from tulle.host.firewall.resolver_port import PRIVATE_PORTS
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import RESOLVER_6, bridge_index
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.netlink.reserved_subnets import set_routes
+from tulle.host.netlink.reserved_subnets import add_routes, set_routes
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
@@ -123,6 +123,11 @@ class HostAccessTable:
         """Give exactly these addresses a route of last resort. Raises OSError, UserError."""
         wanted = set(map(IPv4Address, addresses))
         await asyncio.to_thread(set_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, wanted)
+
+    async def add_routes(self, addresses: Iterable[int]) -> None:
+        """Like ``route``, but other routes stay."""
+        added = list(map(IPv4Address, addresses))
+        await asyncio.to_thread(add_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, added)
 
     async def _load(self) -> None:
         async with self._lock:

@@ -66,6 +66,12 @@ def set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
         rtnl.send([*added, *gone])
 
 
+def add_routes(bridge: int, table: int, addresses: Iterable[IPv4Address]) -> None:
+    """Like ``set_routes``, but other routes stay and are not read."""
+    with Rtnl() as rtnl:
+        rtnl.send([_marker(netlink.NEWROUTE, bridge, table, address) for address in addresses])
+
+
 def _marker(kind: int, bridge: int, table: int, address: IPv4Address) -> Request:
     route = netlink.on_link_route(bridge, IPv4Network(address), table=table)
     attributes: list[tuple[str, Any]] = [*route.attributes, ("RTA_PRIORITY", METRIC)]

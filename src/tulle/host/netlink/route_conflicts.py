@@ -6,6 +6,7 @@ An overlap would make containers or the other network unreachable, so it is chec
 import asyncio
 import socket
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any
 
@@ -134,9 +135,9 @@ def host_routes() -> list[HostRoute]:
     """All IPv4 unicast routes, including the host's own addresses, but not those that tulle adds."""
     with Rtnl() as rtnl:
         responses = rtnl.dump(netlink.list_routes())
-    names: dict[int, str] = {}
+    name_of = cache(_name)
     return [
-        HostRoute(network, names.setdefault(index, _name(index)), response["scope"] == _THROUGH_ROUTER)
+        HostRoute(network, name_of(index), response["scope"] == _THROUGH_ROUTER)
         for response in responses
         if response["type"] in (_UNICAST, _LOCAL) and response.get_attr("RTA_PRIORITY") != METRIC
         for network in [_destination(response)]
