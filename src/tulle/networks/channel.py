@@ -173,14 +173,16 @@ class NetworkChannel:
         if self.is_transient(network):
             self._publish(network.id, network.body, 0)
 
-    def tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
+    def tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> bool:
         """Publish what a container or another source here uses: see ``HostAdvertisements.tell``.
 
         If its network ``used`` was removed elsewhere, it is created again.
         """
-        self.hosts.tell(source, facts)
+        is_news = self.hosts.tell(source, facts)
         if used is not None and used.isolated and used.id not in self.live:
             self._publish(used.id, used.body, 0)
+            return True
+        return is_news
 
     @property
     def generation(self) -> tuple[int, ...]:

@@ -197,10 +197,11 @@ class HostAdvertisements:
 
     # -- notes of this host
 
-    def tell(self, source: str, facts: Iterable[Fact]) -> None:
+    def tell(self, source: str, facts: Iterable[Fact]) -> bool:
         """Publish the facts of one source, for example a container, instead of its earlier facts.
 
-        Only the notes that change are compared and sent, however many sources there are.
+        Only the notes that change are compared and sent, however many sources there are. Returns whether
+        any has changed.
         """
         before, after = self._told.pop(source, frozenset()), frozenset(facts)
         if after:
@@ -218,6 +219,7 @@ class HostAdvertisements:
                 del self._contents[number]
         if news:
             self.outbox.append(Broadcast(frozenset(AdvertisementKey(self._me, number) for number in news)))
+        return bool(news)
 
     def set_fenced(self, is_fenced: bool) -> None:
         """While this ephemeral host is fenced, its notes about addresses are sent as empty notes."""

@@ -104,7 +104,8 @@ class Names:
                 new.append(address)
         self.unnamed.pop(container, None)
         failures.cured(_NAME, of=container)
-        self._runner.pump_soon()
+        if new:
+            self._runner.pump_soon()
         return new
 
     def _registered_form(self, container: str, hostname: str, address: IPv4Address) -> str:
@@ -206,7 +207,7 @@ class Names:
         for name, address in self.records_of(container):
             if (name, address) not in records:
                 self._remove(container, name, address)
-        self._runner.pump()
+                self._runner.pump_soon()
 
     def publish(
         self, container: str, names: Iterable[str], addresses: Sequence[IPv4Address], project: str = ""

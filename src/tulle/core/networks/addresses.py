@@ -49,8 +49,9 @@ class NetworkAddresses:
 
     async def allocate(self, network: Network, ident: str) -> IPv4Interface:
         """A free address of a network; ``ident`` holds it until it releases all that it has."""
-        await self._addresses.prime()
         allocator, found = self._addresses.allocator, None
+        if not allocator.ring.entries:
+            await self._addresses.prime()
         obtain_share = self._borrow_share if allocator.config.is_ephemeral else self._obtain_share
         while found is None:
             if not allocator.has_free(self._window(network).ring):
@@ -93,9 +94,12 @@ class NetworkAddresses:
     async def _allocate_in_window(self, network: Network, ident: str) -> IPv4Interface:
         window, had = self._window(network), self._addresses.held_by(ident)
         skipped: set[IPv4Interface] = set()
+        # ``_note`` waits for the disk, so an address and its stand-in share one commit.
+        has_stand_in = window.on_network(window.ring.network_address).ip != window.ring.network_address
         while True:
             try:
-                held = await self._addresses.allocate(ident, window.ring)
+                async with self._addresses.released_on_failure(ident, lambda new: new.network == window.ring):
+                    held = await self._addresses.allocate(ident, window.ring, saved=not has_stand_in)
             except UserError as error:
                 raise _reworded(error, window.ring, f"the upper half of {network.range}") from None
             found = window.on_network(held.ip)

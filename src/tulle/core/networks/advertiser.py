@@ -61,8 +61,7 @@ class Advertiser:
         self._tell(f"project of {container_id}", None, facts)
 
     def _tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
-        if self._runner.node.networks is not None:
-            self._runner.node.networks.tell(source, used, facts)
+        if self._runner.node.networks is not None and self._runner.node.networks.tell(source, used, facts):
             self._runner.pump_soon()
 
     def _facts(self, endpoint: Endpoint) -> Iterator[Fact]:
