@@ -136,6 +136,8 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     sysctls: dict[str, str] | None = None
     dns: list[str] | None = None
     port_bindings: dict[str, object] | None = None
+    privileged: bool = False
+    cap_add: list[str] | None = None
 
     @property
     def network_of(self) -> str:
@@ -383,9 +385,9 @@ class DockerClient:
             await self.request("GET", "/containers/json", query={"all": "1"}, timeout=timeout), list[Summary]
         )
 
-    async def startable_containers(self) -> list[Summary]:
-        """The containers that do not run, including those that are starting."""
-        filters = json.dumps({"status": ["created", "exited", "restarting"]})
+    async def startable_containers(self, name: str = "") -> list[Summary]:
+        """The containers that do not run, including those that are starting. ``name`` is a pattern."""
+        filters = json.dumps({"status": ["created", "exited", "restarting"], "name": [name] if name else []})
         return await self.get("/containers/json", list[Summary], {"all": "1", "filters": filters})
 
     @asynccontextmanager

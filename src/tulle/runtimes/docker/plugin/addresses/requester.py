@@ -24,8 +24,8 @@ TIMEOUT = 5.0
 BOOT_TIMEOUT = 0.2
 """Seconds for the first response of an engine that may be starting: it is silent until it has started its
 containers."""
-LOCKED_AFTER = 0.05
-"""Seconds without a response after which a container may be locked."""
+LOCKED_AFTER, LAST_LOCKED_AFTER = 0.04, 0.01
+"""Seconds without a response after which a container may be locked, and after all others responded."""
 CROWD_TIMEOUT = 0.3
 """The timeout while several containers seem to wait for an address, as in ``docker compose restart``. Docker
 connects the containers of a network one by one, so only the first request of such a crowd waits."""
@@ -62,13 +62,14 @@ class Requester:
         inspections = _Inspections(self._engine)
         try:
             async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
-                startable = await self._engine.startable_containers()
+                startable = await self._engine.startable_containers(name)
                 if name:
                     named = [summary for summary in startable if summary.name == name]
                     return _common_predecessor(holders, named)
                 candidates = _candidates(holders, startable)
             async with asyncio.timeout(TIMEOUT):
-                if not await inspections.locked(candidates, LOCKED_AFTER, at_most=0):
+                await inspections.locked(candidates, LOCKED_AFTER, at_most=1)
+                if not await inspections.locked(candidates, LAST_LOCKED_AFTER, at_most=0):
                     return None
                 return _common_predecessor(holders, await self._possible_requesters(network, inspections))
         except (UserError, TimeoutError) as error:

@@ -41,13 +41,14 @@ class MappedAddresses:
     def correct(self, endpoint: Endpoint) -> None:
         """Correct the line of an endpoint that has joined a container.
 
-        Docker does not say which container that is. Mostly it is the container with the latest event.
+        Docker does not say which container that is. Mostly it is the stopped container with the latest event.
         """
         record = self._networks.find(endpoint.engine_network)
         if self._directory is None or endpoint.veth in self._corrected or not (record and record.own_ipam):
             return
         mapped, plain = _forms(endpoint.addresses[0].ip)
-        for container in reversed(list(self._inventory)):
+        latest_first = reversed(list(self._inventory))
+        for container in sorted(latest_first, key=lambda container: container.runs):
             path = self._directory / container.id / "hosts"
             if _overwrite(path, mapped, plain):
                 self._corrected[endpoint.veth] = path

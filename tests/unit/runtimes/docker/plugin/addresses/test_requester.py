@@ -33,7 +33,7 @@ class Engine:
     async def containers(self) -> list[Summary]:
         return list(self.all.values())
 
-    async def startable_containers(self) -> list[Summary]:
+    async def startable_containers(self, name: str = "") -> list[Summary]:
         return [summary for summary in self.all.values() if not summary.alive]
 
     async def request(self, method: str, path: str) -> None:
@@ -69,7 +69,7 @@ async def test_who_asks(
 async def test_the_containers_of_a_starting_engine_are_not_held_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requester, "TIMEOUT", None)
     engine, endpoints = Engine([]), Endpoints()
-    monkeypatch.setattr(engine, "startable_containers", asyncio.Event().wait)
+    monkeypatch.setattr(engine, "startable_containers", lambda name="": asyncio.Event().wait())
     finder = Requester(cast(Any, engine), Inventory(endpoints), endpoints, lambda: False)
     assert await asyncio.wait_for(finder.predecessor(SHOP, [WEB]), 30) is None
 
