@@ -73,6 +73,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     ``ipv6_ports``: the ``ports`` at the host's IPv6 addresses, if it has an IPv6 address from Docker.
     ``has_restart_policy``: Docker may start it when the engine starts. ``bind_mounts``: the host paths of
     all its bind mounts. ``lowest_port``: the lowest port that it exposes, or 0.
+    ``has_default_capabilities``: it has neither Docker's ``--privileged`` nor ``--cap-add``.
     """
 
     id: str
@@ -100,6 +101,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     has_restart_policy: bool = False
     bind_mounts: tuple[str, ...] = ()
     lowest_port: int = 0
+    has_default_capabilities: bool = False
 
     @property
     def attachment_id(self) -> str:
@@ -229,6 +231,13 @@ class Inventory:
         for known in found:
             found += [self._by_id[guest] for guest in self._guests.get(known.id, ())]
         return found[1:]
+
+    def is_unprivileged(self, endpoint: Endpoint) -> bool:
+        """Whether it is known that no container in an endpoint's namespace can change its network setup."""
+        container = self.of(endpoint)
+        return container is not None and all(
+            member.has_default_capabilities for member in (container, *self.guests_of(container))
+        )
 
     def network_owner(self, container: ContainerInfo) -> ContainerInfo | None:
         """The container that owns this container's network namespace, usually itself; None if unknown."""

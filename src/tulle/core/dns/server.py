@@ -4,7 +4,7 @@ This is only wiring: the sockets and the nftables rules inside containers are in
 """
 
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -30,6 +30,7 @@ from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.names.network_answers import NetworkAnswers
+from tulle.networks.endpoints import Endpoint
 from tulle.node.node import Node
 
 STOP_TIMEOUT = 1.0
@@ -116,6 +117,7 @@ async def redirect_dns(
     views: DnsViews,
     server: DnsServer | None,
     redirects: Redirects | None,
+    is_unprivileged: Callable[[Endpoint], bool],
     cleanup: AsyncExitStack,
 ) -> None:
     """Redirect the queries that containers send to their resolvers to this daemon."""
@@ -147,7 +149,7 @@ async def redirect_dns(
     cleanup.push_async_callback(tasks.stop)
     probed = [port for port in (*server.ports, *(pair.udp for pair in ports)) if isinstance(port, UdpPort)]
     domain = node.names.domain if options.dns_listen_address is None else None
-    probes = ContainerProbes(redirects, probed, views.name_of, domain)
+    probes = ContainerProbes(redirects, probed, views.name_of, domain, is_unprivileged)
     kernel.veths.listeners.append(probes.changed)
     server.probes = probes
     tasks.spawn(probes.run())

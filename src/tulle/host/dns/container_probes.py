@@ -47,6 +47,8 @@ TRIES = 3
 """Probes in a row that must fail."""
 URGENT_TRIES = 30
 """Failures in a row until ``INTERVAL`` applies again. So a suspension ends with the outage that caused it."""
+SAMPLE = 5
+"""Probes per round for all containers that cannot change their own firewall and routes. They take turns."""
 
 _WAITS = (0.02, 0.5)
 """Seconds until each look for the replies. The last probes still fail if none has come."""
@@ -68,6 +70,7 @@ class _Record(msgspec.Struct):
     new_until: float = 0.0
     state: State | None = None
     failures: int = 0
+    probed_at: float = 0.0
 
     @property
     def is_new(self) -> bool:
@@ -81,7 +84,7 @@ class _Record(msgspec.Struct):
 class ContainerProbes:
     """Probes the containers of ``redirects``. ``ports`` get the probes. ``name_of`` is for messages.
 
-    ``domain`` is the server's domain; None if it does not serve port 53.
+    ``domain`` is the server's domain; None if it does not serve port 53. ``is_unprivileged``: see ``SAMPLE``.
     """
 
     def __init__(
@@ -90,10 +93,11 @@ class ContainerProbes:
         ports: Sequence[UdpPort],
         name_of: Callable[[Endpoint], str],
         domain: str | None = None,
+        is_unprivileged: Callable[[Endpoint], bool] = lambda endpoint: False,
     ) -> None:
         self._redirects, self._ports, self._name_of = redirects, ports, name_of
         self._records: dict[str, _Record] = {}
-        self._domain = domain
+        self._domain, self._is_unprivileged = domain, is_unprivileged
         self._direct_probes = self._direct_failures = 0
         self._all_due = time.monotonic() + SHORT_INTERVAL
         self._check = Check("the probes of DNS in containers", self._probe_due, debounce=SHORT_INTERVAL)
@@ -144,8 +148,7 @@ class ContainerProbes:
             self._all_due = now + INTERVAL
         due = [record for record in self._records.values() if is_complete or record.is_urgent]
         try:
-            for start in range(0, len(due), _BATCH):
-                await self._probe(due[start : start + _BATCH])
+            await self._probe_sample(due)
             if self._domain is not None and (is_complete or self._direct_failures):
                 await self._probe_directly(self._domain)
         except OSError as error:
@@ -157,6 +160,22 @@ class ContainerProbes:
             return SHORT_INTERVAL
         return max(SHORT_INTERVAL, self._all_due - time.monotonic())
 
+    async def _probe_sample(self, due: Sequence[_Record]) -> None:
+        """Unprivileged containers can only be blocked from outside, which mostly affects all of them."""
+        required: list[_Record] = []
+        optional: list[_Record] = []
+        for record in sorted(due, key=lambda record: record.probed_at):
+            is_served = record.state is State.ACTIVE and not record.failures
+            (optional if is_served and self._is_unprivileged(record.endpoint) else required).append(record)
+        sample, rest = optional[:SAMPLE], optional[SAMPLE:]
+        await self._probe_in_batches([*required, *sample])
+        if any(record.failures for record in sample):
+            await self._probe_in_batches(rest)
+
+    async def _probe_in_batches(self, records: Sequence[_Record]) -> None:
+        for start in range(0, len(records), _BATCH):
+            await self._probe(records[start : start + _BATCH])
+
     def _list_containers(self) -> None:
         before, self._records = self._records, {}
         for endpoint in self._redirects.endpoints():
@@ -167,6 +186,7 @@ class ContainerProbes:
     async def _probe(self, records: Iterable[_Record]) -> None:
         probed = []
         for record in records:
+            record.probed_at = time.monotonic()
             if record.state is None:
                 record.state = await self._redirects.restore(record.endpoint)
                 record.failures = TRIES if record.state is State.SUSPENDED else record.failures

@@ -35,26 +35,26 @@ def read_servers(references: Iterable[str]) -> dict[str, Servers]:
     A container is left out if its servers cannot be known: it has no process with a file system of its own,
     like a bare namespace, or an unreadable file.
     """
-    namespaces: dict[str, _FileId] = {}
+    namespaces: dict[str, str] = {}
     for reference in references:
         with suppress(OSError, UserError):  # it has exited
-            namespaces[reference] = _file_id(str(netns_lookup.parse_reference(reference)))
+            namespaces[reference] = f"net:[{os.stat(netns_lookup.parse_reference(reference)).st_ino}]"
     processes = _processes(set(namespaces.values()))
     found = {reference: _servers_of(processes[namespace]) for reference, namespace in namespaces.items()}
     return {reference: servers | ALWAYS for reference, servers in found.items() if servers}
 
 
-def _processes(namespaces: Collection[_FileId]) -> dict[_FileId, list[str]]:
+def _processes(namespaces: Collection[str]) -> dict[str, list[str]]:
     """For each network namespace, the ID of one process per mount namespace, without the host's processes."""
-    found: dict[_FileId, dict[_FileId, str]] = {namespace: {} for namespace in namespaces}
+    found: dict[str, dict[str, str]] = {namespace: {} for namespace in namespaces}
     host_roots = {_file_id("/")}
     with suppress(PermissionError):  # differs only if the daemon runs in a container
         host_roots.add(_file_id("/proc/1/root"))
     for pid in filter(str.isdecimal, os.listdir(PROCESSES)):
         with suppress(OSError):  # it has exited
-            by_mounts = found.get(_file_id(f"/proc/{pid}/ns/net"))
+            by_mounts = found.get(os.readlink(f"/proc/{pid}/ns/net"))  # much cheaper than stat
             if by_mounts is not None and _file_id(f"/proc/{pid}/root") not in host_roots:
-                by_mounts.setdefault(_file_id(f"/proc/{pid}/ns/mnt"), pid)
+                by_mounts.setdefault(os.readlink(f"/proc/{pid}/ns/mnt"), pid)
     return {namespace: list(by_mounts.values()) for namespace, by_mounts in found.items()}
 
 

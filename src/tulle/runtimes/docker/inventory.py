@@ -57,6 +57,8 @@ class DockerInventory:
         self._signals: dict[str, dict[str, float]] = {}
         """When each container got each signal in its present run. Only events tell that."""
         self._hiding_signals: set[str] = set()
+        self._stopped: set[str] = set()
+        """According to the events. When such a container connects to a bridge, its "start" follows."""
         self._stop_timeout = STOP_TIMEOUT
         self._image_labels: dict[str, Mapping[str, str]] = {}
         """By image ID, which is a digest of the content, so an entry cannot become outdated."""
@@ -86,10 +88,12 @@ class DockerInventory:
     def on_event(self, event: Event) -> None:
         """See ``events_and_restarts.Listener``."""
         container_id, attributes = event.actor.id, event.actor.attributes
-        if event.kind == "network" and event.action == "connect" and attributes.get("container"):
+        is_starting = attributes.get("type") == "bridge" and attributes.get("container") in self._stopped
+        if event.action == "connect" and attributes.get("container") and not is_starting:
             self.refresh(attributes["container"])
         if event.kind != "container" or not container_id:
             return
+        (self._stopped.add if event.action in ("create", "die") else self._stopped.discard)(container_id)
         if event.action == "kill":
             number = attributes.get(SIGNAL, "")
             if number == str(signal.SIGKILL.value) and container_id not in self._hiding_signals:
@@ -110,6 +114,7 @@ class DockerInventory:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """See ``events_and_restarts.Listener``."""
+        self._stopped.clear()
         listed = {summary.id for summary in containers}
         for known in self._inventory:
             if known.runtime is Runtime.DOCKER and known.id not in listed:
@@ -216,6 +221,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         has_restart_policy=found.host_config.restart_policy.is_set,
         bind_mounts=tuple(sorted(mount.source for mount in mounts if mount.type == "bind")),
         lowest_port=config.lowest_port,
+        has_default_capabilities=not (found.host_config.privileged or found.host_config.cap_add),
     )
 
 

@@ -15,6 +15,7 @@ from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import netns_lookup, port_redirect
+from tulle.host.dns.container_probes import SAMPLE
 from tulle.host.netlink.conntrack import forget_udp_from
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Container, Endpoint
 from tulle.networks.ranking import ranked
@@ -23,7 +24,7 @@ from tulle.runtimes.docker.rechecks import Rechecks
 
 MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
 """Seconds between the checks of a container. They grow with its age, because mostly entrypoints flush the
-firewall."""
+firewall. Unprivileged containers cannot, so they take turns, as for DNS probes."""
 SETUP_TIMEOUT = 60.0
 """Seconds after which Docker is no longer expected to add a default route."""
 
@@ -63,6 +64,7 @@ class PortRedirects:
     def follow(self, container_id: str) -> None:
         """The networks of a container may have changed, or a previous daemon has connected it."""
         container = self._inventory.get(container_id)
+        container = container and self._inventory.network_owner(container)  # a sidecar may be privileged
         if container is not None and container.has_port_bindings:
             for endpoint in filter(_can_have_route, self._inventory.endpoints_of(container)):
                 self._since.setdefault(endpoint.veth, time.monotonic())
@@ -102,7 +104,8 @@ class PortRedirects:
         if served is None:
             return 0.0 if is_joining else None
         self._joining -= veths
-        return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
+        turns = len(self._since) / SAMPLE if self._inventory.is_unprivileged(endpoints[0]) else 1
+        return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL) * max(turns, 1)
 
     def _report(self, endpoint: Endpoint, code: Code, cause: Exception, remedy: str) -> None:
         container = self._inventory.of(endpoint)
