@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from ipaddress import IPv4Address, IPv4Interface
 from typing import cast
+from unittest.mock import Mock, patch
 
 import pytest
 from node.world import RANGE, Member, World
@@ -11,6 +12,7 @@ from node.world import RANGE, Member, World
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses, if_alive, while_alive
 from tulle.core.kernel import Kernel
+from tulle.core.networks.addresses import NetworkAddresses
 from tulle.core.node import runner as module
 from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner, now
@@ -33,7 +35,9 @@ from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import DialFailure
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
+from tulle.networks.network import Network
 from tulle.node.node_events import Frame, UseTables
+from tulle.node.write_ahead import WriteAhead
 
 IP = IPv4Address("10.1.1.1")
 
@@ -145,6 +149,21 @@ async def test_what_the_disk_refuses_stays_with_nobody(rig: Rig) -> None:
     rig.runner.pump()
     assert rig.addresses.held() == {}
     assert rig.names.lookup("web") == []
+
+
+@pytest.mark.parametrize("subnet", ["172.20.0.0/24", "10.40.0.0/24"])
+async def test_an_address_on_a_network_takes_exactly_one_commit(rig: Rig, subnet: str) -> None:
+    addresses, network = NetworkAddresses(rig.addresses, Mock(), str), Network(name="shop", subnet=subnet)
+    await addresses.allocate(network, "c1")
+    with patch.object(
+        WriteAhead, "_start_write", autospec=True, side_effect=WriteAhead._start_write
+    ) as write:
+        await addresses.allocate(network, "c2")
+        assert write.call_count == 1
+    rig.member.disk.broken = True
+    with pytest.raises(UserError, match="disk full"):
+        await addresses.allocate(network, "c3")
+    assert rig.addresses.held().keys() == {"c1", "c2"}
 
 
 async def test_a_name_that_was_there_survives_a_refusal(rig: Rig) -> None:
