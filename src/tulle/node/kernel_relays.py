@@ -68,6 +68,7 @@ class _Demand(msgspec.Struct):
     requests: int = 0
     """Since the path last worked."""
     granted_by: PeerName | None = None
+    """Until the path works. If it fails later, a reboot may be the reason, which another request repairs."""
 
 
 class KernelRelays(OnlyUnicasts):
@@ -93,7 +94,7 @@ class KernelRelays(OnlyUnicasts):
         return path.relay if path is not None and self._wireguard_paths.works(peer) else None
 
     def failing_relay(self, peer: PeerName) -> PeerName | None:
-        """The relay that last granted a path to this peer, if no probes pass there."""
+        """The relay that last granted a path to this peer, if no probe has passed there."""
         demand = self._demands.get(peer)
         if demand is None or self._wireguard_paths.works(peer) or self._has_direct_endpoint(peer):
             return None
@@ -199,6 +200,8 @@ class KernelRelays(OnlyUnicasts):
                 self._wireguard_paths.end(peer, now)
             elif path.relay not in self._common_neighbours(peer):
                 self._wireguard_paths.check_now(peer, now)
+            elif self._wireguard_paths.works(peer):
+                self._demands[peer].granted_by = None
         self._demands = {
             peer: demand
             for peer, demand in self._demands.items()

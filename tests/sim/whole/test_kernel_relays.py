@@ -163,6 +163,14 @@ def test_the_sleeve_stays_if_the_relay_forwards_nothing(monkeypatch: pytest.Monk
     assert kernel_relay(cluster) == 1
 
 
+def test_the_relay_is_not_blamed_after_a_reboot() -> None:
+    cluster = relayed_cluster()
+    cluster.world.traffic.clear()
+    cluster.play(20, Crash(3, power=True), 5, Start(3), 40)
+    assert not kernel_relay(cluster)
+    assert "kernel relay" not in reported_reasons(cluster)
+
+
 def test_a_full_relay_keeps_its_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kernel_relays, "SLOTS", range(1, 3))
     cluster = Cluster(4, sites=behind_symmetric_nat(2, 3, 4), **WIREGUARD)
