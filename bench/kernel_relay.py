@@ -27,7 +27,7 @@ from tulle.host.wireguard.device import is_available
 
 __all__ = ["is_timed", "rivals", "run"]
 
-ROUNDS, MILLISECONDS = effort(5, 2), 200
+ROUNDS, MILLISECONDS = effort(3, 2), 200
 
 
 def run() -> dict[str, Any]:
@@ -70,4 +70,5 @@ def _uses_kernel_relay(host: Host, ends: Ends) -> bool:
 
 
 if __name__ == "__main__":
+    Lab.save_cpu()  # emulated commands take minutes otherwise, and none runs while a path is measured
     print(json.dumps(_measure(Path(sys.argv[1]), "chachapoly")))

@@ -79,7 +79,9 @@ def kernel_relay(figures: Figures) -> Iterator[Row]:
 
 def relay(figures: Figures) -> Iterator[Row]:
     wires = figures.get("relay", {})
-    return _on_wires("Relayed `sleeve`", "Nebula", wires.get("wan", {}), wires.get("unlimited"))
+    return _on_wires(
+        "Relayed `sleeve` (varies with the CPU)", "Nebula", wires.get("wan", {}), wires.get("unlimited")
+    )
 
 
 def unencrypted(figures: Figures) -> Iterator[Row]:
