@@ -139,9 +139,8 @@ class LinkLifecycle:
         theirs = read_features(said.values)
         link.set_hello(theirs, self._conn_ids[link.id] ^ theirs.conn_id)
         if theirs.name == self._config.name and theirs.uid != self._config.uid:
-            self._problems.note(
-                ProblemKind.NAMES, same_name_text("this host", _host(link), theirs.name), now.mono
-            )
+            text = same_name_text("this host", _host(link), theirs.name)
+            self._problems.note(ProblemKind.NAMES, text, now.mono, _host(link), shared_id=theirs.name)
         if dial_target is not None and dial_target.link is link:
             dial_target.peer = theirs.name
         check_identity(self._config, theirs)
@@ -156,6 +155,7 @@ class LinkLifecycle:
         link.transports = common_transports(self._config, theirs)
         link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
         self._check_expected(link, theirs)
+        self._problems.accepted(_host(link), theirs.name)
         self._register(link, theirs.name, now)
 
     def close(self, link: Link, reason: str, now: Instant, failure: DialFailure = DialFailure.SILENT) -> None:
@@ -295,7 +295,7 @@ class LinkLifecycle:
         try:
             check_settings(self.required_settings(), said.values)
         except Disagreement as disagreement:
-            self._problems.note(ProblemKind.TERMS, f"{_host(link)}: {disagreement}", now.mono)
+            self._problems.note(ProblemKind.TERMS, f"{_host(link)}: {disagreement}", now.mono, _host(link))
             raise
 
     def _check_known(self, link: Link, theirs: PeerHello) -> None:
@@ -350,7 +350,9 @@ class LinkLifecycle:
         """Both processes are alive, so two hosts have the same peer ID. The first host keeps its link."""
         assert twin.peer is not None
         text = same_name_text(_host(old), _host(twin), twin.peer)
-        if self._problems.note(ProblemKind.NAMES, text, now.mono):
+        if self._problems.note(
+            ProblemKind.NAMES, text, now.mono, _host(old), _host(twin), shared_id=twin.peer
+        ):
             self._emit(Log("warning", text))
         dial_target = self._connector.dial_target(twin.remote) if twin.outbound else None
         self.refuse(twin, Unacceptable(text), now)

@@ -179,6 +179,18 @@ def test_the_second_host_with_a_name_is_rejected_by_its_neighbours() -> None:
     cluster.run_until(lambda: len(twin.neighbours) == 2, limit=60)
 
 
+def test_a_duplicate_peer_id_is_reported_until_the_clone_has_its_own() -> None:
+    cluster = Cluster()
+    hosts = cluster.start(1), cluster.start(2, 1)
+    cluster.run_until(cluster.is_full_mesh, limit=5)
+    for peer_id, is_reported in (2, True), (3, False):
+        cluster.start(3, 1, 2, name=PeerName(peer_id))
+        cluster.run(10)
+        for host in hosts:
+            assert bool(host.mesh.problems(ProblemKind.NAMES, cluster.network.clock.now.mono)) == is_reported
+        cluster.stop(3)
+
+
 def test_a_host_that_is_its_own_target_dials_itself_once() -> None:
     cluster = Cluster()
     for dials, password in enumerate((None, b"secret"), start=1):

@@ -1,6 +1,7 @@
 """Remembers problems between hosts that an operator must fix."""
 
 from enum import Enum, auto
+from typing import NamedTuple
 
 from tulle import remedies
 from tulle.mesh.peername import PeerName, format_name
@@ -34,22 +35,39 @@ class ProblemKind(Enum):
     UNAUTHENTICATED = auto()
 
 
+class _Sighting(NamedTuple):
+    mono: float
+    hosts: tuple[str, ...] = ()
+    shared_id: PeerName | None = None
+
+
 class Problems:
-    """Keeps each problem for some minutes after it was last seen."""
+    """Keeps each problem for some minutes after it was last seen, or until a handshake shows its end."""
 
     def __init__(self, me: PeerName) -> None:
         self._me = me
-        self._seen: dict[tuple[ProblemKind, str], float] = {}
+        self._seen: dict[tuple[ProblemKind, str], _Sighting] = {}
         self._foreign_since: float | None = None
 
-    def note(self, about: ProblemKind, text: str, mono: float) -> bool:
-        """Record a problem. True if it was not known."""
-        before = self._seen.pop((about, text), -MEMORY_SECONDS)
-        self._seen[about, text] = mono
+    def note(
+        self, about: ProblemKind, text: str, mono: float, *hosts: str, shared_id: PeerName | None = None
+    ) -> bool:
+        """Record a problem. True if it was not known.
+
+        It ends when one of the ``hosts`` is ``accepted`` with a peer ID other than ``shared_id``.
+        """
+        before = self._seen.pop((about, text), _Sighting(-MEMORY_SECONDS)).mono
+        self._seen[about, text] = _Sighting(mono, hosts, shared_id)
         same_kind = [key for key in self._seen if key[0] is about]
         for key in same_kind[:-MAX_REMEMBERED]:
             del self._seen[key]
         return mono - before >= MEMORY_SECONDS
+
+    def accepted(self, host: str, peer: PeerName) -> None:
+        """This host has passed the checks of a handshake."""
+        self._seen = {
+            key: last for key, last in self._seen.items() if host not in last.hosts or peer == last.shared_id
+        }
 
     def foreign_description(self, mono: float) -> None:
         """A description of ourselves arrived that we did not send: from our previous run, or from a host with
@@ -67,5 +85,5 @@ class Problems:
         known.
         """
         seen = self._seen.items()
-        texts = [text for (kind, text), at in seen if kind is about and mono - at < MEMORY_SECONDS]
+        texts = [text for (kind, text), last in seen if kind is about and mono - last.mono < MEMORY_SECONDS]
         return [text for text in texts if not text.startswith(_UNKNOWN_HOST)] or texts

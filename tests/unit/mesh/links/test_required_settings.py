@@ -38,6 +38,10 @@ def test_terms_are_part_of_the_handshake() -> None:
         (text,) = stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
         assert "its colour is blue" in text
         assert "h2" in text
+    stage.meet(3)
+    assert stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
+    stage.meet(2)
+    assert not stage.mesh.problems(ProblemKind.TERMS, stage.now.mono), "that host agrees now"
     stage.mesh.set_required_settings(lambda: ())
     assert stage.accept() is not None
     assert as_features(()) == {}
