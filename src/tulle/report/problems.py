@@ -5,6 +5,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.config import FULL_MESH_LIMIT
+from tulle.mesh.dialing.sites import is_private
+from tulle.mesh.peer_addresses import parse_ip_address, split_port
 from tulle.mesh.views import DialFailure
 from tulle.mtu import fitting_mtu
 from tulle.names.catalog import Owner, owner_of
@@ -120,7 +122,7 @@ def _about_members(report: Report) -> list[Problem]:
         member.nick_name if member.nick_name and nicknames[member.nick_name] == 1 else member.name
         for member in late
     )
-    gone = ", and `tulle host rm --force` removes those that never will"
+    gone = ", and `tulle host rm --force HOST` removes those that never will"
     return [
         Problem(
             Code.MEMBER_OUTDATED,
@@ -194,13 +196,14 @@ def _about_connections(report: Report) -> list[Problem]:
     }
     problems += [_hung(report, peer, address) for peer, address in hung.items()]
     down = [connection for connection in down if connection.peer not in hung]
+    down = _without_other_sites(report, down)
     for never, code, outlook in (
         (False, Code.CONNECTION_DOWN, "down and will be tried again"),
         (True, Code.CONNECTION_REFUSED, "refused and will not be tried again"),
     ):
         group = [connection for connection in down if connection.final == never]
         if group:
-            noun, gone = "connections are", "`tulle host forget` gives up hosts that are gone"
+            noun, gone = "connections are", "`tulle host forget ADDRESS` gives up hosts that are gone"
             if len(group) == 1:
                 noun = "connection is"
                 gone = f"`tulle host forget {group[0].address}` gives up a host that is gone"
@@ -215,6 +218,33 @@ def _about_connections(report: Report) -> list[Problem]:
             facts = f"{len(group)} {noun} {outlook}{_main_reason(reasons)}"
             problems.append(Problem(code, facts, remedy, _peers(group)))
     return problems + about_paths(report)
+
+
+def _without_other_sites(report: Report, down: list[ConnectionReport]) -> list[ConnectionReport]:
+    """Omit the silent private addresses of hosts that are connected over the internet.
+
+    ``host invite`` prints such addresses, because it does not know the site of the new host.
+    """
+    if not down:
+        return []
+    established = (link for link in report.router.connections if link.state == "established")
+    remote = {link.peer for link in established if not _is_private(_ip(link.address))}
+    links = (link for peer in report.router.peers for link in peer.connections if link.name in remote)
+    private = set(filter(_is_private, {_ip(link.address) for link in links}))
+    return [
+        attempt
+        for attempt in down
+        if attempt.failure != DialFailure.SILENT or _ip(attempt.address) not in private
+    ]
+
+
+def _ip(address: str) -> str:
+    return split_port(address)[0]
+
+
+def _is_private(ip: str) -> bool:
+    """Other hosts can gossip any text as an address."""
+    return parse_ip_address(ip) is not None and is_private(ip)
 
 
 def _hung(report: Report, peer: str, who: str) -> Problem:
@@ -355,7 +385,7 @@ def _about_addresses(report: Report, ipam: IpamReport) -> list[Problem]:
             Problem(
                 Code.HOST_LEAVING,
                 "this host is leaving the cluster and allocates no addresses",
-                "`tulle cluster leave` finishes that, `tulle daemon stop` and `tulle daemon run` let it stay",
+                "`tulle cluster leave` finishes that, and a restart of the daemon lets it stay",
             )
         )
     problems += [Problem(Code.HOST_INCOMPATIBLE, facts) for facts in ipam.incompatible]
@@ -523,5 +553,5 @@ def _no_ring(ipam: IpamReport) -> Problem:
         Code.IPAM_BOOTSTRAP_PENDING,
         f"no addresses can be allocated yet: {ipam.paxos.quorum} hosts must be connected first (now:"
         f" {ipam.paxos.known_nodes})",
-        "start the others, or `tulle host connect` to one of them",
+        "start the others, or run `tulle host connect ADDRESS` with one of them",
     )

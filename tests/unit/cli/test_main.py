@@ -186,7 +186,7 @@ def electing() -> str:
         (
             electing(),
             ": no addresses can be allocated yet: 2 hosts must be connected first (now: 1); start the"
-            " others, or `tulle host connect` to one of them",
+            " others, or run `tulle host connect ADDRESS` with one of them",
         ),
         (to_json(recorded("three-peers")).decode(), ""),
         ("nonsense", ""),
