@@ -1,12 +1,16 @@
 """The remedies that several messages share."""
 
-REJOIN = "run `tulle down`, `tulle cluster leave` and `tulle join`"
+JOIN = "the command that `tulle host invite` prints on another host"
+
+REJOIN = f"run `tulle down`, `tulle cluster leave`, and {JOIN}"
 """Gives a cloned host its own peer ID, keys and addresses."""
 
 COPIED_KEY = (
     f"on the copy, {REJOIN}. If somebody else may have made the copy, revoke this host: the key stays valid"
     " until then"
 )
+
+UPGRADE = "run `tulle host upgrade root@HOST`"
 
 OVERLAP = "remove one of the networks, and create it with another --subnet"
 

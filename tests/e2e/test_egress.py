@@ -211,7 +211,7 @@ def test_a_removed_gateway_is_not_reported_as_unreachable(lab: Lab) -> None:
     one.attach(one.container("box"))
     wait_until(lambda: one.tulle("gateway", "add", "--internet", "h2", "--json"))
     two.tulle("cluster", "leave")
-    wait_until(lambda: "it has left the cluster, so repeat `tulle gateway add`" in one.view("status"), 30)
+    wait_until(lambda: "it has left the cluster, so repeat `tulle gateway add " in one.view("status"), 30)
 
 
 def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:

@@ -4,9 +4,10 @@ from collections.abc import Callable, Sequence
 
 from tulle.node.hosts import Host
 from tulle.problems import Code, Problem
+from tulle.remedies import UPGRADE
 
 _NO_EBPF = "eBPF is missing there", "run `tulle status -v` on such a host for the cause"
-_TOO_OLD = "Weave Net or a tulle before 0.6 runs there", "run `tulle host upgrade`"
+_TOO_OLD = "Weave Net or a tulle before 0.6 runs there", UPGRADE
 
 
 def limited_host_problems(hosts: Sequence[Host], effect: Callable[[list[Host]], str]) -> list[Problem]:

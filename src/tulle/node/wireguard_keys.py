@@ -59,7 +59,5 @@ class WireguardKeys:
         if key is None or len(key) != _SIZE:
             return "the peer has not announced its WireGuard key yet"
         if self._owners[inside_address(key)] > 1:
-            return (
-                f"another host has the same key; if one is a copy of the other, {remedies.REJOIN} on the copy"
-            )
+            return f"another host has the same key; on the host that is a copy, {remedies.REJOIN}"
         return key

@@ -6,7 +6,7 @@ is generated from this file.
 
 from enum import Enum, StrEnum, unique
 
-from tulle.remedies import REJOIN
+from tulle.remedies import REJOIN, UPGRADE
 
 
 class Severity(StrEnum):
@@ -208,7 +208,7 @@ class Code(Enum):
     HOST_TOO_OLD = (
         Severity.WARNING,
         "A host lacks the version, or the eBPF support, that a published port or egress gateway needs.",
-        "For an old version, run `tulle host upgrade`. If eBPF is missing, an upgrade does not help:"
+        f"For an old version, {UPGRADE}. If eBPF is missing, an upgrade does not help:"
         " `tulle status -v` on that host says why.",
     )
 
@@ -248,12 +248,12 @@ class Code(Enum):
     TOKEN_EXPIRING = (
         Severity.WARNING,
         "A reusable join token that is in use expires within a week.",
-        "Put a new token into the launch template, and cancel the old token with `tulle token rm`.",
+        "Put a new token into the launch template, and cancel the old token with `tulle token rm ID`.",
     )
     OPTIONS_DIFFER = (
         Severity.WARNING,
         "A connected host has another value for an option that must be equal in the cluster.",
-        "Give all hosts the same value with `tulle set`.",
+        "Give all hosts the same value with `tulle set --OPTION VALUE`.",
     )
     MEMBER_OUTDATED = (
         Severity.WARNING,
@@ -271,13 +271,13 @@ class Code(Enum):
     IPAM_STATE_LOST = (
         Severity.ERROR,
         "This host has lost its state, and no other host has sent the IPAM ring yet.",
-        "Start the daemon with the address of another host. If none is left, start it with `--ipalloc-init"
-        " consensus=1`.",
+        "Run `tulle host connect ADDRESS` with the address of another host. If none is left, start the daemon"
+        " with `--ipalloc-init consensus=1`.",
     )
     ADDRESSES_EXHAUSTED = (
         Severity.ERROR,
         "Containers wait for addresses, because no reachable host has free ones.",
-        "Remove containers, or free the addresses of former hosts with `tulle host rm`.",
+        "Remove containers, or free the addresses of former hosts with `tulle host rm --force HOST`.",
     )
     ADDRESSES_STRANDED = (
         Severity.WARNING,
@@ -374,7 +374,7 @@ class Code(Enum):
     PODMAN_UNREADABLE = (
         Severity.WARNING,
         "Podman's database cannot be read, so health checks have no effect.",
-        "Run `podman system check`.",
+        "Remove the cause in the message. `podman ps --all` shows whether Podman itself can read it.",
     )
     WEAVE_LEFTOVERS = (
         Severity.WARNING,
@@ -523,5 +523,5 @@ class Code(Enum):
     KUBE_POD_UNKNOWN = (
         Severity.WARNING,
         "The API server does not know a pod that runs on this node, so the pod is isolated.",
-        "Remove its sandbox with `crictl rmp`.",
+        "Remove its sandbox with `crictl rmp --force ID`.",
     )

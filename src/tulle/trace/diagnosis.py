@@ -244,10 +244,11 @@ def networks(path: TracedPath) -> Iterator[Step]:
         return
     where = " and ".join(f"{side} is on {_network(side.location)}" for side in (start, end))
     joins, network = path.joining
+    hostname = f" --hostname {joins}" if joins.location.names else ""  # each network has its own DNS names
     command = path.join or (
         f"{joins.engine} network connect {network} {joins}"
         if joins.engine
-        else f"tulle attach --network {network} {joins.location.container}"
+        else f"tulle attach --network {network}{hostname} {joins.location.container}"
     )
     advice = f"to connect them, run `{command}` on {joins.location.host}"
     yield path.step("problem", f"{where}; networks are isolated", advice)

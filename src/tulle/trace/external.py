@@ -21,12 +21,16 @@ from tulle.trace.path import End, TracedPath
 
 def unpublished(end: Location, port: str, others: Sequence[str]) -> Trace:
     """``others``: the published ports that forward to the container."""
-    name = f" --network {end.network}" if end.network else ""
-    advice = f"run `tulle port add {port or 'PORT'} {end.name}{name}`"
+    advice = _how_to_publish(end, port)
     if others:
         advice = f"its published ports are {', '.join(others)}; name one, or {advice}"
     text = f"clients outside reach it only through a published port{port and f', and {port} is none'}"
     return Trace(reached=False, steps=[End(end).step("problem", text, advice)], end=end)
+
+
+def _how_to_publish(end: Location, port: str) -> str:
+    network = f" --network {end.network}" if end.network else ""
+    return f"run `tulle port add {port or 'PORT'} {end.name}{network}`"
 
 
 def through_port(
@@ -119,7 +123,9 @@ def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath)
 def isolated(path: TracedPath) -> Trace:
     """From a process on a host, to a container of an isolated network."""
     text = f"is on the network {path.end.location.network}, so hosts reach it only through published ports"
-    step = path.end.step("problem", text, "`tulle port ls` lists them, and `tulle port add` adds one")
+    protocol = "udp" if path.udp else "tcp"
+    publish = _how_to_publish(path.end.location, f"{path.port}/{protocol}" if path.port else "")
+    step = path.end.step("problem", text, f"`tulle port ls` lists them; to add one, {publish}")
     return Trace(reached=False, steps=[step], start=path.start.location, end=path.end.location)
 
 

@@ -27,9 +27,8 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     steps = [_step(text, "problem", problem, "" if found.full or found.waiting else advice)]
     if found.full:
         problem = "all addresses of the network are in use, so no further container can be connected"
-        steps.append(
-            _step(text, "problem", problem, "`tulle container detach` containers that are not needed")
-        )
+        advice = "run `tulle container detach CONTAINER` for containers that are not needed"
+        steps.append(_step(text, "problem", problem, advice))
     elif found.waiting:
         steps.append(_step(text, "problem", found.waiting, "see `tulle status ipam` there"))
     broken = (hop for hop in hops if hop.problem)

@@ -72,8 +72,8 @@ class SharedRange:
             Problem(
                 Code.IPAM_STATE_LOST,
                 "the state of this host is lost, and only other hosts know which addresses are free:",
-                "run `tulle daemon stop` and `tulle daemon run PEER` with one of them; containers stay"
-                " connected. If no other host is left, start with --ipalloc-init consensus=1",
+                "run `tulle host connect ADDRESS` with one of them. If no other host is left,"
+                " start with --ipalloc-init consensus=1",
             )
         ]
 

@@ -40,8 +40,6 @@ MAX_GATEWAYS = 256
 RECONNECT = 5.0
 """Seconds that a new daemon has to reach the previous daemon's gateway, if their kernels have no tunnel. They
 begin when it knows the setting, which may arrive by gossip before anything is known of the hosts."""
-_REMEDY = "bring one of its hosts back, or set others with `tulle gateway`"
-_NO_HOST = f"no host is left; {_REMEDY}"
 
 
 class GatewayReport(msgspec.Struct, frozen=True):
@@ -342,7 +340,9 @@ class EgressGateways:
             problems={
                 name(host): problem for host in hosts if (problem := self._host_problem(gateway, host))
             },
-            problem=self._network_problem(gateway) or self._write_problem() or ("" if through else _NO_HOST),
+            problem=self._network_problem(gateway)
+            or self._write_problem()
+            or ("" if through else f"no host is left; {_remedy(gateway)}"),
         )
 
     def _write_problem(self) -> str:
@@ -352,7 +352,7 @@ class EgressGateways:
 
     def _host_problem(self, gateway: Gateway, host: PeerName) -> str:
         if self._hosts.has_left(host):
-            return "it has left the cluster, so repeat `tulle gateway add` with the current hosts"
+            return f"it has left the cluster, so repeat `{_add_command(gateway)}` with the current hosts"
         if self._hosts.is_able(host) is False:
             return self._hosts.why_unable(host)
         return {
@@ -393,7 +393,7 @@ class EgressGateways:
         hosts = tuple(map(format_name, affected))
         if not report.through:
             facts = f"packets {gateway.traffic} are dropped, as no gateway is left ({reasons})"
-            return Problem(Code.GATEWAY_DOWN, facts, _REMEDY, hosts)
+            return Problem(Code.GATEWAY_DOWN, facts, _remedy(gateway), hosts)
         is_planned = all(self._health(gateway, host) is Health.DRAINED for host in affected)
         code = Code.GATEWAY_DRAINED if is_planned else Code.GATEWAY_DEGRADED
         return Problem(
@@ -423,6 +423,17 @@ class EgressGateways:
             )
             for subnet in dict.fromkeys(destination.prefix for destination in self._earlier.remote())
         ]
+
+
+def _remedy(gateway: Gateway) -> str:
+    return f"bring one of its hosts back, or set others with `{_add_command(gateway)}`"
+
+
+def _add_command(gateway: Gateway) -> str:
+    """The command that changes only the hosts of a gateway."""
+    network = f" --network {gateway.network}" if gateway.network else ""
+    check = f" --check {gateway.check}" if gateway.check else ""
+    return f"tulle gateway add {_arguments(gateway.subnet)} HOST{network}{check}"
 
 
 def _arguments(subnet: Subnet) -> str:

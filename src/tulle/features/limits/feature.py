@@ -80,5 +80,5 @@ def _of_host(core: Core) -> Iterator[Usage]:
     if limit := core.options.conn_limit:
         links = len(node.mesh.peers()[node.mesh.self_name].connections)
         if links < len(node.mesh.peers()) - 1:
-            remedy = "raise it with `tulle set --conn-limit`"
+            remedy = f"raise it with `tulle set --conn-limit {len(node.mesh.peers())}`"
             yield Usage("connections", links, limit, "other hosts are relayed", remedy)

@@ -24,12 +24,13 @@ def differing_options(mesh: Mesh, options: LaunchOptions) -> list[Problem]:
         for field in _COMPARED:
             if not is_same(field, ours.get(field), theirs.get(field)):
                 hosts[field].add(link.nickname)
-    return [
-        Problem(
-            Code.OPTIONS_DIFFER,
-            f"--{field.replace('_', '-')} is {getattr(options, field)} here, but not on"
-            f" {some_of(sorted(names))}",
-            "give all hosts the same value with `tulle set`",
-        )
-        for field, names in hosts.items()
-    ]
+    return [_problem(field, getattr(options, field), names) for field, names in hosts.items()]
+
+
+def _problem(field: str, value: object, hosts: set[str]) -> Problem:
+    flag = f"--{field.replace('_', '-')}"
+    return Problem(
+        Code.OPTIONS_DIFFER,
+        f"{flag} is {value} here, but not on {some_of(sorted(hosts))}",
+        f"all hosts need the same value: to keep this one, run `tulle set {flag} {value}` there",
+    )

@@ -13,6 +13,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.short_names import some_of
 from tulle.node.node import Node
 from tulle.problems import Code, Problem
+from tulle.remedies import UPGRADE
 from tulle.resources.published_ports import Port
 
 SUBJECT = "ingress-extended-ports"
@@ -57,6 +58,6 @@ class OlderHosts:
                 Code.HOST_TOO_OLD,
                 f"{some_of(hosts)} did not confirm opening {some_of(ports)}: ranges, addresses and affinity"
                 " need a version after 0.6",
-                "run `tulle host upgrade`",
+                UPGRADE,
             )
         ]

@@ -202,11 +202,12 @@ def _owner(report: Report, text: str) -> Location | None:
 def _alone(report: Report) -> Hop:
     """Hosts that were launched without a peer each form a cluster of their own."""
     here = report.router.nick_name
-    advice = (
-        f"if there are other nodes, see {DAEMON_PODS}"
-        if report.kubernetes
-        else f"if there are others, run `tulle join ADDRESS` on {here}, with the address of one of them"
-    )
+    if report.kubernetes:
+        advice = f"if there are other nodes, see {DAEMON_PODS}"
+    elif report.members:
+        advice = f"if there are others, run `tulle host invite` on one, and the printed command on {here}"
+    else:
+        advice = f"if there are others, run `tulle join ADDRESS` on {here}, with the address of one of them"
     return Hop(at=here, to="other hosts", problem=f"{here} is the only host of its network", advice=advice)
 
 

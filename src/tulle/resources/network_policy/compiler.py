@@ -86,7 +86,7 @@ class PolicyCompiler:
                 Code.KUBE_POD_UNKNOWN,
                 f"the API server does not know the pod {self._index.sandboxes[address].pod_key} on this node,"
                 " so it is isolated",
-                "remove its sandbox with `crictl rmp`",
+                "remove its sandbox with `crictl rmp --force ID`; `crictl pods` lists the IDs",
             )
             for address in sorted(self._unknown_sandboxes())
         ]

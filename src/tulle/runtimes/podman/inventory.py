@@ -185,7 +185,7 @@ class PodmanInventory:
             Problem(
                 Code.PODMAN_UNREADABLE,
                 f"Podman's health checks have no effect, because {self._errors[-1]}",
-                "run `podman system check`",
+                "`podman ps --all` shows whether Podman itself can read its database",
             )
         ]
 

@@ -96,7 +96,7 @@ async def test_a_database_that_stays_unreadable_is_a_problem(tmp_path: Path) -> 
         assert inventory.problems() == []
         with pytest.raises(sqlite3.DatabaseError):
             await inventory._poll()
-    assert "podman system check" in provoked(Code.PODMAN_UNREADABLE, inventory.problems())
+    assert "podman ps --all" in provoked(Code.PODMAN_UNREADABLE, inventory.problems())
 
 
 def test_drop_in_files_change_the_storage(tmp_path: Path) -> None:
