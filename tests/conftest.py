@@ -17,7 +17,7 @@ import hypothesis
 import pytest
 
 from lab import Lab, machine, probe
-from testlib.cluster_modes import mode_of
+from lab.mode import marked_mode
 from testlib.smoke import SMOKE_TESTS
 from tulle.host.concurrency import failures
 
@@ -86,7 +86,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    Lab.default_mode = mode_of(item.path)
+    Lab.default_mode = marked_mode(getattr(item, "module", None))
     if item.get_closest_marker("netns") and (reason := machine.missing()):
         pytest.skip(reason)
 
@@ -120,7 +120,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 @pytest.fixture
 def lab(request: pytest.FixtureRequest) -> Generator[Lab]:
     """A lab of its own for the test; everything in it is gone afterwards. See ``also_over_ipv6``."""
-    with Lab(families=getattr(request, "param", "4")) as made:
+    mode = marked_mode(request.function, request.module)
+    with Lab(families=getattr(request, "param", "4"), mode=mode) as made:
         yield made
 
 

@@ -12,8 +12,10 @@ import pytest
 from comparison import dns_server, questions
 from comparison.sites import Cli, Site
 
-from lab import Container, Host, Lab, podman, wait_until
+from lab import Container, Host, Lab, Mode, podman, wait_until
 from lab.engines import CLIENT, joined_engines
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 PAGE = Path(__file__).parents[2] / "docs" / "dev" / "docker.md"
 HEADING = "## Differences from a bridge\n"

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, engines, joined_engines
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 
@@ -19,7 +19,7 @@ OUTSIDE, OUTSIDE_6 = "10.98.0.1", "2001:db8:98::1"
 @pytest.fixture(scope="module")
 def pair() -> Generator[list[Engine]]:
     """Two engines; the first host's way to everywhere is the second, which answers as the world."""
-    with Lab() as made:
+    with Lab(mode=Mode.ALWAYS_IPV6) as made:
         one, two = joined_engines(made, 2, "--ipalloc-default-subnet", "10.32.0.0/16")
         two.host.ip(f"address add {OUTSIDE}/32 dev lo", f"address add {OUTSIDE_6}/128 dev lo")
         two.host.ip("address add 2001:db8:7::2/64 dev eth0 nodad")

@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from lab import wait_until
+from lab import Mode, wait_until
 from lab.engines import Engine
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.networks.ipv6 import with_prefix
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 FIRST_QUERY = ("sh", "-c", "ping -c 1 -w 1 far >/tmp/first 2>&1; sleep infinity")
 

@@ -6,9 +6,11 @@ from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
-from lab import Container, Lab, run, wait_until
+from lab import Container, Lab, Mode, run, wait_until
 from lab.engines import Engine, joined_engines
 from tulle.networks.ipv6 import with_prefix
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 DEFAULT_SUBNET = "--ipalloc-default-subnet", "10.32.0.0/16"
 

@@ -43,8 +43,8 @@ def test_the_own_name_has_an_ipv4_address_from_the_start(joined: list[Engine]) -
     assert f"{address}/12" in interface
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)  # the old version has no other
 def test_existing_networks_keep_tulle0(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    lab.mode = Mode.ALWAYS_IPV6  # the old version has no other
     (engine,) = engines(lab, 1)
     with monkeypatch.context() as before:
         use_released(engine.host, VERSION_0_7, before)

@@ -8,9 +8,11 @@ from ipaddress import IPv4Network
 import pytest
 from test_plugin import address, pings, refusal, resolved, start, wait_reached, wait_resolved
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.address_space import wait_for_address_space
 from lab.engines import IMAGE, Engine, joined_engines
+
+pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a daemon is down
 
 
 @pytest.fixture(scope="module")

@@ -4,10 +4,12 @@ from collections.abc import Generator
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.engines import Engine, joined_engines, matching_client
 from testlib.problem_codes import provoked
 from tulle.problems import Code
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 FAR = "198.51.100.1"
 

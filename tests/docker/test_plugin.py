@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 
 RANGE = IPv4Network("10.32.0.0/16")
@@ -19,7 +19,7 @@ RANGE = IPv4Network("10.32.0.0/16")
 @pytest.fixture(scope="module")
 def joined() -> Generator[list[Engine]]:
     """Two engines on hosts of one mesh."""
-    with Lab() as made:
+    with Lab(mode=Mode.KERNEL_PATH) as made:  # traffic must flow while a daemon is down
         yield joined_engines(made, 2, "--ipalloc-default-subnet", RANGE)
 
 

@@ -6,7 +6,7 @@
 import pytest
 
 from e2e.test_released_version import released_host
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, engines
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -41,6 +41,7 @@ def is_reported(host: Host) -> bool:
     return any(problem["Code"] == str(Code.CONTAINER_QUARANTINED) for problem in host.report()["Problems"])
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)  # only the quarantine may stop the traffic
 def test_a_host_is_cut_off_until_its_daemon_returns(lab: Lab) -> None:
     (creator,) = engines(lab, 1)
     home, other = creator.host, lab.host()
@@ -83,6 +84,7 @@ def test_a_partitioned_host_is_reached_when_it_returns_and_affects_no_other(lab:
 
 
 @pytest.mark.long
+@pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_version_without_quarantine_as_peer_and_after_a_downgrade(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:

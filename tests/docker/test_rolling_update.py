@@ -1,6 +1,6 @@
 """All replicas of nginx are replaced, one after the other and under load, and no request fails.
 
-Meanwhile a connection to another service stays idle, and it survives 200,000 other connections.
+Meanwhile a connection to another service stays idle, and it survives up to 200,000 other connections.
 """
 
 import http.client
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from e2e.test_connection_tracking import backend, listening, outside_client, passes, publish
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 
 CONFIG = """user root; pid /nginx.pid; daemon off; events {}
@@ -26,7 +26,6 @@ DELAYED = """echo "$0" >/nginx.conf; /nginx -e stderr -c /nginx.conf & trap : TE
 until [ -e /drained ]; do sleep 0.1; done; kill -QUIT $!; wait"""
 """As with a pre-stop delay, nginx gets its signal when the hosts have reacted to that of the container. The
 kernel resets the connections that wait in the queue of a socket that closes, whatever the network does."""
-PER_ENTRANCE = 50_000
 RESET_AT_CLOSE = struct.pack("ii", 1, 0)
 
 
@@ -45,15 +44,17 @@ def start_replica(engine: Engine, name: str, nginx: str, script: str) -> None:
     )
 
 
-def connect_many(client: Container, entrances: list[Host], port: int, server: socket.socket) -> None:
-    """Open and reset ``PER_ENTRANCE`` connections through each host, each from another address and port."""
+def connect_many(
+    client: Container, entrances: list[Host], port: int, server: socket.socket, count: int
+) -> None:
+    """Open and reset ``count`` connections through each host, each from another address and port."""
     sources = [f"10.99.0.{100 + number}" for number in range(len(entrances))]
     client.ip(*(f"address add {source}/24 dev eth0" for source in sources))
 
     def connect() -> None:
         for source, entrance in zip(sources, entrances, strict=True):
             published = str(entrance.address), port
-            for source_port in range(2000, 2000 + PER_ENTRANCE):
+            for source_port in range(2000, 2000 + count):
                 with socket.socket() as other:
                     other.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
                     other.bind((source, source_port))
@@ -65,7 +66,9 @@ def connect_many(client: Container, entrances: list[Host], port: int, server: so
 
 
 @pytest.mark.timeout(1200)
-def test_no_request_fails(lab: Lab) -> None:
+@pytest.mark.mode(Mode.KERNEL_PATH)  # the sleeve is too slow for so many connections
+@pytest.mark.parametrize("per_entrance", [500, pytest.param(50_000, marks=pytest.mark.long)])
+def test_no_request_fails(lab: Lab, per_entrance: int) -> None:
     script = Path(__file__).parents[2] / "scripts" / "unpack-nginx"
     nginx = subprocess.run([script], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
     engines, client = joined_engines(lab, 3), outside_client(lab)
@@ -155,7 +158,7 @@ def test_no_request_fails(lab: Lab) -> None:
         for host in hosts:  # all hosts share one conntrack table with other tests
             host.run("sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_timeout_close=1")
         # All take an entry in the table of the backend's host. Those that enter there cost less CPU.
-        connect_many(client, [entrance, hosts[0], hosts[0], hosts[0]], 8081, server)
+        connect_many(client, [entrance, hosts[0], hosts[0], hosts[0]], 8081, server, per_entrance)
         with inside:
             assert passes(inside, idle)  # first, because a packet of the client would be tracked anew
             assert passes(idle, inside)

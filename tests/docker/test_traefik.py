@@ -11,7 +11,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "reference" / "traefik.md").read_text()
@@ -74,7 +74,7 @@ def expect(host: Host, servers: dict[str, str]) -> None:
 
 
 def test_sites_follow_their_containers() -> None:
-    with Lab() as lab:
+    with Lab(mode=Mode.KERNEL_PATH) as lab:  # traffic must flow while a daemon is down
         one, two = joined_engines(lab, 2, "--status-addr", "0.0.0.0:6780")
         host = one.host
         if PROGRAM:

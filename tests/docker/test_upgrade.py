@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 import pytest
 from test_plugin import wait_reached
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import engines
 from lab.host import Host
 from lab.released import released_source
@@ -23,7 +23,7 @@ def test_containers_of_all_kinds_keep_their_connection(
     released: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A namespace, a Docker container that was attached, and one on a network of Docker."""
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:  # as with the old version
         (engine,) = engines(lab, 1)
         host = engine.host
         with monkeypatch.context() as before:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from lab import Host, Lab, run, wait_until
 from lab.host import tulle_program
+from lab.mode import INIT
 from tulle.daemon.state.identity import machine_record
 from tulle.host.state.store import Record, Store
 
@@ -28,7 +29,7 @@ def wait_for_copy(original: Path, copy: Path) -> None:
 
 def test_only_a_complete_backup_starts_a_new_machine(lab: Lab, tmp_path: Path) -> None:
     lost, new = lab.make_hosts(2)
-    lost.tulle("init")
+    lost.tulle(*INIT)
     lost.tulle("network", "create", "shop")
     backup = tmp_path / "Monday's backup #1?.db"
     lost.tulle("backup", backup)
@@ -54,7 +55,7 @@ def test_only_a_complete_backup_starts_a_new_machine(lab: Lab, tmp_path: Path) -
 def test_a_backup_keeps_its_key_on_a_machine_that_ran_init(lab: Lab, tmp_path: Path) -> None:
     lost, new = lab.make_hosts(2)
     for host in (lost, new):
-        host.tulle("init")
+        host.tulle(*INIT)
     lost.tulle("backup", tmp_path / "backup.db")
     new.tulle("daemon", "stop")
     with closing(Store(restore(new, (tmp_path / "backup.db").read_bytes()))) as store:
@@ -73,7 +74,7 @@ def test_a_failed_backup_keeps_the_previous_one(lab: Lab, tmp_path: Path) -> Non
     permanent, ephemeral = lab.make_hosts(2)
     backup = tmp_path / "disk" / "backup.db"
     assert "there is no state" in permanent.refuses("backup", backup).stderr
-    permanent.tulle("init")
+    permanent.tulle(*INIT)
     assert "no such file or directory" in permanent.refuses("backup", backup).stderr
     for target in ("-", "/dev/null", tmp_path):
         assert "is not a regular file" in permanent.refuses("backup", target).stderr

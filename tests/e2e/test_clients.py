@@ -8,9 +8,11 @@ from contextlib import closing
 from ipaddress import IPv4Address
 from typing import Any
 
+import pytest
+
 from e2e.test_egress import go_back, warnings
 from e2e.test_published_ports import Answering, ask
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.container import receive_all
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
 from lab.vpn_client import GatewayHost, VpnClient
@@ -52,7 +54,7 @@ def started(host: Host, name: str, *options: str) -> tuple[Container, IPv4Addres
     return box, host.attach(box, "--hostname", name, *options).ip
 
 
-def reach_each_other(laptop: VpnClient, name: str, box: Container, box_name: str) -> None:
+def reach_each_other(laptop: VpnClient, name: str, box: Container, box_name: str, ipv6: bool = True) -> None:
     """By name, and each sees the address of the other. The container begins."""
     (there,) = wait_until(lambda: box.resolve(f"{name}.{DOMAIN}"), 60, f"{box_name} finds {name}")
     (here,) = wait_until(lambda: laptop.resolve(f"{box_name}.{DOMAIN}"), 60, f"{name} finds {box_name}")
@@ -61,10 +63,12 @@ def reach_each_other(laptop: VpnClient, name: str, box: Container, box_name: str
     with closing(Answering(laptop, name, port)), closing(Answering(box, box_name, port)):
         wait_until(lambda: ask(box, there, port) == f"{name} {here}", 60)
         wait_until(lambda: ask(laptop, here, port) == f"{box_name} {there}", 60)
-        wait_until(lambda: ask(laptop, with_prefix(here), port) == f"{box_name} {with_prefix(there)}", 60)
+        if ipv6:
+            wait_until(lambda: ask(laptop, with_prefix(here), port) == f"{box_name} {with_prefix(there)}", 60)
     assert laptop.pings(here, size=3000)
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     box, address = started(two, "web")
@@ -91,6 +95,7 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
     wait_until(lambda: not laptop.pings(address, wait=1), 60, "it is expelled")
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     one.tulle("network", "create", "--subnet", "172.18.0.0/16", "shop")
@@ -123,7 +128,7 @@ def test_one_host_is_enough(lab: Lab) -> None:
     box, laptop = one.container("web"), VpnClient(lab)
     assert one.http("POST", "/attach", {"container": box.reference, "hostname": "web"})[0] == 200
     laptop.turn_on(one.tulle("client", "add", "anna"))
-    reach_each_other(laptop, "anna", box, "web")
+    reach_each_other(laptop, "anna", box, "web", ipv6=False)
 
 
 def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
@@ -166,6 +171,7 @@ def test_a_laptop_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> Non
     assert "tulle-" not in one.run("nft", "list", "tables").stdout
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_a_laptop_changes_its_gateway(lab: Lab) -> None:
     one, two, three = hosts = closed_network(lab, GatewayHost, GatewayHost, Host)
     one.tulle("network", "create", "shop")
@@ -255,6 +261,7 @@ def test_revoking_a_host_revokes_its_clients(lab: Lab) -> None:
     wait_until(lambda: not one.run("ip", "route", "show", "dev", "tulle-wg").stdout)
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)
 def test_an_open_network_has_no_clients(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     assert "`tulle cluster encrypt`" in one.refuses("client", "add", "anna").stderr

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from lab import Container, Lab, wait_until
+from lab import Container, Lab, Mode, wait_until
 from lab.machine import AS_NOBODY
 from lab.plugin_host import CNI_PROGRAM, PluginHost
 from lab.podman import ContainerdHost
@@ -77,6 +77,7 @@ def test_a_runtime_passes_rules(one: PluginHost) -> None:
         )
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_pods_of_kubernetes_runtimes(hosts: list[PluginHost]) -> None:
     """As CRI-O and containerd call it: with the name of the pod, CHECK, and DEL more than once."""
     one, two = hosts
@@ -195,6 +196,7 @@ def test_chosen_addresses_aliases_and_isolated_networks(hosts: list[PluginHost])
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_published_ports(hosts: list[PluginHost]) -> None:
     """The plugin portmap of other authors publishes them, and the host forwards to any network."""
     one, two = hosts

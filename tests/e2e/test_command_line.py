@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from lab import Host, Lab, wait_until
+from lab.mode import INIT
 
 
 def table(host: Host, line: str) -> list[str]:
@@ -16,7 +17,7 @@ def table(host: Host, line: str) -> list[str]:
 def hosts(lab: Lab) -> Iterator[list[Host]]:
     """``init`` and ``join`` leave daemons in the background."""
     first, second = lab.make_hosts(2)
-    first.tulle("init")
+    first.tulle(*INIT)
     try:
         command = shlex.split(first.tulle("host", "invite"))
         assert command[:2] == ["tulle", "join"]

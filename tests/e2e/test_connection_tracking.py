@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from e2e.test_released_version import released_host
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import ANSWERED, SILENT, Echo, attempt, is_allowed
 from tulle.host.bpf.filters import Direction, attached
 from tulle.host.bpf.loader import maps_of_programs
@@ -58,7 +58,7 @@ def publish(hosts: list[Host], port: str, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with Lab() as lab:
+    with Lab(mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as lab:
         own, *others = hosts = lab.cluster(3)
         for host in hosts:
             host.ip(f"address add fd99::{host.number}/64 dev eth0 nodad")
@@ -246,6 +246,7 @@ def flood(client: Container, host: Host, port: int, flows: int) -> None:
             raw.sendto(ip + struct.pack("!4H", 2000 + number % 50_000, port, 8, 0), (str(host.address), 0))
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)  # the sleeve would drop most of the flood
 def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
     entrance, own = lab.cluster(2)
     web, client = backend(own, "web"), outside_client(lab)
@@ -307,6 +308,7 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
         assert passes(inside, idle)
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_a_client_learns_a_smaller_mtu_between_the_hosts(lab: Lab) -> None:
     """No daemon runs that could choose another transport."""
     entrance, own = hosts = lab.cluster(2)
@@ -326,6 +328,7 @@ def test_a_client_learns_a_smaller_mtu_between_the_hosts(lab: Lab) -> None:
         )
 
 
+@pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_connections_through_a_host_with_0_6_survive_its_upgrade(lab: Lab) -> None:
     new, old = hosts = [lab.host(), released_host(lab, "f3a613d3")]
     new.launch()
@@ -359,6 +362,7 @@ def test_outbound_flows_when_the_gateway_changes(lab: Lab) -> None:
             f"route add default via 192.168.{host.number}.1",
         )
         far.ip(f"link set to{host.number} up", f"address add 192.168.{host.number}.1/24 dev to{host.number}")
+    own.tulle("daemon", "expose")  # gives attached containers egress through their own host
     box = backend(own, "box")
     with ExitStack() as stack:
         server, flow = (

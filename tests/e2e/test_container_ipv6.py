@@ -4,8 +4,12 @@ import socket
 from contextlib import suppress
 from ipaddress import IPv6Address
 
-from lab import Container, Host, Lab, wait_until
+import pytest
+
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.wiretap import Wiretap
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 PORT = 8006
 IPV6 = socket.htons(0x86DD)

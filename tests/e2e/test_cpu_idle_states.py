@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -11,12 +10,6 @@ from lab import Container, Host, Lab, wait_until
 from tulle.host.sleeve.pm_qos import DEVICE
 
 pytestmark = pytest.mark.skipif(not os.access(DEVICE, os.W_OK), reason="this kernel has no PM QoS device")
-
-
-@pytest.fixture
-def lab() -> Generator[Lab]:
-    with Lab() as made:
-        yield made
 
 
 def holds(host: Host) -> bool:

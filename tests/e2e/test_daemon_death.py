@@ -5,11 +5,14 @@ import threading
 import time
 from contextlib import ExitStack
 
+import pytest
 from reported import forget_peers, saved_peers
 
 from lab import Host, Lab, Mode, receive_all, wait_until
 from lab.families import also_over_ipv6
 from tulle.mesh.outages import NOTICE, RESTART
+
+pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a daemon is down
 
 SO_RCVBUFFORCE = 33
 """Not in Python's socket module."""
@@ -218,8 +221,8 @@ def test_a_restarted_daemon_finds_the_relay_to_a_host_without_a_daemon(lab: Lab)
     wait_until(lambda: client.pings(address), what="frames take the relay again")
 
 
+@pytest.mark.mode(Mode.BARE)  # make test-kernels checks plain VXLAN with this
 def test_stop_leaves_the_data_path_up(lab: Lab) -> None:
-    lab.mode = Mode.BARE  # make test-kernels checks plain VXLAN with this
     one, two = lab.cluster(2)
     here, there = one.container("a"), two.container("b")
     one.attach(here)

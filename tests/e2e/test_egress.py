@@ -13,7 +13,7 @@ import pytest
 
 from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import ROOT, released_host
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import RESET, attempt
 from testlib.problem_codes import provoked
 from tulle.host.bpf.libbpf import libbpf
@@ -91,6 +91,7 @@ def warnings(host: Host) -> str:
     return "\n".join(host.report().get("Warnings") or [])
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_an_isolated_network_leaves_through_one_host(lab: Lab, servers: ExitStack) -> None:
     one, two = lab.cluster(2)
     for host in (one, two):
@@ -120,6 +121,7 @@ def test_an_isolated_network_leaves_through_one_host(lab: Lab, servers: ExitStac
     leaves(shop, FAR_6, one)
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack) -> None:
     one, two, three = lab.cluster(3)
     sites = {host: site_behind(host, servers) for host in (two, three)}
@@ -164,6 +166,7 @@ def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack)
     wait_until(lambda: problems(one, "fd08::/64") == {"h2": "its link there is down"})
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH | Mode.ALWAYS_IPV6)
 def test_gateways_stay_while_daemons_are_down(lab: Lab, servers: ExitStack) -> None:
     one, two = lab.make_hosts(2)
     two.launch()
@@ -244,6 +247,7 @@ def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:
     wait_until(lambda: "gateway" not in warnings(one))
 
 
+@pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_gateway_goes_back_to_an_older_version(lab: Lab, servers: ExitStack) -> None:
     new, old = lab.host(), released_host(lab, "e2aedc0d")
     old.upgraded = True
@@ -272,6 +276,7 @@ def test_a_gateway_goes_back_to_an_older_version(lab: Lab, servers: ExitStack) -
 def test_no_packet_leaves_otherwise_while_the_tunnel_is_restored(lab: Lab, servers: ExitStack) -> None:
     one, two = lab.cluster(2)
     site, _ = (site_behind(host, servers) for host in (one, two))
+    one.tulle("daemon", "expose")  # gives attached containers egress through their own host
     box = routed(one, "box")
     leaves(box, FAR, one)
     one.tulle("gateway", "--internet", "h2")

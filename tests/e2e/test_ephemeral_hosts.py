@@ -11,7 +11,7 @@ from e2e.test_egress import routed
 from e2e.test_failover import stop_service
 from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import VERSION_0_7, released_host
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.host import tulle_program
 from testlib.problem_codes import provoked
 from tulle.daemon.state.identity import machine_record
@@ -208,6 +208,7 @@ def test_a_clone_joins_as_a_new_host_and_no_token_changes_its_role(lab: Lab) -> 
     assert "--ipalloc-init" not in original.view("status"), "an ephemeral host never bootstraps IPAM"
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)  # as with the old version
 def test_an_older_version_is_named(lab: Lab) -> None:
     current, old = lab.host(), released_host(lab, VERSION_0_7)
     current.launch(*PASSWORD)

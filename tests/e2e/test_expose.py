@@ -2,6 +2,8 @@
 
 import subprocess
 
+import pytest
+
 from lab import Host, Lab, Mode, wait_until
 
 
@@ -103,8 +105,8 @@ def test_an_address_that_somebody_gives_the_host_by_hand_works_like_an_exposed_o
     wait_until(lambda: "nothing else over IPv4" in one.run(*rules).stdout, what="it is closed again")
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_exposed_addresses_survive_the_daemon(lab: Lab) -> None:
-    lab.mode = Mode.KERNEL_PATH
     (one,) = lab.cluster(1)
     box = one.container("box")
     one.attach(box)

@@ -6,10 +6,12 @@ import signal
 import socket
 from contextlib import ExitStack
 
+import pytest
+
 from e2e.test_egress import FAR, gateways, leaves, routed, site_behind, warnings
 from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import released_host
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.host import tulle_program
 from lab.reach import Echo, is_allowed
 from testlib.problem_codes import provoked
@@ -48,6 +50,7 @@ def count_packets(site: Container) -> None:
     )
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)  # connections continue while daemons restart
 def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
     observer, first, second = hosts = lab.cluster(3)
     outside, client = lab.host(), routed(observer, "client")
@@ -136,6 +139,7 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         served_by(first, second)
 
 
+@pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, "f3a613d3")
     new.begin_launch()
@@ -149,6 +153,7 @@ def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     assert gateways(new)["internet"]["through"] == "h1", "the last gateway stays"
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: Lab) -> None:
     own, gateway = lab.make_hosts(2)
     gateway.begin_launch()
@@ -157,6 +162,7 @@ def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: 
     lab.wait_connected([own, gateway])
     with ExitStack() as stack:
         own_site, _ = (site_behind(host, stack) for host in (own, gateway))
+        own.tulle("daemon", "expose")  # gives attached containers egress through their own host
         box = routed(own, "box")
         own.tulle("gateway", "--internet", "h2", "h1")
         leaves(box, FAR, gateway)
@@ -187,6 +193,7 @@ def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: 
     assert "the gateway to 192.168.9.0/24 has no effect" in warnings(own)
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_a_daemon_that_hangs_does_not_prevent_the_failover_of_another_host(lab: Lab) -> None:
     observer, hung, victim = hosts = lab.cluster(3)
     replicas = [host.container("web") for host in hosts]

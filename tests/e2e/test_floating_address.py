@@ -6,8 +6,10 @@ import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from e2e.test_connection_tracking import backend, outside_client, publish
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.echo import serve
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -52,6 +54,7 @@ def holds(host: Host) -> bool:
     return all(f" {address}/" in listed for address in FLOATING.values())
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_connections_continue_wherever_the_address_moves(lab: Lab) -> None:
     one, two, three = hosts = [lab.host(families="46") for _ in range(3)]
     for host in hosts:

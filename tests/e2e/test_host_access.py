@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from test_published_ports import Answering, ask
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from testlib.problem_codes import provoked
 from tulle.host.firewall.host_access import SOURCES
 from tulle.networks.ipv6 import with_prefix
@@ -20,7 +20,7 @@ ROUTER, ROUTER_6 = "10.99.0.254", "fd99::254"
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
     """Two hosts with a default route and strict reverse path filters, and a third one without."""
-    with Lab(families="46") as made:
+    with Lab(families="46", mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as made:
         hosts = made.cluster(3)
         router = made.container("router")
         made.switch.plug(router, "eth0", "prouter")

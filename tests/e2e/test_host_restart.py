@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import CommandFailed, Lab, Mode, wait_until
+from lab import CommandFailed, Lab, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
@@ -43,7 +43,6 @@ def test_a_new_route_does_not_stop_a_host_that_has_no_container_yet(lab: Lab) ->
 
 
 def test_a_route_prevents_a_new_network_but_not_that_a_host_joins_one(lab: Lab) -> None:
-    lab.mode = Mode.BARE  # as the command below
     one, two = lab.make_hosts(2)
     two.ip(f"route add 10.0.0.0/8 via {one.address}")
     refused = str(two.refuses("launch"))

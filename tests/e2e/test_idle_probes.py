@@ -1,6 +1,8 @@
 """An idle kernel path gets small probes, and its traffic brings back the full-size ones."""
 
-from lab import Host, Lab, wait_until
+import pytest
+
+from lab import Host, Lab, Mode, wait_until
 from lab.wiretap import Wiretap
 
 TUNNEL_PORT = (6784).to_bytes(2, "big")
@@ -12,6 +14,7 @@ def transport(host: Host) -> str:
     return ", ".join(str(link["Attrs"].get("name")) for link in host.report()["Router"]["Connections"])
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_an_idle_path_costs_little_and_traffic_still_reveals_a_black_hole(lab: Lab) -> None:
     one, two = hosts = lab.cluster(2)
     client, server = one.container("client"), two.container("server")

@@ -2,6 +2,8 @@
 
 import shlex
 
+import pytest
+
 from lab import Lab, Mode, wait_until
 from lab.address_space import wait_for_address_space
 from lab.mode import PASSWORD
@@ -14,8 +16,8 @@ def test_hosts_with_a_password_allocate_on_both_sides_of_their_first_partition(l
     assert len({host.attach(host.container("a")) for host in hosts}) == 2
 
 
+@pytest.mark.mode(Mode.BARE)
 def test_new_hosts_get_the_quorum_until_the_vote(lab: Lab) -> None:
-    lab.mode = Mode.BARE
     first, second, third = lab.make_hosts(3)
     first.launch("--password", "correct horse", "--ipalloc-init", "consensus=4")
     join = shlex.split(first.tulle("host", "invite", "--reusable"))[1:]

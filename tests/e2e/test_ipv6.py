@@ -2,7 +2,7 @@
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 
 
 def test_hosts_without_a_common_family_reach_each_other(lab: Lab) -> None:
@@ -81,6 +81,7 @@ def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("program", ["ip6tables-nft", "ip6tables-legacy"])
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_a_firewall_that_drops_by_default_lets_other_hosts_in(lab: Lab, program: str) -> None:
     one, two = hosts = [lab.host(families="6") for _ in range(2)]
     for host in hosts:

@@ -5,8 +5,10 @@ import socket
 import pytest
 
 from e2e.test_cni_runtimes import Runtime
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.plugin_host import PluginHost
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 OUTSIDE = "2001:db8:99::1"
 """An address of another machine, to which the host has a default route."""

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.families import also_over_ipv6
+from lab.mode import INIT
 from testlib.problem_codes import provoked
 from tulle.host_keys.invitation import Invitation
 from tulle.mesh.peername import PeerName
@@ -47,10 +48,11 @@ def test_an_invited_host_allocates_addresses_while_the_first_host_is_down(lab: L
     assert new.attach(new.container("a"))
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # for the host that is refused
 def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
     """The network stays closed after a restart without any option, also if somebody deletes the password."""
     one, two, stranger = lab.make_hosts(3)
-    assert "only hosts that you add or invite can join" in one.tulle("init", "--mtu", "1300")
+    assert "only hosts that you add or invite can join" in one.tulle(*INIT, "--mtu", "1300")
     assert "is in a cluster already" in str(one.refuses("init"))
     wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
     stranger.launch(one)
@@ -72,6 +74,7 @@ def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
     assert not one.report()["IPAM"]["Entries"], "a ring of its own would keep it out of the cluster"
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)
 def test_without_a_password_nobody_needs_an_invitation(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch()
@@ -107,7 +110,7 @@ def test_a_host_that_joins_with_the_password_learns_the_options(lab: Lab) -> Non
     one.launch("--password", "correct horse", *options)
     (lab.directory / "password").write_text("correct horse\n")
     two.tulle("join", "--password-file", lab.directory / "password", one.address)
-    assert two.json("host", "invite")["options"] == options
+    assert two.json("host", "invite")["options"] == [*options, "--container-ipv6", "on-request"]
     wait_until(lambda: len(one.report()["Members"]) >= 2, what="the first host lists it")
     assert len(one.report()["Members"]) == 2, "the query has admitted nobody"
     two.tulle("daemon", "stop")

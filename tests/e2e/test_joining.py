@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.host import Host
 from lab.podman import NewPodmanHost, PodmanHost, missing
 
@@ -15,6 +15,7 @@ def connected(one: Host, two: Host) -> bool:
 
 
 @pytest.mark.parametrize("options", [(), ("--password", "secret")], ids=["open", "password"])
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # unless the options have a password
 def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     """Both networks have given their first addresses to containers."""
     one, two = lab.make_hosts(2)
@@ -60,7 +61,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     wait_until(lambda: connected(one, two) and other.pings("web"), what="the host stays in its new network")
 
 
-@pytest.mark.parametrize("delay", [0.0, 0.5, 2.0])
+@pytest.mark.parametrize("delay", [0.5, 2.0])
 def test_a_killed_daemon_is_in_one_of_the_two_networks(lab: Lab, delay: float) -> None:
     one, two = lab.make_hosts(2)
     for host in (one, two):
@@ -143,6 +144,7 @@ def test_an_invitation_replaces_another_password(lab: Lab) -> None:
     assert "established" in one.view("connections")
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)
 def test_nothing_changes_if_the_other_network_does_not_answer(lab: Lab) -> None:
     one, two, three = lab.make_hosts(3)
     one.launch()

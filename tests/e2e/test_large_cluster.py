@@ -8,13 +8,18 @@ from ipaddress import IPv4Address
 import pytest
 
 from e2e.test_released_version import PASSWORD, VERSION_0_7, ReleasedHost, released_host
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.container import PingStream
 from lab.partial_mesh import idle_peers
 from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.topology.rings import RINGS
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.timeout(1800),
+    pytest.mark.mode(Mode.ALWAYS_IPV6),
+]
 
 SIZE = FULL_MESH_LIMIT + 2
 FLAGS = ("--password", PASSWORD, "--trusted-subnets", "10.99.0.0/16")

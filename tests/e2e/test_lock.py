@@ -7,10 +7,12 @@ import pytest
 
 from e2e.test_released_version import released_host
 from e2e.test_weave_peers import dialled, weave_peer
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.container import PingStream
 from lab.host import Host
 from lab.wiretap import Wiretap
+
+pytestmark = pytest.mark.mode(Mode.UNAUTHENTICATED)
 
 MARK = b"readable by all!"
 
@@ -135,6 +137,7 @@ def are_open(hosts: list[Host]) -> bool:
         return False
 
 
+@pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_host_that_cannot_be_a_member_is_named(lab: Lab) -> None:
     """Without --force nothing happens. Somebody who is left out cannot follow."""
     one, two, guest = lab.make_hosts(3)

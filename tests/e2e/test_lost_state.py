@@ -4,10 +4,12 @@ import shlex
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
+from lab.mode import INIT
 from tulle.host.state import safeguards
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # after it has left
 def test_it_does_not_start_until_it_has_credentials_or_leaves(lab: Lab) -> None:
     one, two = lab.cluster(2, "--password", "correct horse")
     two.reboot()
@@ -63,7 +65,7 @@ def test_a_replacement_with_the_same_name_and_address(lab: Lab) -> None:
 def test_a_lost_cluster_is_restored_from_one_backup(lab: Lab) -> None:
     """The steps of "Restore a backup" in docs/backup.md."""
     one, two, new, added = lab.make_hosts(4)
-    one.tulle("init")
+    one.tulle(*INIT)
     two.launch(*shlex.split(one.tulle("host", "invite"))[2:])
     one.tulle("network", "create", "shop")
     one.tulle("port", "add", "8080:80", "web")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, receive_all, wait_until
+from lab import Container, Host, Lab, Mode, receive_all, wait_until
 from lab.nat import Kind, Nat
 
 PORT = 5000
@@ -82,7 +82,7 @@ def is_said(line: Line, host: Host) -> bool:
 
 @pytest.fixture(scope="module")
 def line() -> Generator[Line]:
-    with Lab() as lab:
+    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
         yield make_line(lab)
 
 

@@ -169,9 +169,9 @@ def test_queries_without_a_udp_checksum_are_answered(lab: Lab) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.mode(Mode.BARE)
 def test_no_name_is_denied_during_a_restart(lab: Lab, end: str) -> None:
     """Neither to a container with another DNS server, nor to a process of the host."""
-    lab.mode = Mode.BARE
     host, office = lab.make_hosts(2)
     records = ("--local=/#/", "--host-record=www.example,192.0.2.80")
     office.start("dnsmasq", "--keep-in-foreground", "--conf-file=", "--pid-file=", "--no-resolv", *records)

@@ -3,13 +3,15 @@
 import json
 import socket
 
+import pytest
+
 from lab import Container, Lab, Mode, wait_until
 from lab.address_space import wait_for_address_space
 from testlib.network_numbers import two_with_one_number
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_a_network_is_there_on_all_hosts_and_apart_from_the_others(lab: Lab) -> None:
-    lab.mode = Mode.KERNEL_PATH
     one, two = lab.cluster(2)
     one.ip("address add 10.77.0.1/16 dev lo")
     refused = one.refuses("network", "create", "--subnet", "10.77.3.0/24", "shop").stderr
@@ -93,9 +95,9 @@ def test_a_network_has_addresses_on_each_side_of_a_partition(lab: Lab) -> None:
     wait_until(lambda: one.tulle("network", "ls") == two.tulle("network", "ls"), what="both know the same")
 
 
+@pytest.mark.mode(Mode.BARE)  # with IPv6 on request, the networks have other IDs
 def test_networks_that_got_one_number_during_a_partition_are_apart_afterwards(lab: Lab) -> None:
     """One of them gets another number, while its containers run and their connections go on."""
-    lab.mode = Mode.BARE  # with IPv6 on request, the networks have other IDs
     one, two = lab.cluster(2)
     one.attach(one.container("first"))
     wait_for_address_space([one, two])
@@ -140,8 +142,8 @@ def _mac(container: Container) -> str:
     return shown.split()[2]
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_on_the_shared_network_an_address_is_its_containers_alone(lab: Lab) -> None:
-    lab.mode = Mode.KERNEL_PATH
     one, two = lab.cluster(2)
     db, client, thief = one.container("db"), two.container("client"), two.container("thief")
     address = one.attach(db).ip

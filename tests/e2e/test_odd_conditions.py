@@ -7,7 +7,8 @@ from collections.abc import Mapping
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
+from lab.mode import PASSWORD
 from tulle.datapath.tables import ShortId
 from tulle.host.dns.redirect_rules import RENEWED
 from tulle.host.dns.redirects import RENEWAL_INTERVAL
@@ -37,6 +38,7 @@ def short_ids(hosts: list[Host]) -> list[Mapping[str, int]]:
     return [{peer["Name"]: peer["ShortID"] for peer in host.report()["Router"]["Peers"]} for host in hosts]
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # the kernel relays plain VXLAN
 def test_three_hosts_with_one_short_id_and_a_relay_that_is_frozen(lab: Lab) -> None:
     one, two, three = hosts = lab.make_hosts(3)
     lab.cut(one, three)
@@ -72,7 +74,7 @@ def test_containers_keep_their_dns_rules_when_a_new_host_takes_the_short_id(lab:
     old, new = lab.make_hosts(2)
     give_short_id(old)
     give_short_id(new)
-    old.launch("--name", "::2")
+    old.launch("--password", PASSWORD, "--name", "::2")
     container = old.container("web")
     old.attach(container)
 
@@ -85,7 +87,7 @@ def test_containers_keep_their_dns_rules_when_a_new_host_takes_the_short_id(lab:
                     return source_port
 
     assert source_port_of_next_renewal() == REDIRECTED_DNS
-    new.launch("--name", "::1", old)
+    new.launch("--password", PASSWORD, "--name", "::1", old)
     wait_until(lambda: short_ids([old])[0]["00:00:00:00:00:02"] != SHORT_ID, what="another short id")
     assert source_port_of_next_renewal() == REDIRECTED_DNS
 

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 from e2e.test_clients import closed_network
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.vpn_client import GatewayHost
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 TABLES = {
     "inet tulle": ("input", ""),

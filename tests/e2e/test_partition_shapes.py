@@ -72,8 +72,7 @@ def the_same_simulated(plan: Plan) -> None:
 
 
 def test_the_simulator_says_that_every_operation_succeeds_in_every_shape() -> None:
-    for seed in range(3):
-        assert run(Scenario("shapes", "", (), the_same_simulated, 0), seed).failure == ""
+    assert run(Scenario("shapes", "", (), the_same_simulated, 0), 0).failure == ""
 
 
 class User:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.lab import Router
 
 WIDEST = 9000
@@ -47,7 +47,7 @@ class Pair:
 
 @pytest.fixture(scope="module")
 def pair() -> Generator[Pair]:
-    with Lab() as lab:
+    with Lab(mode=Mode.KERNEL_PATH) as lab:
         router = lab.router("narrow", 200, "10.99.9.1/24", mtu=WIDEST)
         for interface in ("all", "outside"):
             router.run("sysctl", "-q", "-w", f"net.ipv4.conf.{interface}.send_redirects=0")

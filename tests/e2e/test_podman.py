@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.podman import NewPodmanHost, PodmanHost, missing
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
@@ -302,6 +302,7 @@ def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_published_ports_over_both_ip_versions(lab: Lab) -> None:
     """At all addresses of the host or at one, also after another program has removed what they need."""
     one, two = lab.host(kind=NewPodmanHost), lab.host()

@@ -47,7 +47,7 @@ class Place:
 
 @pytest.fixture(scope="module")
 def hosts() -> Generator[list[Host]]:
-    with Lab() as made:
+    with Lab(mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as made:
         yield made.cluster(2)
 
 
@@ -260,6 +260,7 @@ def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
     one.tulle("detach", "--network", place.network, box.reference)
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_rules_outlast_the_daemon_its_devices_and_its_state(lab: Lab) -> None:
     hosts = one, two = lab.cluster(2)
     place = Place(hosts, shared=True)
@@ -347,8 +348,8 @@ def port_of(host: Host, box: Container) -> str:
     return host.inside(lambda: socket.if_indextoname(int(index)))
 
 
+@pytest.mark.mode(Mode.BARE)  # for the old version
 def test_a_host_that_enforces_no_rules_is_named(lab: Lab) -> None:
-    lab.mode = Mode.BARE  # for the old version
     one, old = lab.host(), released_host(lab)
     one.launch()
     old.launch(one)

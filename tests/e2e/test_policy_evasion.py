@@ -13,10 +13,12 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 import pytest
 
 from e2e.test_policy import Place
-from lab import Container, Host, Lab, receive_all, wait_until
+from lab import Container, Host, Lab, Mode, receive_all, wait_until
 from lab.container import INTERFACE
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
 from tulle.networks.ipv6 import with_prefix
+
+pytestmark = pytest.mark.mode(Mode.KERNEL_PATH | Mode.ALWAYS_IPV6)
 
 FIN, SYN, RST, PSH, ACK, URG, ECE, CWR = (1 << bit for bit in range(8))
 HOP_BY_HOP, IPIP, TCP, UDP, FRAGMENT, GRE, AUTHENTICATION, OPTIONS, SCTP = 0, 4, 6, 17, 44, 47, 51, 60, 132

@@ -11,7 +11,7 @@ import pytest
 from e2e.test_connection_tracking import CLIENT, backend, outside_client
 from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import released_host
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import RESET, Echo, attempt, is_allowed
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -29,7 +29,7 @@ class Site(NamedTuple):
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with Lab() as lab:
+    with Lab(mode=Mode.BARE) as lab:  # as with the old version
         host, old = lab.host(), released_host(lab, "f3a613d3")
         host.launch("--published-addresses", f"{host.address},fd99::/64")
         old.launch(host)

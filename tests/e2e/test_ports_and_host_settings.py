@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from e2e.test_connection_tracking import CLIENT, CLIENT_6, backend, listening, outside_client, passes, publish
-from lab import Lab, firewalls, wait_until
+from lab import Lab, Mode, firewalls, wait_until
 from lab.engines import EngineHost
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
 
@@ -52,6 +52,7 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_firewalld_passes_ipv6_and_its_direct_rules_win(lab: Lab, programs: Path) -> None:
     host = lab.host(kind=EngineHost)
     firewalls.start_firewalld(host, programs)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.host import tulle_program
 
 CLIENT, CLIENT_6 = "10.99.0.50", "fd99::50"
@@ -84,7 +84,7 @@ def containers(host: Host, port: int) -> list[str]:
 
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[list[Host]]:
-    with Lab() as lab:
+    with Lab(mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as lab:  # some tests stop the daemons
         made = lab.cluster(3)
         client = lab.container("client")
         lab.switch.plug(client, "eth0", "pclient")
@@ -317,6 +317,7 @@ def test_reset_removes_the_ports(hosts: list[Host]) -> None:
         wait_until(lambda host=host: "tulle" not in host.run("nft", "list", "tables").stdout)
 
 
+@pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_a_host_does_not_become_a_router_between_its_networks(lab: Lab) -> None:
     host = lab.host()
     host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
@@ -366,6 +367,7 @@ def test_a_host_does_not_become_a_router_between_its_networks(lab: Lab) -> None:
         assert private.pings("192.168.1.2")
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_a_daemon_that_waits_for_its_neighbours_lists_the_ports(lab: Lab) -> None:
     """A daemon that lists them only after the wait has written the table again by then."""
     one, two = lab.cluster(2)

@@ -5,9 +5,10 @@ from collections import Counter
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.families import also_over_ipv6
 from lab.host import tulle_program
+from lab.mode import INIT
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
@@ -24,6 +25,7 @@ def connection_lines(host: Host) -> str:
     ],
     ids=["wrong", "missing"],
 )
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # for the missing password
 def test_a_password_that_differs_is_the_reason_at_both_ends_each_time(
     lab: Lab, theirs: tuple[str, ...], reasons: tuple[str, str]
 ) -> None:
@@ -71,6 +73,7 @@ def test_two_daemons_with_one_name(lab: Lab) -> None:
     assert one.tulle("status")
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # host keys would refuse the peer ID first
 def test_reasons_are_seen_at_both_ends(lab: Lab) -> None:
     """A third host under the name of the second, then beyond the limit, and one that is its own target."""
     one, two = lab.cluster(2, "--no-discovery", "--conn-limit", "1")
@@ -112,7 +115,8 @@ def test_a_port_in_use(lab: Lab) -> None:
     assert "6783" in failed.stderr
     listener.kill()
     listener.wait()
-    one.launch()
+    assert {file.name for file in one.state.iterdir()} <= {"lock", "wait", "tulle.log"}
+    one.tulle(*INIT)
 
 
 @pytest.mark.parametrize(
@@ -167,7 +171,7 @@ def test_a_range_that_the_host_routes_elsewhere(lab: Lab) -> None:
     one.ip("route add 10.40.0.0/16 via 10.99.0.200")
     failed = one.refuses("launch")
     assert "10.40.0.0/16" in failed.stderr
-    one.launch("--ipalloc-range", "10.200.0.0/16")
+    one.tulle(*INIT, "--ipalloc-range", "10.200.0.0/16")
 
 
 def test_commands_without_a_daemon_say_so(lab: Lab) -> None:

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.container import Container
 from lab.released import released_source
 from tulle.networks.ipv6 import with_prefix
+
+pytestmark = pytest.mark.mode(Mode.BARE)  # old versions lack the README's options
 
 RELEASED = "31844bc"
 VERSION_0_7 = "28c36038"

@@ -64,9 +64,9 @@ def test_a_full_disk(lab: Lab) -> None:
     assert wait_until(lambda: one.attach(late), what="it works again").ip != address
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)
 def test_the_first_start_after_an_encryption_needs_no_free_space(lab: Lab) -> None:
     """It finds that the period for unencrypted tunnels has ended, possibly months ago."""
-    lab.mode = Mode.UNAUTHENTICATED
     host = lab.host()
     lab.small_state(host, 2048)
     host.launch()
@@ -140,8 +140,8 @@ def test_with_a_full_disk_no_share_changes_hands(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("daemon_runs", [True, False], ids=["with a daemon", "without a daemon"])
+@pytest.mark.mode(Mode.BARE)
 def test_leaving_lists_the_containers_even_if_the_list_cannot_be_saved(lab: Lab, daemon_runs: bool) -> None:
-    lab.mode = Mode.BARE
     (host,) = lab.cluster(1)
     box = host.container("box")
     host.attach(box)

@@ -25,8 +25,8 @@ def scrape(host: Host) -> dict[str, dict[str, float]]:
     return found
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)  # for the counters of plain VXLAN
 def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab) -> None:
-    lab.mode = Mode.UNAUTHENTICATED  # for the counters of plain VXLAN
     one, two = lab.make_hosts(2)
     one.launch("--metrics-addr", "127.0.0.1:6782")
     two.launch(one)

@@ -34,7 +34,7 @@ class Net:
 
 @pytest.fixture(scope="module")
 def net() -> Generator[Net]:
-    with Lab() as lab:
+    with Lab(mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as lab:  # some faults need VXLAN or IPv6
         hosts = lab.cluster(3)
         web, db = hosts[0].container("web"), hosts[2].container("db")
         addresses = hosts[0].attach(web, "--hostname", "web"), hosts[2].attach(db, "--hostname", "db")
@@ -349,7 +349,7 @@ def test_two_projects_with_the_same_service_names(lab: Lab) -> None:
 
 
 def test_an_encrypted_cluster_is_advised_to_open_one_port() -> None:
-    with Lab(mode=Mode.README) as lab:
+    with Lab() as lab:
         one, two = lab.cluster(2)
         two.nft("table inet cloud { chain in { type filter hook prerouting priority -450; }; }")
         two.nft("add rule inet cloud in meta l4proto udp drop")

@@ -8,7 +8,7 @@ import pytest
 from test_published_ports import Answering
 from test_released_version import released_host
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 
 CLIENT = "10.99.0.50"
 WITHOUT_PUBLISHED_PORTS = "e2aedc0d"
@@ -16,7 +16,7 @@ WITHOUT_PUBLISHED_PORTS = "e2aedc0d"
 
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[list[Host]]:
-    with Lab() as lab:
+    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
         yield lab.cluster(2)
 
 
@@ -105,6 +105,7 @@ def test_through_a_gateway() -> None:
         says(one, "box", "192.168.8.7", lines=["are dropped: no gateway for them is reachable"])
 
 
+@pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_host_of_an_earlier_version_is_named(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, WITHOUT_PUBLISHED_PORTS)
     new.launch()

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from netns.vxlan_lab import transfer
 
 Link = tuple[int, int]
@@ -56,7 +56,7 @@ class Network:
     def transport(self, one: int, other: int) -> str | None:
         """What takes frames from one host to another; None if the two have no established connection."""
         for line in self.hosts[one - 1].view("connections").splitlines():
-            words = line.split()
+            words = line.replace(" encrypted ", " ", 1).split()
             if words[2] == "established" and words[4].endswith(f"({self.hosts[other - 1].short})"):
                 return words[3]
         return None
@@ -80,7 +80,7 @@ def neighbours(number: int) -> list[int]:
 
 @pytest.fixture(scope="module")
 def network() -> Generator[Network]:
-    with Lab() as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:  # relays between plain VXLAN and the sleeve
         hosts = lab.make_hosts(8)
         made = Network(lab, hosts, [], [])
         made.use(LINKS)

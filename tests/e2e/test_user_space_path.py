@@ -1,30 +1,22 @@
 """Hosts that really lack eBPF, each in another way, take part all the same."""
 
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
-from lab import Host, Lab, wait_until
-from lab.host import tulle_program
+from lab import Lab, wait_until
 
 HIDDEN = 'mount --bind /dev/null "$(ldconfig -p | sed -n "s/.*libbpf.so.1 .*=> //p" | xargs readlink -f)"'
 WITHOUT_LIBBPF = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", f'{HIDDEN} && exec "$@"', "sh"]
 WITHOUT_BPF = [sys.executable, str(Path(__file__).with_name("without_bpf.py"))]
 
 
-def launch(host: Host, wrapper: Sequence[str], *arguments: object) -> None:
-    command = [*wrapper, *tulle_program(), "launch", "--foreground", "--nickname", host.short]
-    with host.log.open("a") as output:
-        host.process = host.start(*command, *map(str, arguments), output=output, env=host.environment())
-    host.wait_ready()
-
-
 def test_containers_reach_each_other_through_user_space(lab: Lab) -> None:
     """The one without permission relays between the one without the library and an ordinary host."""
     one, two, three = hosts = lab.make_hosts(3)
     lab.cut(one, three)
-    launch(two, WITHOUT_BPF)
-    launch(one, WITHOUT_LIBBPF, two.address)
+    one.daemon_wrapper, two.daemon_wrapper = WITHOUT_LIBBPF, WITHOUT_BPF
+    two.launch()
+    one.launch(two)
     three.launch(two)
     assert "DataPath: user space (slower): libbpf.so.1 is missing: install the package libbpf1" in one.view(
         "status"

@@ -3,6 +3,7 @@
 import socket
 from ipaddress import IPv4Address
 
+import pytest
 from reported import saved_peers
 
 from lab import Container, Host, Lab, Mode, wait_until
@@ -108,9 +109,9 @@ def take_over(box: Container, address: str) -> None:
         wire.send(announcement(IPv4Address(address), mac))
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_whoever_may_still_have_containers_is_removed_only_by_force(lab: Lab) -> None:
     """Behind a cut, behind a firewall that answers in its place, and where only the daemon has ended."""
-    lab.mode = Mode.KERNEL_PATH
     one, two, three = lab.cluster(3)
     one.attach(one.container("a"))
     three.attach(three.container("c"))
@@ -184,9 +185,9 @@ def owned_of_reserve(observer: Host, owner: Host) -> int:
     return sum(max(0, min(token + size, end) - max(token, start)) for token, size in arcs)
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> None:
     """Its containers run, and others have their addresses now; one host knows it by old tables only."""
-    lab.mode = Mode.KERNEL_PATH
     one, two, three = hosts = lab.cluster(3)
     boxes = [host.container("box") for host in hosts]
     addresses = [host.attach(box).ip for host, box in zip(hosts, boxes, strict=True)]
@@ -203,9 +204,9 @@ def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> 
     assert boxes[0].pings(addresses[1])
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab) -> None:
     """Their kernels would answer each other for ever, with nobody left to end it."""
-    lab.mode = Mode.KERNEL_PATH
     one, two = lab.cluster(2)
     here, there = one.container("a"), two.container("b")
     one.attach(here)
@@ -219,8 +220,8 @@ def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab) -> None:
     wait_until(lambda: not here.pings(theirs, wait=1), what="nothing passes any more")
 
 
+@pytest.mark.mode(Mode.KERNEL_PATH)
 def test_another_port_keeps_the_containers_connected_and_a_reset_does_not(lab: Lab) -> None:
-    lab.mode = Mode.KERNEL_PATH
     one, two = lab.cluster(2)
     here, there = one.container("a"), two.container("b")
     one.attach(here)

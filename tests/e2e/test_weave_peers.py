@@ -8,7 +8,9 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 from weave_peer import WeavePeer
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
+
+pytestmark = pytest.mark.mode(Mode.BARE)  # as with `weave launch`
 
 PASSWORD = "correct horse battery"
 THEIR_CONTAINER = IPv4Address("10.47.0.99")

@@ -86,12 +86,7 @@ def engines(lab: "Lab", count: int) -> "list[Engine]":
 def joined_engines(lab: "Lab", count: int, *arguments: object) -> "list[Engine]":
     """Engines whose hosts' daemons have joined one mesh; the arguments are for ``launch``."""
     made = engines(lab, count)
-    hosts = [engine.host for engine in made]
-    for host in hosts:
-        host.begin_launch(*arguments, *([hosts[0]] if host is not hosts[0] else []))
-    for host in hosts:
-        host.wait_ready()
-    lab.wait_connected(hosts)
+    lab.form_cluster([engine.host for engine in made], *arguments)
     for engine in made:
         engine.wait_network()
     return made

@@ -10,10 +10,12 @@ import socket
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from lab import service
 from lab.container import Container
 from lab.forking import Fork, ForkedProcess
 from lab.mode import PASSWORD, Mode
@@ -58,7 +60,9 @@ class Host(Namespace):
         self.resolv_conf = directory / "resolv.conf"
         self.resolv_conf.write_text(f"nameserver {ABSENT_NAME_SERVER}\n")
         self.process: subprocess.Popen[str] | ForkedProcess | None = None
-        self._arguments: tuple[str, ...] = ()
+        self._arguments: tuple[object, ...] = ()
+        self.daemon_wrapper: Sequence[str] = ()
+        """A command that executes the daemon, such as ``unshare``."""
         self.further_addresses: list[IPv4Address | IPv6Address] = []
 
     @property
@@ -120,7 +124,7 @@ class Host(Namespace):
         return fork if self.lab.forks and fork.is_possible else None
 
     def _fork_for_daemon(self) -> Fork | None:
-        return self._fork()
+        return None if self.daemon_wrapper else self._fork()
 
     def refuses(self, *arguments: object, timeout: float = 60) -> CommandFailed:
         """Run a command that must fail, politely: what it said, and its exit status."""
@@ -150,21 +154,19 @@ class Host(Namespace):
     def begin_launch(self, *arguments: object, token: str | None = None) -> None:
         """A join token is for this start only: ``tulle join`` also removes it from the unit's settings."""
         assert self.process is None or self.process.poll() is not None, f"{self.short} has a daemon: stop it"
-        words = [str(word.address) if isinstance(word, Host) else str(word) for word in arguments]
-        self._arguments = tuple(words)
-        flags = {word.partition("=")[0] for word in words}
-        words += [f"{flag}={value}" for flag, value in self.mode.options().items() if flag not in flags]
-        if token:
-            words.append(f"--invitation={token}")
-        elif self.needs_credentials(words):
+        self._arguments = tuple(word.address if isinstance(word, Host) else word for word in arguments)
+        if not token and self.needs_credentials(arguments):
             self._provide_password()
-        command = ["launch", "--foreground", "--nickname", self.short, *words]
+        settings = service.settings(["--nickname", self.short, *self._arguments], self.mode, token)
+        command, variables = service.prepare_start(self.directory / "service-settings", settings)
+        environment = self.environment() | variables
         with self.log.open("a") as output:
             if fork := self._fork_for_daemon():
-                self.process = fork.start(command, output, output)
+                self.process = replace(fork, environment=environment).start(command, output, output)
                 self._started.append(self.process)
             else:
-                self.process = self.start(*tulle_program(), *command, output=output, env=self.environment())
+                program = [*self.daemon_wrapper, *tulle_program()]
+                self.process = self.start(*program, *command, output=output, env=environment)
 
     def needs_credentials(self, arguments: Sequence[object]) -> bool:
         """Whether the lab has to add a password or a join token to these arguments of ``launch``."""

@@ -39,7 +39,7 @@ class Lab:
     """
 
     default_mode = Mode.README
-    """Each test file has its own: see ``cluster_modes``."""
+    """A test file changes it with ``pytestmark = pytest.mark.mode(...)``."""
     forks = False
     """Whether tulle starts from a fork server (``lab.forking``)."""
 
@@ -130,11 +130,17 @@ class Lab:
         return [self.host() for _ in range(count)]
 
     def cluster(self, count: int, *arguments: object) -> list[Host]:
-        """Hosts whose daemons have joined one mesh through the first; the arguments are for ``launch``.
+        """New hosts in one cluster; the arguments are for ``launch``."""
+        hosts = self.make_hosts(count)
+        self.form_cluster(hosts, *arguments)
+        return hosts
+
+    def form_cluster(self, hosts: Sequence[Host], *arguments: object) -> None:
+        """Start the daemons, which join through the first host; the arguments are for ``launch``.
 
         As in the README, each joins with its own token, unless the mode or the arguments rule that out.
         """
-        first, *others = hosts = self.make_hosts(count)
+        first, *others = hosts
         first.begin_launch(*arguments)
         for host in others:
             token = first.invite() if host.needs_credentials(arguments) else None
@@ -142,7 +148,6 @@ class Lab:
         for host in hosts:
             host.wait_ready()
         self.wait_connected(hosts)
-        return hosts
 
     def wait_connected(self, hosts: Sequence[Host], timeout: float = 40) -> None:
         """Until every one of these hosts has an established connection to every other one."""

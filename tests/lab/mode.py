@@ -5,6 +5,8 @@ import enum
 from lab import machine
 
 PASSWORD = "the-password-of-the-lab"
+INIT = "init", "--container-ipv6", "on-request"
+"""The README's command for the first host."""
 UNDERLAY = "10.99.0.0/24,fd99::/64"
 
 
@@ -19,11 +21,21 @@ class Mode(enum.Flag):
     BARE = UNAUTHENTICATED | ALWAYS_IPV6
     """The daemon's own defaults: the lab adds nothing to the arguments of ``launch``."""
 
-    def options(self) -> dict[str, str]:
-        """The daemon's options, by flag."""
-        options = {}
+    def settings(self) -> dict[str, str]:
+        """The variables in the service's settings file."""
+        variables = {}
         if Mode.ALWAYS_IPV6 not in self:
-            options["--container-ipv6"] = "on-request"
+            variables["TULLE_CONTAINER_IPV6"] = "on-request"
         if Mode.KERNEL_PATH in self and not machine.has_link_kind("wireguard"):
-            options["--trusted-subnets"] = UNDERLAY
-        return options
+            variables["TULLE_TRUSTED_SUBNETS"] = UNDERLAY
+        return variables
+
+
+def marked_mode(*owners: object) -> Mode:
+    """The mode of the first of these test functions and modules that has ``pytest.mark.mode``."""
+    for owner in owners:
+        marks = getattr(owner, "pytestmark", [])
+        for mark in marks if isinstance(marks, list) else [marks]:
+            if mark.name == "mode":
+                return mark.args[0]
+    return Mode.README

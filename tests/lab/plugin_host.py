@@ -28,8 +28,9 @@ class PluginHost(EngineHost):
     def environment(self) -> dict[str, str]:
         return {**super().environment(), "TULLE_SOCKET": "/run/tulle/tulle.sock"}
 
-    def begin_launch(self, *arguments: object) -> None:
-        super().begin_launch(*arguments, *(["--cni"] if self.uses_cni and "--cni" not in arguments else []))
+    def begin_launch(self, *arguments: object, token: str | None = None) -> None:
+        options = ["--cni"] if self.uses_cni and "--cni" not in arguments else []
+        super().begin_launch(*options, *arguments, token=token)
 
     def network(self, name: str = "") -> dict[str, Any]:
         """The description of a network that tulle has installed for CNI."""

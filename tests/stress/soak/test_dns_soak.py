@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import CLIENT, IMAGE, Engine, EngineHost
 from lab.lookups import (
     EXTERNAL_ADDRESS,
@@ -25,6 +25,8 @@ from lab.lookups import (
 )
 from lab.podman import NewPodmanHost
 from tulle.host.firewall.resolver_port import GRACE_PERIOD
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)  # so that the AAAA queries have answers too
 
 LOOKUPS = int(os.environ.get("LOOKUPS") or 1_000_000)
 DURATION = float(os.environ.get("DURATION") or "inf")

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
 PAGE = Path(__file__).parents[3] / "docs" / "docker.md"
 FILE = """

@@ -8,11 +8,13 @@ from functools import partial
 import pytest
 from test_proxy_project import TEMPORARY, executable
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.engine_image import HOST_LIBRARIES
 from lab.engines import IMAGE, Engine, joined_engines
 from testlib.problem_codes import provoked
 from tulle.problems import Code
+
+pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a daemon is down
 
 SERVER = "echo $$VERSION >/tmp/index.html; exec httpd -f -h /tmp"
 COMMON = {"image": IMAGE, "stop_signal": "SIGKILL"}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.debian import Debian
 from lab.lookups import (
     EXTERNAL_ADDRESS,
@@ -18,6 +18,8 @@ from lab.lookups import (
     build_clients,
 )
 from lab.namespace import run
+
+pytestmark = pytest.mark.mode(Mode.BARE)  # as the host with the package
 
 PATIENT = "options timeout:30 attempts:1"
 """Each query is sent once, so a lookup fails if its query is lost or waits for 30 seconds."""

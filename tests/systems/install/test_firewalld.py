@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 
 from e2e.test_connection_tracking import backend, outside_client
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.debian import Debian
 from lab.reach import ANSWERED, Echo, attempt
 from testlib.problem_codes import provoked
 from tulle.problems import Code
+
+pytestmark = pytest.mark.mode(Mode.BARE)  # as the host with the package
 
 BOX = """
 ip netns add box

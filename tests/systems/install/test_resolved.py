@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.debian import Debian
+
+pytestmark = pytest.mark.mode(Mode.BARE)  # as the host with the package
 
 ROUTER = "10.99.0.254"
 OF_THE_LAN = f"resolvectl dns eth0 {ROUTER}"

@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.debian import Debian
+
+pytestmark = pytest.mark.mode(Mode.BARE)  # as the host with the package
 
 ENGINE = r"""
 cat >/etc/systemd/system/docker.service <<END

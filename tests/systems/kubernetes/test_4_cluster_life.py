@@ -12,9 +12,11 @@ import pytest
 from connections import check_without_loss
 from scene import PORT, Scene, named
 
-from lab import Host, wait_until
+from lab import Host, Mode, wait_until
 from lab.echo import ask, is_open, serve
 from lab.kubernetes import DAEMONSET, ROOT, Node, Pod
+
+pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)  # as in the manifest
 
 core = pytest.mark.core
 SECRET = "/api/v1/namespaces/kube-system/secrets/tulle"
