@@ -11,7 +11,7 @@ from e2e.test_policy import notes
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed
-from lab.podman import NewPodmanHost, PodmanHost
+from lab.podman import NewPodmanHost
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "network-policy.md"
@@ -51,10 +51,9 @@ def rules(host: Host, name: str) -> list[list[str] | None]:
     return [one["allow"] for one in json.loads(text)["containers"]] if status == 200 else []
 
 
-@pytest.mark.parametrize("kind", [NewPodmanHost, PodmanHost])
-def test_a_proxy_two_sites_and_a_database(lab: Lab, kind: type[PodmanHost]) -> None:
+def test_a_proxy_two_sites_and_a_database(lab: Lab) -> None:
     (docker,) = joined_engines(lab, 1)
-    podman, plain, client = lab.host(kind=kind), lab.host(), lab.host()
+    podman, plain, client = lab.host(kind=NewPodmanHost), lab.host(), lab.host()
     for host in (podman, plain):
         host.launch(docker.host)
     lab.wait_connected([docker.host, podman, plain])

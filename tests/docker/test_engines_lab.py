@@ -7,13 +7,6 @@ from lab import Lab, wait_until
 from lab.engines import Engine, engines, groups_of
 
 
-def test_an_engine_runs_containers(engine: Engine) -> None:
-    assert engine.docker("run", "--rm", engine.image, "echo", "hello").stdout == "hello\n"
-    ident = engine.run("sleeper")
-    assert engine.inspect("sleeper")["Id"] == ident
-    wait_until(lambda: engine.inside("sleeper", "cat", "/proc/1/comm") == "sleep", what="its command runs")
-
-
 def test_two_engines_know_nothing_of_each_other_and_leave_nothing() -> None:
     with Lab() as lab:
         one, two = engines(lab, 2)

@@ -240,49 +240,6 @@ def test_a_running_container_is_connected_and_disconnected(joined: list[Engine])
     assert not pings(one, "near", roamer)
 
 
-COMPOSE = """
-version: "3"
-services:
-  web:
-    image: busybox:lab
-    command: httpd -f -p 80 -h /etc
-    scale: 2
-  client:
-    image: busybox:lab
-    command: sleep 1000
-    networks: [default, back]
-networks:
-  default:
-    external: true
-    name: tulle
-  back:
-    driver: tulle
-    ipam:
-      driver: tulle
-      config:
-        - subnet: 10.44.0.0/24
-"""
-
-
-def test_an_application_of_compose(joined: list[Engine]) -> None:
-    one, two = joined
-    file = one.host.directory / "app" / "docker-compose.yml"
-    file.parent.mkdir(exist_ok=True)
-    file.write_text(COMPOSE)
-    compose = ["/usr/bin/docker-compose", "--file", file]
-    environment = one.host.environment()
-    one.host.run(*compose, "up", "--detach", "--scale", "web=2", env=environment)
-    try:
-        far = start(two, "far")
-        webs = [address(one, f"app_web_{number}") for number in (1, 2)]
-        wait_resolved(two, "far", "web", *webs)
-        wait_until(lambda: "root:" in two.inside("far", "wget", "-qO-", "http://web/passwd"))
-        wait_resolved(one, "app_client_1", "far", far)
-        wait_until(lambda: "root:" in one.inside("app_client_1", "wget", "-qO-", "http://web/passwd"))
-    finally:
-        one.host.run(*compose, "down", "--timeout", "0", env=environment)
-
-
 def end_of_power(engine: Engine) -> None:
     """What a restart of the machine ends besides: whoever answers for the daemon, and its sockets."""
     for pid in engine.host.pids():

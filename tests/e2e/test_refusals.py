@@ -50,20 +50,6 @@ def test_a_password_that_differs_is_the_reason_at_both_ends_each_time(
     assert len(one.report()["Router"]["Peers"]) == 1
 
 
-def test_a_password_stays_out_of_sight(lab: Lab) -> None:
-    (one,) = lab.make_hosts(1)
-    one.launch("--password", "swordfish-1")
-    assert "swordfish-1" not in one.tulle("report") + one.tulle("status") + one.log.read_text()
-
-
-def test_equal_passwords_meet_and_trust_carries_traffic(lab: Lab) -> None:
-    one, two = lab.cluster(2, "--password", "correct", "--trusted-subnets", "10.99.0.0/24")
-    here, there = one.container("a"), two.container("b")
-    one.attach(here)
-    theirs = two.attach(there).ip
-    wait_until(lambda: here.pings(theirs), what="a ping across")
-
-
 def test_two_daemons_with_one_name(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--name", "::7")

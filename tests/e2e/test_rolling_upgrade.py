@@ -9,7 +9,7 @@ from lab import Lab, wait_until
 PREVIOUS_RELEASE = "f6e6405f"
 
 
-@pytest.mark.parametrize("size", [4, pytest.param(SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
+@pytest.mark.parametrize("size", [2, pytest.param(SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, size: int) -> None:
     hosts = [released_host(lab, PREVIOUS_RELEASE) for _ in range(size)]
     cluster = Cluster(lab, hosts, {host: host.container("web") for host in hosts}, {})

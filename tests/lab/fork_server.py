@@ -125,6 +125,8 @@ def main() -> None:
     os.chdir(request["directory"])
     _enter(request["namespaces"])
     _set_environment(request["environment"])
+    if request["patch_file"]:
+        runpy.run_path(request["patch_file"])["patch_tulle"]()
     sys.argv = request["argv"]
     _run_tulle()
 

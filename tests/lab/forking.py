@@ -80,6 +80,8 @@ class Fork:
     host_number: int
     enter: Sequence[str]
     environment: Mapping[str, str]
+    patch_file: str = ""
+    """A Python file whose function ``patch_tulle`` runs first."""
 
     @property
     def is_possible(self) -> bool:
@@ -95,6 +97,7 @@ class Fork:
         argv = [str(Path(sys.executable).with_name("tulle")), *arguments]
         request = {
             "argv": argv,
+            "patch_file": self.patch_file,
             "directory": os.getcwd(),
             "environment": self.environment,
             "namespaces": [option.partition("=")[2] for option in self.enter[1:]],

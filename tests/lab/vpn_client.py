@@ -4,6 +4,7 @@ import os
 import secrets
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from lab.lab import Lab
 from lab.namespace import NETNS_CONFIGURATION
 from tulle.host.wireguard.device import is_available
 
-_WITH_WIREGUARD_GO = sys.executable, "-P", Path(__file__).with_name("wireguard_go.py")
+_WIREGUARD_GO = str(Path(__file__).with_name("wireguard_go.py"))
 
 
 class GatewayHost(Host):
@@ -22,11 +23,14 @@ class GatewayHost(Host):
 
     def start(self, *argv: str | Path, **more: Any) -> "subprocess.Popen[str]":
         if "launch" in argv and not is_available():
-            argv = (*_WITH_WIREGUARD_GO, *argv[argv.index("launch") :])
+            argv = (sys.executable, "-P", _WIREGUARD_GO, *argv[argv.index("launch") :])
         return super().start(*argv, **more)
 
     def _fork_for_daemon(self) -> Fork | None:
-        return super()._fork_for_daemon() if is_available() else None
+        fork = super()._fork_for_daemon()
+        if fork is None or is_available():
+            return fork
+        return replace(fork, patch_file=_WIREGUARD_GO)
 
 
 class VpnClient(Container):

@@ -22,6 +22,7 @@ from tulle.mesh.peer_addresses import format_address
 from tulle.networks.ipv6 import with_prefix
 
 _CREATE = 'mkdir -p /run/wireguard && mount --bind "$0" /run/wireguard && exec wireguard-go "$1"'
+_restore = device.WireguardLink.restore
 
 
 def _directory() -> Path:
@@ -88,12 +89,15 @@ def _with_device(link: device.WireguardLink, rtnl: device.Rtnl) -> None:
     _restore(link, rtnl)
 
 
+def patch_tulle() -> None:
+    device.WireguardLink.restore = _with_device
+    device.WireguardSocket = client_tunnels.WireguardSocket = UserSpaceSocket
+    device._is_wireguard = lambda link: True
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "launch":  # which replaces its process by the daemon
         daemon_process.arguments = lambda control: [sys.executable, "-P", __file__, control]
         sys.exit(command())
-    _restore = device.WireguardLink.restore
-    device.WireguardLink.restore = _with_device
-    device.WireguardSocket = client_tunnels.WireguardSocket = UserSpaceSocket
-    device._is_wireguard = lambda link: True
+    patch_tulle()
     sys.exit(daemon())
