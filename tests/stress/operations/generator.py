@@ -216,7 +216,9 @@ class Generator:
             yield 20, f"{host} docker start {name}"
         if container.network_owner:
             return
-        yield from self._endpoint_commands(container)
+        # As on its bridge, Podman cannot list its containers after a paused one's networks have changed.
+        if not (container.is_podman and container.is_paused):
+            yield from self._endpoint_commands(container)
         if container.project:
             compose, service = self._compose(host, container.project), container.service
             yield 5, f"{compose} up -d --no-deps --scale {service}={self._rng.randint(1, 2)} {service}"
