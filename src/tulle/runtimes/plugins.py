@@ -94,7 +94,7 @@ class Plugins(Feature):
     async def start(self) -> None:
         """Install the plugins. From now on, follow what users do with networks and names in the runtimes."""
         spawn = self._core.runner.spawn
-        spawn(KilledContainers(self._core.containers).check.run(immediately=False))
+        spawn(KilledContainers(self._core.containers, self.podman.has_stopped).check.run(immediately=False))
         spawn(self.podman.check.run())
         if self._files is None:
             return

@@ -177,6 +177,12 @@ class PodmanInventory:
         has_files = any(snapshot.version for snapshot in self._snapshots.values())
         return IDLE_POLL if has_files else ABSENT_POLL
 
+    def has_stopped(self, container_id: str) -> bool:
+        """Whether Podman's databases were read, and none lists this container as running."""
+        snapshots = [snapshot for snapshot in self._snapshots.values() if snapshot.version]
+        running = (config.id for snapshot in snapshots for config, _ in snapshot.running)
+        return bool(snapshots) and container_id not in running
+
     def problems(self) -> list[Problem]:
         """Why the health of connected containers is not followed."""
         if len(self._errors) < 2 or not self._databases:
