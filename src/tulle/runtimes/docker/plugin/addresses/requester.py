@@ -18,6 +18,7 @@ from tulle.networks.endpoints import Endpoints
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, Summary
 from tulle.runtimes.docker.plugin.addresses.former_addresses import Holder, without_number
+from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 
 TIMEOUT = 5.0
 """Seconds for all other containers to be inspected. The container's start waits meanwhile."""
@@ -100,7 +101,8 @@ class Requester:
     async def _possible_requesters(self, network: Network, inspections: "_Inspections") -> list[Summary]:
         """The containers that stay locked, of all that could request an address on this network."""
         containers = await self._engine.containers()
-        suspects = {summary.id: summary for summary in containers if _may_join(summary, network)}
+        veths = {endpoint.veth for endpoint in self._endpoints.on(network) if network.isolated}
+        suspects = {summary.id: summary for summary in containers if _may_join(summary, network, veths)}
         while len(locked := await inspections.locked(suspects, CROWD_TIMEOUT, at_most=1)) > 1:
             if self._is_crowd(network, [suspects[ident] for ident in locked]):
                 self._follow(network, {inspections.detach(ident): suspects[ident] for ident in locked})
@@ -198,12 +200,15 @@ def _common_predecessor(holders: Sequence[Holder], requesters: Sequence[Summary]
     return min(common, key=lambda holder: holder.name not in names, default=None)
 
 
-def _may_join(container: Summary, network: Network) -> bool:
-    """A running container can be connected to any network; another one only joins the networks that it has.
+def _may_join(container: Summary, network: Network, veths: set[str]) -> bool:
+    """A running container can, unless it has one of the network's ``veths``. Others only join their networks.
 
     Docker lists these by id or by name, which may have a suffix here. Networks of any name can be a part of
     the shared network, whose name is empty.
     """
-    return container.alive or any(
+    if container.alive:
+        places = container.networks.values()
+        return veths.isdisjoint(veth_of(place.endpoint) for place in places if place.endpoint)
+    return any(
         name.startswith(network.name) or set(name) <= set(string.hexdigits) for name in container.networks
     )

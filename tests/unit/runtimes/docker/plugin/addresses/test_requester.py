@@ -2,11 +2,12 @@
 
 import asyncio
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 
 from tulle.core.containers.inventory import Inventory
-from tulle.networks.endpoints import Endpoints
+from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.runtimes.docker.client import EndpointSettings, NetworkSettings, Summary
 from tulle.runtimes.docker.plugin.addresses import requester
@@ -64,6 +65,18 @@ async def test_who_asks(
     endpoints = Endpoints()
     finder = Requester(cast(Any, Engine(locked)), Inventory(endpoints), endpoints, lambda: True)
     assert await finder.predecessor(SHOP, [WEB, DB]) == expected
+
+
+async def test_containers_that_run_on_the_network_are_not_inspected() -> None:
+    engine, endpoints = Engine([container("web")]), Endpoints()
+    for name, endpoint_id in ("connected", "a" * 12), ("disconnected", "b" * 12):
+        settings = NetworkSettings({"shop": EndpointSettings(endpoint=endpoint_id)})
+        engine.all[name] = Summary(name, state="running", network_settings=settings)
+    endpoints.put(Endpoint(Container("", "", ""), SHOP, (), "", "", "te" + "a" * 12, 1, DOCKER_NETWORK))
+    finder = Requester(cast(Any, engine), Inventory(endpoints), endpoints, lambda: True)
+    with patch.object(engine, "request", wraps=engine.request) as request:
+        assert await finder.predecessor(SHOP, [WEB]) == WEB
+    assert {call.args[1].split("/")[2] for call in request.call_args_list} == {"web", "db", "disconnected"}
 
 
 async def test_the_containers_of_a_starting_engine_are_not_held_up(monkeypatch: pytest.MonkeyPatch) -> None:
