@@ -192,7 +192,10 @@ def test_ports_survive_other_tools_on_the_host_side_veth(
             "delete": f"tc qdisc delete dev {veth} clsact",
             "precede": f"tc filter add dev {veth} ingress prio 1 u32 match u32 0 0 flowid 1:1",
         }
+        box.tc("qdisc add dev eth0 root pfifo limit 100")
         box.engine.host.run(*commands[change].split())
+        if change == "precede":
+            wait_until(lambda: "bypass its qdisc pfifo" in " ".join(box.engine.host.tulle("status").split()))
         wait_served(box, client)
     finally:
         box.engine.docker("rm", "--force", box.name)
@@ -350,6 +353,41 @@ def test_other_networks_cannot_use_its_address_on_gwbridge(boxes: dict[str, Box]
     assert not exchange(outsider, (address.partition("/")[0], 82), box, ("", 82))
 
 
+def reaches_unpublished_port(box: Box) -> bool:
+    """From the host, through docker_gwbridge, where no allow rule applies. Port 81 is published for UDP."""
+    address = str(IPv4Interface(box.ip("-4 -o address show to 172.16.212.0/22").split()[3]).ip)
+    return bool(exchange(box.engine.host, (address, 81), box, ("", 81)))
+
+
+def test_gwbridge_serves_only_the_published_ports(boxes: dict[str, Box], client: Namespace) -> None:
+    box = boxes["overlaid"]
+    wait_served(box, client)
+    assert not reaches_unpublished_port(box)
+    with (
+        box.inside(lambda: socket.create_server(("", 81))),
+        box.engine.host.inside(socket.socket) as bound,
+    ):
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"docker_gwbridge")
+        bound.settimeout(1)
+        assert bound.connect_ex((box.address(), 81)) != 0
+
+
+def test_ports_use_the_network_whose_name_in_docker_is_first(pair: list[Engine], client: Namespace) -> None:
+    """Only Docker knows the name of this part of the shared network."""
+    engine = pair[1]
+    engine.docker(
+        "network", "create", "-d", "tulle", "--ipam-driver", "tulle", "--subnet", "10.40.0.0/24", "annex"
+    )
+    box = start(engine, "annex", "-p", "80", "-p", "81/udp", "-p", "91")
+    try:
+        engine.docker("network", "connect", "overlaid", "annex")
+        engine.docker("restart", "annex")
+        wait_served(box, client)
+    finally:
+        engine.docker("rm", "--force", "annex")
+        engine.docker("network", "rm", "annex")
+
+
 def test_portainer_repeats_the_mac_address_from_a_bridge(boxes: dict[str, Box]) -> None:
     box = boxes["overlaid"]
     mac = box.engine.inspect("bridged")["NetworkSettings"]["Networks"]["bridged"]["MacAddress"]
@@ -410,8 +448,10 @@ def test_ports_follow_the_networks_even_after_a_crash(boxes: dict[str, Box], cli
     engine.docker("network", "connect", "bridged", box.name)
     wait_served(box, client, on="bridged")
     engine.docker("network", "disconnect", "bridged", box.name)
+    box.nft("delete table ip tulle-ports")  # the next daemon learns the ports without a join
     engine.host.relaunch()
     wait_served(box, client)
+    assert not reaches_unpublished_port(box)
     engine.host.tulle("network", "create", "earlier")
     engine.wait_network("earlier")
     for network in ("earlier", "bridged"):

@@ -5,6 +5,7 @@ route.
 """
 
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from tulle.networks.endpoints import Endpoint
 
@@ -12,14 +13,22 @@ _SHARED = "tulle"
 """What engines call the shared network."""
 
 
-def ranked(endpoints: Iterable[Endpoint], gw_priorities: Mapping[str, int]) -> list[Endpoint]:
+class Rank(NamedTuple):
+    """What Docker says of an endpoint. Its name for a network can differ from the cluster's name."""
+
+    gw_priority: int = 0
+    network_name: str = ""
+
+
+def ranked(endpoints: Iterable[Endpoint], ranks: Mapping[str, Rank]) -> list[Endpoint]:
     """The highest ``gw_priority`` first, then internal networks last, then by name.
 
-    ``gw_priorities`` are by host-side veth. Docker reports them only after the container has started.
+    ``ranks`` are by host-side veth. Docker reports them only after the container has started.
     """
 
-    def rank(endpoint: Endpoint) -> tuple[int, bool, str, str]:
-        network = endpoint.network
-        return -gw_priorities.get(endpoint.veth, 0), network.internal, network.name or _SHARED, endpoint.veth
+    def order(endpoint: Endpoint) -> tuple[int, bool, str, str]:
+        rank, network = ranks.get(endpoint.veth, Rank()), endpoint.network
+        name = rank.network_name or network.name or _SHARED
+        return -rank.gw_priority, network.internal, name, endpoint.veth
 
-    return sorted(endpoints, key=rank)
+    return sorted(endpoints, key=order)

@@ -21,6 +21,8 @@ from tulle.host.state.store import Record
 from tulle.names.readiness import Reason
 from tulle.networks.container_reference import DOCKER_HOLDER, is_engine_id
 from tulle.networks.endpoints import DOCKER, DOCKER_NETWORK, Endpoint, Endpoints, id_in
+from tulle.networks.port_ranges import PortRanges
+from tulle.networks.ranking import Rank
 from tulle.resources.labels import Labels
 
 KIND = "container"
@@ -47,6 +49,7 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     veth: str = msgspec.field(default="", name="port")
     network_id: str = ""
+    network_name: str = ""
     address: str = ""
     mac: str = ""
     aliases: tuple[str, ...] = ()
@@ -70,6 +73,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     each with that container's name. ``has_chosen_dns``: it has Docker's ``--dns``. ``networks``: the
     names of its Docker networks, and ``aliases``: its further names there, even while it is stopped.
     ``has_port_bindings``: it has Docker's ``ports``. ``interfaces_without_ipv6``: by named sysctls.
+    ``bound_ports``: its own ports to which Docker forwards while it runs.
     ``ipv6_ports``: the ``ports`` at the host's IPv6 addresses, if it has an IPv6 address from Docker.
     ``has_restart_policy``: Docker may start it when the engine starts. ``bind_mounts``: the host paths of
     all its bind mounts. ``lowest_port``: the lowest port that it exposes, or 0.
@@ -95,6 +99,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     networks: tuple[str, ...] = ()
     aliases: tuple[str, ...] = ()
     has_port_bindings: bool = False
+    bound_ports: PortRanges = ()
     interfaces_without_ipv6: tuple[str, ...] = ()
     links: tuple[tuple[str, str], ...] = ()
     ipv6_ports: tuple[Published, ...] = ()
@@ -114,9 +119,12 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         return self.name or self.id[:12]
 
     @property
-    def gw_priorities(self) -> dict[str, int]:
+    def ranks(self) -> dict[str, Rank]:
         """By host-side veth."""
-        return {interface.veth: interface.gw_priority for interface in self.interfaces}
+        return {
+            interface.veth: Rank(interface.gw_priority, interface.network_name)
+            for interface in self.interfaces
+        }
 
     @property
     def runs(self) -> bool:

@@ -16,7 +16,7 @@ from tulle.names.visible import View, VisibleNames, Zone
 from tulle.networks.address_owners import Overlaps
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.network import Network
-from tulle.networks.ranking import ranked
+from tulle.networks.ranking import Rank, ranked
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node
 from tulle.resources.labels import PROJECT, SINGLE_ADDRESS, Labels
@@ -42,7 +42,7 @@ class Described(Protocol):
     def has_chosen_dns(self) -> bool: ...
 
     @property
-    def gw_priorities(self) -> Mapping[str, int]: ...
+    def ranks(self) -> Mapping[str, Rank]: ...
 
     @property
     def links(self) -> tuple[tuple[str, str], ...]: ...
@@ -184,7 +184,7 @@ class DnsViews:
         described = [endpoint for endpoint in endpoints if self._describe(endpoint)]
         container = self._describe(described[0]) if described else None
         labels = container.labels if container is not None else Labels()
-        in_order = ranked(endpoints, container.gw_priorities if container is not None else {})
+        in_order = ranked(endpoints, container.ranks if container is not None else {})
         networks = [endpoint.network for endpoint in in_order]
         isolated = [network for network in networks if network.isolated]
         project = labels.project if len(networks) > 1 else ""  # so that more containers share a view

@@ -100,9 +100,7 @@ class DockerIpv6Ports(Feature):
 def _ipv6_endpoint(container: ContainerInfo, inventory: Inventory) -> Endpoint | None:
     """Its first endpoint with egress and ``enable_ipv6``. Without that, a server may listen on IPv4 only."""
     requested = {interface.veth for interface in container.interfaces if interface.has_ipv6}
-    endpoints = (
-        ranked(inventory.endpoints_of(container), container.gw_priorities) if container.ipv6_ports else ()
-    )
+    endpoints = ranked(inventory.endpoints_of(container), container.ranks) if container.ipv6_ports else ()
     usable = (endpoint for endpoint in endpoints if endpoint.ipv6 and endpoint.has_egress)
     return next((endpoint for endpoint in usable if endpoint.veth in requested), None)
 

@@ -28,11 +28,12 @@ from tulle.host.bpf import filters
 from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.loader import BpfObject, MapShape, maps_of_programs
 from tulle.host.bpf.map import Layout, Map, fields, number
+from tulle.host.concurrency import failures
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
 from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import field, match
+from tulle.host.firewall.expressions import DROP, IS_LOCAL, field, match, meta
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import forget_udp_to
@@ -42,6 +43,8 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.networks.docker_subnets import GWBRIDGE
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.mac_address import mac_bytes
+from tulle.networks.port_ranges import PortRanges
+from tulle.problems import Code
 
 TABLE = "tulle-ports"
 _PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
@@ -50,6 +53,7 @@ _INPUT = nft.Chain("input", "input", "nat", 110)
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
 _ETHERNET_HEADER, _ANY_LENGTH = 14, 0xFFFFFFFF
+_NO_QDISC = "noqueue", "noop"
 _LOOSE = "2"
 """For ``rp_filter``: the host's ARP requests arrive on docker_gwbridge, but its route uses tulle."""
 
@@ -78,7 +82,9 @@ _ARRAY = 2
 _SHAPE = MapShape(_ARRAY, _SETTINGS.key.size, _SETTINGS.value.size, max_entries=1, flags=0)
 
 
-def set_up(endpoints: Sequence[Endpoint], resolver: IPv4Address, bridge_mac: str) -> Served | None:
+def set_up(
+    endpoints: Sequence[Endpoint], ports: PortRanges, resolver: IPv4Address, bridge_mac: str
+) -> Served | None:
     """Wait for Docker's default route in a container that starts or is connected, and take it over.
 
     Returns None if Docker has not finished. Docker makes no driver call between adding that route and
@@ -90,21 +96,22 @@ def set_up(endpoints: Sequence[Endpoint], resolver: IPv4Address, bridge_mac: str
         if not sandbox.wait_for_docker(resolver):
             return None
         links = sandbox.links()
-        return sandbox.reconcile(links, sandbox.wanted(links))
+        return sandbox.reconcile(links, sandbox.wanted(links), ports)
 
 
-def reconcile(endpoints: Sequence[Endpoint], bridge_mac: str) -> Served | None:
+def reconcile(endpoints: Sequence[Endpoint], ports: PortRanges, bridge_mac: str) -> Served | None:
     """Follow changes of a container's networks, and restore what it has removed.
 
-    ``endpoints``: those that can have the default route, best first. Returns None if there is nothing to
-    follow. Needs a new thread. Raises OSError, UserError, BpfUnavailable and NotRedirected.
+    ``endpoints``: those that can have the default route, best first. ``ports``: the container's side of its
+    ``ports``. Returns None if there is nothing to follow. Needs a new thread. Raises OSError, UserError,
+    BpfUnavailable and NotRedirected.
     """
     with _entered(endpoints, bridge_mac) as sandbox:
         links = sandbox.links()
         wanted = sandbox.wanted(links)
         # Another tool may have removed the programs from the host-side veths.
         if _is_set_up(links) or (wanted and filters.attached(wanted.gwbridge_if, Direction.INGRESS)):
-            return sandbox.reconcile(links, wanted)
+            return sandbox.reconcile(links, wanted, ports)
         if wanted is None:
             return None
         raise NotRedirected(
@@ -195,7 +202,9 @@ class _Sandbox:
                     return False
                 changes.recv(1)
 
-    def reconcile(self, links: Sequence[_TulleLink], wanted: Redirect | None) -> Served:
+    def reconcile(self, links: Sequence[_TulleLink], wanted: Redirect | None, ports: PortRanges) -> Served:
+        for link in links:
+            self._check_qdisc(link, has_ports=wanted is not None and link is links[0])
         if not links:
             return {}
         if wanted is None:
@@ -217,10 +226,26 @@ class _Sandbox:
         if is_outdated:
             filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
         if former != wanted or not nft.exists(TABLE, "ip"):
-            _translate(wanted, endpoint)
+            _translate(wanted, endpoint, ports)
         for link in links:
             link.replies.verify()
         return {endpoint.veth: IPv4Address(wanted.address)}
+
+    def _check_qdisc(self, link: _TulleLink, has_ports: bool) -> None:
+        """Report a rate limit that replies bypass, because their hook comes before it."""
+        endpoint, is_bypassed = link.endpoint, has_ports and not link.replies.is_on_host
+        if is_bypassed and (qdisc := self._link(link.ifindex).get_attr("IFLA_QDISC")) not in _NO_QDISC:
+            failures.report(
+                "qdisc",
+                Code.SETTING_UNAPPLIED,
+                f"replies from the `ports` of the container at {endpoint.addresses[0].ip}"
+                f" bypass its qdisc {qdisc}",
+                f"tulle's eBPF program could not run first on {endpoint.veth}",
+                "restart the container; if this returns, use the label tulle.publish instead of `ports`",
+                of=endpoint.veth,
+            )
+        else:
+            failures.cured("qdisc", of=endpoint.veth)
 
     def _attach_replies(self, links: Sequence[_TulleLink], redirect: Redirect) -> None:
         with closing(self.programs().map(_SETTINGS)) as settings:
@@ -339,11 +364,22 @@ def _settings_of(program: int | None) -> Redirect | None:
         return Map(found.fd, _SETTINGS).get(0)
 
 
-def _translate(redirect: Redirect, endpoint: Endpoint) -> None:
+def _inbound_rules(redirect: Redirect, own: IPv4Address, ports: PortRanges) -> Iterator[nft.Rule]:
+    """No allow rule applies on docker_gwbridge, so the host must reach only the ``ports`` there."""
+    to_published = match(field("ip", "daddr"), str(IPv4Address(redirect.address)))
+    dnat = {"dnat": {"family": "ip", "addr": str(own)}}
+    for protocol, first, last in ports:
+        to_port = [match(meta("l4proto"), protocol), match(field("th", "dport"), {"range": [first, last]})]
+        yield _PREROUTING.name, "Docker's ports", [to_published, *to_port, dnat]
+    yield _PREROUTING.name, "other ports", [to_published, DROP]
+    from_gwbridge = match(meta("iifname"), interfaces.name_of(redirect.gwbridge_if) or "")
+    yield _PREROUTING.name, "other addresses", [from_gwbridge, IS_LOCAL, DROP]
+
+
+def _translate(redirect: Redirect, endpoint: Endpoint, ports: PortRanges) -> None:
     """Let sockets see only the tulle address, and local clients as the network's gateway, as on a bridge."""
     published, own = IPv4Address(redirect.address), endpoint.addresses[0].ip
-    dnat = [match(field("ip", "daddr"), str(published)), {"dnat": {"family": "ip", "addr": str(own)}}]
-    rules: list[nft.Rule] = [(_PREROUTING.name, "Docker's ports", dnat)]
+    rules = list(_inbound_rules(redirect, own, ports))
     if (host_address := endpoint.network.host_address) is not None:
         from_host = match(field("ip", "saddr"), str(IPv4Address(redirect.gateway)))
         snat = {"snat": {"family": "ip", "addr": str(host_address)}}

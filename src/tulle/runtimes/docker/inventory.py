@@ -28,8 +28,8 @@ from tulle.runtimes.docker.client import (
     Summary,
 )
 from tulle.runtimes.docker.engine_settings import STOP_TIMEOUT, default_stop_timeout
-from tulle.runtimes.docker.ipv6_ports import ipv6_ports
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
+from tulle.runtimes.docker.port_bindings import bound_ports, ipv6_ports
 from tulle.runtimes.docker.rechecks import Rechecks
 from tulle.runtimes.docker.stopping import SIGNAL, hides_signals, stop_deadline
 
@@ -216,6 +216,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         has_port_bindings=any(
             [found.host_config.port_bindings, *(found.network_settings.ports or {}).values()]
         ),
+        bound_ports=bound_ports(found),
         interfaces_without_ipv6=tuple(found.host_config.interfaces_without_ipv6),
         ipv6_ports=ipv6_ports(found.network_settings),
         has_restart_policy=found.host_config.restart_policy.is_set,
@@ -262,6 +263,7 @@ def _interfaces(networks: Mapping[str, EndpointSettings], created_with: str) -> 
         Interface(
             veth=veth_of(settings.endpoint) if settings.endpoint else "",
             network_id=settings.network_id,
+            network_name=name,
             address=settings.address,
             mac=settings.mac,
             aliases=tuple(alias for alias in settings.aliases or () if not is_short_id(alias)),
@@ -270,6 +272,6 @@ def _interfaces(networks: Mapping[str, EndpointSettings], created_with: str) -> 
             gw_priority=settings.gw_priority,
             has_ipv6=bool(settings.ipv6_address),
         )
-        for settings in (networks[name] for name in names)
+        for name, settings in ((name, networks[name]) for name in names)
         if settings.endpoint or settings.address
     )

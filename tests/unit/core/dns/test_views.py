@@ -35,16 +35,16 @@ def test_a_container_keeps_its_view_when_a_leftover_with_its_address_is_removed(
 
 
 @pytest.mark.parametrize(
-    ("preferred", "order"),
+    ("described", "order"),
     [
-        ("", ["front", "vpn", "back"]),
-        ("vpn", ["vpn", "front", "back"]),
-        ("back", ["back", "front", "vpn"]),
+        (Interface(), ["front", "vpn", "back"]),
+        (Interface(veth="front", network_name="web"), ["vpn", "front", "back"]),
+        (Interface(veth="vpn", gw_priority=1), ["vpn", "front", "back"]),
+        (Interface(veth="back", gw_priority=1), ["back", "front", "vpn"]),
     ],
 )
-def test_networks_are_in_dockers_order(preferred: str, order: list[str]) -> None:
-    interfaces = (Interface(veth=preferred, gw_priority=1),)
-    app = ContainerInfo(id="app", runtime=Runtime.DOCKER, interfaces=interfaces)
+def test_networks_are_in_dockers_order(described: Interface, order: list[str]) -> None:
+    app = ContainerInfo(id="app", runtime=Runtime.DOCKER, interfaces=(described,))
     addresses = {name: IPv4Interface(f"10.9.{number}.2/24") for number, name in enumerate(sorted(order))}
     endpoints, container = Endpoints(), Container("", "app", "app")
     for name, address in addresses.items():

@@ -372,7 +372,7 @@ class Driver:
         if self._gwbridge is not None and not sandbox.default_gateways:
             await self._gwbridge.ensure()
         if self._is_gateway and ports:
-            self.finisher.ports.join(veth_of(request.endpoint_id))
+            self.finisher.ports.join(veth_of(request.endpoint_id), plugin_messages.bound_ports(ports))
         return ""
 
     async def _suspend_attached_routes(

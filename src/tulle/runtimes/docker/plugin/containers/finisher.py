@@ -87,7 +87,7 @@ class Finisher:
             return
         siblings = self._veths.endpoints.beside(endpoint.container)
         routed = [sibling for sibling in siblings if sibling.engine == DOCKER_NETWORK and sibling.has_egress]
-        if len(routed) > 1 and ranked(routed, container.gw_priorities)[0].veth == veth_name:
+        if len(routed) > 1 and ranked(routed, container.ranks)[0].veth == veth_name:
             route = partial(prepend_route, destination=IPv4Network(self._resolver))
             await self._veths.send_inside(endpoint, route)
 

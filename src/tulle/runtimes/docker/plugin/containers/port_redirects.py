@@ -18,6 +18,7 @@ from tulle.host.containers import netns_lookup, port_redirect
 from tulle.host.dns.container_probes import SAMPLE
 from tulle.host.netlink.conntrack import forget_udp_from
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Container, Endpoint
+from tulle.networks.port_ranges import PortRanges
 from tulle.networks.ranking import ranked
 from tulle.problems import Code
 from tulle.runtimes.docker.rechecks import Rechecks
@@ -39,6 +40,7 @@ class PortRedirects:
         self._rechecks = Rechecks("the port redirection of")
         self._since: dict[str, float] = {}
         """When each endpoint with ports was joined or found, by host-side veth."""
+        self._ports: dict[str, PortRanges] = {}
         self._joining: set[str] = set()
         """The host-side veths whose interfaces Docker is setting up."""
         containers.veths.interference_listeners.append(self._request)
@@ -47,9 +49,10 @@ class PortRedirects:
     async def stop(self) -> None:
         await self._rechecks.stop()
 
-    def join(self, veth: str) -> None:
+    def join(self, veth: str, ports: PortRanges) -> None:
         """Docker is about to connect this endpoint's container to docker_gwbridge."""
         self._since[veth] = time.monotonic()
+        self._ports[veth] = ports
         self._joining.add(veth)
         self._request(self._endpoints.at(veth))
 
@@ -57,7 +60,7 @@ class PortRedirects:
         for endpoint in change.endpoints:
             self._request(endpoint)
         if change.before is not None and change.after is None and change.before.veth in self._since:
-            del self._since[change.before.veth]
+            del self._since[change.before.veth], self._ports[change.before.veth]
             self._joining.discard(change.before.veth)
             self._rechecks.request(_release_host_ports, change.before.addresses[0].ip)
 
@@ -68,6 +71,7 @@ class PortRedirects:
         if container is not None and container.has_port_bindings:
             for endpoint in filter(_can_have_route, self._inventory.endpoints_of(container)):
                 self._since.setdefault(endpoint.veth, time.monotonic())
+                self._ports[endpoint.veth] = self._ports.get(endpoint.veth) or container.bound_ports
                 self._request(endpoint)
 
     def _request(self, endpoint: Endpoint | None) -> None:
@@ -82,10 +86,11 @@ class PortRedirects:
         veths = {endpoint.veth for endpoint in endpoints}
         age = time.monotonic() - max(self._since[veth] for veth in veths)
         is_joining = age < SETUP_TIMEOUT and not veths.isdisjoint(self._joining)
+        ports = self._ports[endpoints[0].veth]
         if is_joining:
-            work = partial(port_redirect.set_up, endpoints, self._resolver, bridge_mac)
+            work = partial(port_redirect.set_up, endpoints, ports, self._resolver, bridge_mac)
         else:
-            work = partial(port_redirect.reconcile, endpoints, bridge_mac)
+            work = partial(port_redirect.reconcile, endpoints, ports, bridge_mac)
         try:
             served = await run_in_new_thread(work)
         except BpfUnavailable as error:
@@ -116,7 +121,7 @@ class PortRedirects:
 
     def _ranked(self, endpoints: list[Endpoint]) -> list[Endpoint]:
         container = next(filter(None, map(self._inventory.of, endpoints)), None)
-        return ranked(endpoints, container.gw_priorities if container is not None else {})
+        return ranked(endpoints, container.ranks if container is not None else {})
 
 
 async def _release_host_ports(address: IPv4Address) -> None:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from tulle.errors import UserError
+from tulle.networks.port_ranges import PortRanges, port_ranges
 
 GENERIC = "com.docker.network.generic"
 """The option under which a network's ``--opt`` values come."""
@@ -145,6 +146,13 @@ interface = _parser(IPv4Interface, "an IPv4 address with a prefix length")
 subnet = _parser(IPv4Network, "an IPv4 subnet; write it like 10.32.4.0/24")
 ipv6_address = _parser(lambda text: IPv6Address(text.partition("/")[0]), "an IPv6 address")
 ipv6_subnet = _parser(IPv6Network, "an IPv6 subnet")
+
+
+def bound_ports(bindings: list[dict[str, Any]]) -> PortRanges:
+    """The container's side of the option ``PORTS``."""
+    protocols = {6: "tcp", 17: "udp", 132: "sctp"}
+    known = (binding for binding in bindings if binding["Proto"] in protocols)
+    return port_ranges((protocols[binding["Proto"]], binding["Port"]) for binding in known)
 
 
 def veth_of(endpoint_id: str) -> str:

@@ -1,11 +1,22 @@
-"""Reads the ports that Docker has published at the host's IPv6 addresses."""
+"""Reads the ports that Docker has published for a container."""
 
+import re
 from ipaddress import IPv6Address
 
 import msgspec
 
 from tulle.core.requests import Published
-from tulle.runtimes.docker.client import NetworkSettings
+from tulle.networks.port_ranges import PortRanges, port_ranges
+from tulle.runtimes.docker.client import Inspected, NetworkSettings
+
+_PORT = re.compile(r"([0-9]+)/(tcp|udp|sctp)")
+
+
+def bound_ports(container: Inspected) -> PortRanges:
+    """The container's side of its ``ports``: those that a user named, and those of ``--publish-all``."""
+    active = (port for port, bindings in (container.network_settings.ports or {}).items() if bindings)
+    matches = map(_PORT.fullmatch, [*active, *(container.host_config.port_bindings or ())])
+    return port_ranges((match[2], int(match[1])) for match in matches if match)
 
 
 def ipv6_ports(settings: NetworkSettings) -> tuple[Published, ...]:

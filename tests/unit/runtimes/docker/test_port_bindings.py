@@ -1,8 +1,15 @@
 """The ports that Docker has published at IPv6 addresses."""
 
 from tulle.core.requests import Published
-from tulle.runtimes.docker.client import EndpointSettings, NetworkSettings, PortBinding
-from tulle.runtimes.docker.ipv6_ports import ipv6_ports
+from tulle.runtimes.docker.client import (
+    EndpointSettings,
+    HostConfig,
+    Inspected,
+    NetworkSettings,
+    PortBinding,
+    State,
+)
+from tulle.runtimes.docker.port_bindings import bound_ports, ipv6_ports
 
 PORTS = {
     "25/tcp": [PortBinding("0.0.0.0", "2525"), PortBinding("::", "2525")],
@@ -24,3 +31,11 @@ def test_ranges_are_joined_and_what_the_kernel_cannot_forward_is_left_out() -> N
 
 def test_a_container_without_enable_ipv6_stays_with_the_proxy() -> None:
     assert ipv6_ports(NetworkSettings({"mail": EndpointSettings()}, PORTS)) == ()
+
+
+def test_bound_ports_are_joined_to_ranges() -> None:
+    bound = {port: [PortBinding("0.0.0.0", "1")] for port in ("10/tcp", "9/tcp", "12/tcp")}
+    settings = NetworkSettings(ports={**bound, "11/tcp": None})
+    named = HostConfig(port_bindings={"13/udp": []})
+    container = Inspected("web", "/web", State(), host_config=named, network_settings=settings)
+    assert bound_ports(container) == (("tcp", 9, 10), ("tcp", 12, 12), ("udp", 13, 13))
