@@ -68,10 +68,10 @@ class PortRedirects:
         """The networks of a container may have changed, or a previous daemon has connected it."""
         container = self._inventory.get(container_id)
         container = container and self._inventory.network_owner(container)  # a sidecar may be privileged
-        if container is not None and container.has_port_bindings:
+        if container is not None and container.bound_ports:  # not in a record that 0.11 has stored
             for endpoint in filter(_can_have_route, self._inventory.endpoints_of(container)):
                 self._since.setdefault(endpoint.veth, time.monotonic())
-                self._ports[endpoint.veth] = self._ports.get(endpoint.veth) or container.bound_ports
+                self._ports.setdefault(endpoint.veth, container.bound_ports)
                 self._request(endpoint)
 
     def _request(self, endpoint: Endpoint | None) -> None:
