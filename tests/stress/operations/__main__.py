@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from lab import Lab, engines
-from stress.operations.history import VARIANTS, History
+from stress.operations.history import ALL_VARIANTS, History
 from stress.operations.runs import keep_shrunk, play_random, replay
 
 
@@ -19,7 +19,9 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=60, help="in each history")
     parser.add_argument("--shrink-minutes", type=float, default=20, help="for each finding; 0: none")
     parser.add_argument("--total-steps", type=int, default=sys.maxsize, help="end after so many steps")
-    parser.add_argument("--variant", action="append", default=[], choices=VARIANTS, help="of all histories")
+    parser.add_argument(
+        "--variant", action="append", default=[], choices=ALL_VARIANTS, help="of all histories"
+    )
     parser.add_argument("--replay", type=Path, metavar="FILE", help="play only this history")
     options = parser.parse_args()
     if reason := engines.missing():

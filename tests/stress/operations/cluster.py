@@ -29,11 +29,16 @@ class Cluster:
         self.drained: set[str] = set()
         self.partitioned = ""
         self.outside = add_name_server(lab)
+        self._compose = run([_FIND_COMPOSE], timeout=600).stdout.strip()
+        self._create_hosts()
+        self._start()
+
+    def _create_hosts(self) -> None:
+        lab, variants = self.lab, self.variants
         self.engines = {
             host: PodmanEngine(lab, host) if self.has_podman(host) else Engine(lab, host, RebootableHost)
             for host in HOSTS
         }
-        self._compose = run([_FIND_COMPOSE], timeout=600).stdout.strip()
         if "kernel-path" in variants:
             lab.mode |= Mode.KERNEL_PATH
         if "always-ipv6" in variants:
@@ -45,7 +50,6 @@ class Cluster:
 
             for host in lab.hosts:  # each path crosses two wires
                 Wire(host, WAN._replace(round_trip_ms=WAN.round_trip_ms / 2))
-        self._start()
 
     def _start(self) -> None:
         for engine in self.engines.values():
@@ -88,6 +92,14 @@ class Cluster:
         """The commands that end the faults."""
         starts = [f"{host} daemon start" for host in sorted(self.without_daemon)]
         return [*starts, f"{self.partitioned} heal"] if self.partitioned else starts
+
+    def wait_connected(self) -> None:
+        self.lab.wait_connected([host for host in self.lab.hosts if host.short not in self.without_daemon])
+
+    def problems(self, host: str) -> dict[str, str]:
+        """The messages of ``tulle status``, by code."""
+        problems = self.engines[host].host.report()["Problems"] or []
+        return {problem["Code"]: problem["Text"] for problem in problems}
 
     def docker_networks(self, host: str) -> list[Any]:
         return self.engines[host].api("GET", "/networks")[1]

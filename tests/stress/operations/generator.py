@@ -46,16 +46,18 @@ _FOR_SEVERAL_HOSTS = re.compile(r"compose.* (web|db|down)$|prune|docker network 
 Weighted = Iterator[tuple[float, str]]
 
 
-def variants_of(seed: int) -> tuple[str, ...]:
-    rng = random.Random(f"variants {seed}")
-    return tuple(variant for variant in VARIANTS if rng.random() < 0.35)
-
-
 def _create_network(host: str, network: str) -> str:
     return f"{host} docker network create -d tulle {network} {NETWORK_OPTIONS[network]}".strip()
 
 
 class Generator:
+    variants: tuple[str, ...] = VARIANTS
+
+    @classmethod
+    def variants_of(cls, seed: int) -> tuple[str, ...]:
+        rng = random.Random(f"variants {seed}")
+        return tuple(variant for variant in cls.variants if rng.random() < 0.35)
+
     def __init__(self, model: Model, seed: int) -> None:
         self._model, self._cluster = model, model.cluster
         self._rng = random.Random(seed)

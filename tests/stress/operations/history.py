@@ -6,6 +6,8 @@ from pathlib import Path
 
 KEPT_HISTORIES = Path(__file__).with_name("histories")
 VARIANTS = ("kernel-path", "live-restore", "few-subnets", "always-ipv6", "wan", "podman")
+INSTALLED, FROM_RELEASE, ONLY_RELEASE = "installed", "from-release", "only-release"
+ALL_VARIANTS = (*VARIANTS, INSTALLED, FROM_RELEASE, ONLY_RELEASE)
 CONCURRENTLY, THEN = " & ", " ; "
 
 
@@ -26,8 +28,8 @@ class History:
     def parse(cls, text: str) -> "History":
         lines = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("#")]
         header = lines[0].split() if lines else []
-        if header[:1] != ["cluster"] or not set(header[1:]) <= set(VARIANTS):
-            raise ValueError(f"a history begins with `cluster`, followed by any of {', '.join(VARIANTS)}")
+        if header[:1] != ["cluster"] or not set(header[1:]) <= set(ALL_VARIANTS):
+            raise ValueError(f"a history begins with `cluster`, followed by any of {', '.join(ALL_VARIANTS)}")
         return cls(tuple(header[1:]), tuple(lines[1:]))
 
     def __str__(self) -> str:
@@ -51,7 +53,8 @@ def shrink(history: History, fails: Callable[[History], bool]) -> Iterator[Histo
 
 def _simplifications(history: History) -> Iterator[History]:
     for variant in history.variants:
-        yield replace(history, variants=tuple(other for other in history.variants if other != variant))
+        if variant != INSTALLED:  # the other kind of cluster has other commands
+            yield replace(history, variants=tuple(other for other in history.variants if other != variant))
     for index, step in enumerate(history.steps):
         for part in step.split(CONCURRENTLY if CONCURRENTLY in step else THEN):
             if part != step:

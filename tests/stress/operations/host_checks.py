@@ -60,16 +60,16 @@ async def _check_networks(model: Model, host: str) -> str:
 
 
 async def _check_status(model: Model, host: str) -> str:
-    problems = (await asyncio.to_thread(model.cluster.engines[host].host.report))["Problems"] or []
-    texts = {problem["Code"]: problem["Text"] for problem in problems if problem["Code"] not in _BUSY_MACHINE}
+    problems = await asyncio.to_thread(model.cluster.problems, host)
+    texts = {code: text for code, text in problems.items() if code not in _BUSY_MACHINE}
     if model.cluster.has_fault:
         return "" if texts.keys() - {"host-drained"} else "reports no problem during a fault"
-    required = {"host-drained"} if model.cluster.drained else set()
+    required, possible = model.problems_from_commands(host)
     if split_networks(model.containers):
         required.add("network-split")
     if missing := required - texts.keys():
         return f"does not report {', '.join(missing)}"
-    explained = required | _possible_problems(model, host)
+    explained = required | possible | _possible_problems(model, host)
     return "; ".join(f"[{code}] {text}" for code, text in texts.items() if code not in explained)
 
 

@@ -129,6 +129,10 @@ class Model:
             if network not in self.cluster.networks(host)
         }
 
+    def problems_from_commands(self, host: str) -> tuple[set[str], set[str]]:
+        """The codes that a host must report because of tulle commands, and the codes that it may report."""
+        return ({"host-drained"} if self.cluster.drained else set()), set()
+
     def changing_networks(self) -> set[str]:
         """The networks of Compose files that some hosts have not applied yet.
 

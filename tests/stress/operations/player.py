@@ -5,14 +5,13 @@ import itertools
 import re
 import subprocess
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from lab import CommandFailed, Lab
+from lab import CommandFailed
 from lab.wait import SLOWNESS
 from stress.operations import host_checks, name_checks, traffic_checks
-from stress.operations.cluster import Cluster
 from stress.operations.history import CONCURRENTLY, THEN, Finding
 from stress.operations.leaks import Leaks
 from stress.operations.model import Checks, Model
@@ -36,30 +35,34 @@ _OPERATOR_ERROR = re.compile(
 
 
 class Player:
-    def __init__(self, lab: Lab, variants: Collection[str]) -> None:
-        self.cluster = Cluster(lab, variants)
-        self.model = Model(self.cluster)
+    retry_interval = 0.3
+
+    def __init__(self, model: Model) -> None:
+        self.model, self.cluster = model, model.cluster
         self.played: list[str] = []
-        self._leaks = Leaks(self.model)
         self._connections = OpenConnections(self.model)
-        lab.at_end(self._connections.close)
+        self.cluster.lab.at_end(self._connections.close)
 
     def play(self, steps: Iterable[str]) -> None:
         """Raises the first Finding, because later ones would be its consequences."""
+        leaks = Leaks(self.model)
+        self._play_and_repair(steps)
+        self._remove_containers()
+        asyncio.run(self._converge(leaks.users, _PATIENCE_AFTER_FAULT))
+        self._remove_networks()
+        # After a crash of Docker, closing TCP sockets keep a namespace and Docker's veth for 100 s.
+        asyncio.run(self._converge(leaks.checks, _PATIENCE_AFTER_FAULT))
+        self._check_logs()
+
+    def _play_and_repair(self, steps: Iterable[str]) -> None:
         for step in steps:
             self.played.append(step)
             self._play_step(step)
         for step in self.cluster.repairs():
             self._play_step(step)
-        self._remove_containers()
-        asyncio.run(self._converge(self._leaks.users, _PATIENCE_AFTER_FAULT))
-        self._remove_networks()
-        # After a crash of Docker, closing TCP sockets keep a namespace and Docker's veth for 100 s.
-        asyncio.run(self._converge(self._leaks.checks, _PATIENCE_AFTER_FAULT))
-        self._check_logs()
 
-    def _play_step(self, step: str) -> None:
-        print(time.strftime("%T"), step, flush=True)
+    def _prepare(self, step: str) -> tuple[set[str], bool]:
+        """Returns the hosts on which the step's commands may fail, and whether the step is a fault."""
         faults = _FAULT.findall(step)
         for host, fault in faults:
             if self.cluster.has_fault and step not in self.cluster.repairs():
@@ -68,17 +71,21 @@ class Player:
                 self._connections.close(host)
         restarted = {host for host, fault in faults if fault not in ("partition", "heal")}
         # Engines need a running plugin: https://docs.docker.com/engine/extend/plugin_api/#plugin-lifecycle
-        impaired = self.cluster.without_daemon | restarted
+        return self.cluster.without_daemon | restarted, bool(faults)
+
+    def _play_step(self, step: str) -> None:
+        print(time.strftime("%T"), step, flush=True)
+        impaired, is_fault = self._prepare(step)
         began = time.monotonic()
         with ThreadPoolExecutor() as pool:
             list(pool.map(partial(self._execute, impaired), step.split(CONCURRENTLY)))
         executed = time.monotonic()
-        asyncio.run(self._converge(self._checks, _PATIENCE_AFTER_FAULT if faults else _PATIENCE))
+        asyncio.run(self._converge(self._checks, _PATIENCE_AFTER_FAULT if is_fault else _PATIENCE))
         print(f"    commands {executed - began:.1f} s, checks {time.monotonic() - executed:.1f} s")
         self._check_logs()
         self.model.note_agreement()
         if not self.cluster.has_fault:
-            self.cluster.lab.wait_connected(self.cluster.lab.hosts)
+            self.cluster.wait_connected()
             asyncio.run(self._connections.open_missing())
 
     def _execute(self, impaired: set[str], sequence: str) -> None:
@@ -142,7 +149,7 @@ class Player:
                 listed = "".join(itertools.islice(lines, _MAX_LISTED))
                 raise Finding(next(iter(failures)).split()[0], f"{len(failures)} checks fail{listed}")
             if failures:
-                await asyncio.sleep(0.3)
+                await asyncio.sleep(self.retry_interval)
             checks = (
                 dict(list_checks()) if self.model.refresh() else {title: checks[title] for title in failures}
             )

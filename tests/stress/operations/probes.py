@@ -63,6 +63,35 @@ async def server_address(namespace: str, address: str, port: int) -> str:
     return (await _reply(namespace, (address, port), TCP, b"@", TIMEOUT)).decode().removeprefix("::ffff:")
 
 
+async def accepts(namespace: str, address: str, port: int) -> bool:
+    """Whether a TCP port is open."""
+    try:
+        with open_socket(namespace, address, TCP) as connection:
+            async with asyncio.timeout(SHORT_TIMEOUT):
+                await asyncio.get_running_loop().sock_connect(connection, (address, port))
+    except OSError:
+        return False
+    return True
+
+
+async def source_address(namespace: str, server_namespace: str, address: str) -> str:
+    """The address from which a server sees a connection come; empty if it fails."""
+    try:
+        with (
+            open_socket(server_namespace, address, TCP) as listener,
+            open_socket(namespace, address, TCP) as client,
+        ):
+            listener.bind((address, 0))
+            listener.listen()
+            async with asyncio.timeout(TIMEOUT):
+                await asyncio.get_running_loop().sock_connect(client, listener.getsockname())
+                accepted, (source, _) = await asyncio.get_running_loop().sock_accept(listener)
+    except OSError:
+        return ""
+    accepted.close()
+    return source
+
+
 async def resolve(namespace: str, server: str, name: str, kind: str = "A") -> frozenset[str] | None:
     """The addresses; None if the query times out."""
     reply = await _reply(namespace, (server, 53), UDP, _query(name, kind), TIMEOUT)

@@ -5,13 +5,17 @@ import json
 import shutil
 import time
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
 from lab import Lab
 from stress.operations.cluster import Cluster
-from stress.operations.generator import Generator, variants_of
-from stress.operations.history import KEPT_HISTORIES, Finding, History, shrink
+from stress.operations.generator import Generator
+from stress.operations.history import INSTALLED, KEPT_HISTORIES, Finding, History, shrink
+from stress.operations.installed.cluster import InstalledCluster
+from stress.operations.installed.generator import InstalledGenerator
+from stress.operations.installed.model import InstalledModel
+from stress.operations.installed.player import InstalledPlayer
 from stress.operations.model import Model
 from stress.operations.player import Player
 
@@ -19,19 +23,26 @@ LOGS = Path(__file__).parents[3] / "build/operations"
 
 
 def play_random(
-    seed: int, length: int, deadline: float, variants: Iterable[str]
+    seed: int, length: int, deadline: float, variants: Collection[str]
 ) -> tuple[History, Finding | None]:
     """``variants`` apply in addition to the seed's."""
+    generator = InstalledGenerator if INSTALLED in variants else Generator
 
     def steps(model: Model) -> Iterable[str]:
-        generated = itertools.islice(Generator(model, seed).steps(), length)
+        generated = itertools.islice(generator(model, seed).steps(), length)
         return itertools.takewhile(lambda _: time.monotonic() < deadline, generated)
 
-    return play(f"seed-{seed}", tuple(dict.fromkeys((*variants_of(seed), *variants))), steps)
+    return play(f"seed-{seed}", tuple(dict.fromkeys((*generator.variants_of(seed), *variants))), steps)
 
 
 def replay(name: str, history: History) -> Finding | None:
     return play(name, history.variants, lambda _: history.steps)[1]
+
+
+def create_player(lab: Lab, variants: Collection[str]) -> Player:
+    if INSTALLED in variants:
+        return InstalledPlayer(InstalledModel(InstalledCluster(lab, variants)))
+    return Player(Model(Cluster(lab, variants)))
 
 
 def play(
@@ -39,7 +50,7 @@ def play(
 ) -> tuple[History, Finding | None]:
     print(f"=== {name}: cluster", *variants, flush=True)
     with Lab() as lab:
-        player = Player(lab, variants)
+        player = create_player(lab, variants)
         try:
             player.play(steps(player.model))
         except Exception as error:  # such as a daemon that does not start; a long run must continue
@@ -82,5 +93,6 @@ def keep_shrunk(name: str, history: History, finding: Finding, minutes: float) -
         found = replay(f"{name}-shrinking", candidate) if time.monotonic() < deadline else None
         return found is not None and found.kind == finding.kind
 
+    directory = KEPT_HISTORIES / INSTALLED if INSTALLED in history.variants else KEPT_HISTORIES
     for smaller in itertools.chain([history], shrink(history, fails)):
-        keep(KEPT_HISTORIES / f"{name}.txt", smaller, finding)
+        keep(directory / f"{name}.txt", smaller, finding)

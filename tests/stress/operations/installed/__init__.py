@@ -1,0 +1,1 @@
+"""The second kind of cluster: three Debian systems with the package, at two sites."""

@@ -1,0 +1,54 @@
+"""The player, with the further checks of installed hosts. A history ends with a purge of all hosts."""
+
+import re
+from collections.abc import Iterable
+
+from stress.operations.history import CONCURRENTLY
+from stress.operations.installed import effect_checks, system_checks
+from stress.operations.installed.cluster import InstalledCluster
+from stress.operations.installed.model import InstalledModel
+from stress.operations.model import Checks
+from stress.operations.player import Player
+from stress.operations.workloads import HOSTS
+
+_ENDS_CONNECTIONS = re.compile(r"(h\d) (?:reboot|leave|lose|new-address|new-disk|apt purge)")
+
+
+class InstalledPlayer(Player):
+    cluster: InstalledCluster
+    model: InstalledModel
+    retry_interval = 1.5  # some checks start processes
+
+    def play(self, steps: Iterable[str]) -> None:
+        try:
+            self._play_and_repair(steps)
+            self._play_step(CONCURRENTLY.join(f"{host} apt purge" for host in HOSTS))
+        finally:
+            self._read_journals()
+
+    def _prepare(self, step: str) -> tuple[set[str], bool]:
+        if self.cluster.has_fault and step not in self.cluster.repairs():
+            self._connections.close()  # a kernel path is not restored without both daemons
+        hosts = _ENDS_CONNECTIONS.findall(step)
+        for host in hosts:
+            self._connections.close(host)
+        return set(), bool(hosts) or "partition" in step or self.cluster.has_fault
+
+    def _is_expected(self, command: str, error: str) -> bool:
+        host, program, *_ = command.split()
+        if program not in ("docker", "compose"):
+            return False
+        return host in self.cluster.without_daemon or super()._is_expected(command, error)
+
+    def _checks(self) -> Checks:
+        yield from super()._checks()
+        yield from system_checks.checks(self.model)
+        yield from effect_checks.checks(self.model)
+
+    def _check_logs(self) -> None:
+        self._read_journals()
+        super()._check_logs()
+
+    def _read_journals(self) -> None:
+        for system in self.cluster.engines.values():
+            system.read_journal()
