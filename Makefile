@@ -148,13 +148,13 @@ test-firewalls: ## which ports respond with and without tulle, under each firewa
 	@scripts/setup test
 	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/test_firewall_comparison.py
 
-test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
-	@scripts/setup test
+test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
+	@scripts/setup systems
 	@scripts/docker-compose >/dev/null
 	@engine=$$(scripts/docker-engine $(NEW_ENGINE)); PATH="$$engine:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m \
 	  $(if $(BUGS),stress.operations.planted_bugs $(BUGS),$(if $(ROUNDS),stress.operations.simultaneous $(ROUNDS), \
 	  stress.operations --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
-	  $(if $(SEED),--seed $(SEED)) $(if $(HISTORY),--replay '$(HISTORY)')))
+	  $(if $(SEED),--seed $(SEED)) $(VARIANTS:%=--variant %) $(if $(HISTORY),--replay '$(HISTORY)')))
 
 test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
 	@scripts/setup test
