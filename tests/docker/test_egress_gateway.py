@@ -2,6 +2,8 @@
 
 from lab import Lab, wait_until
 from lab.engines import joined_engines
+from testlib.advice import followed
+from tulle.problems import Code
 
 SITE = "192.168.8.7"
 
@@ -25,6 +27,14 @@ def test_a_site_behind_two_hosts() -> None:
         assert not reached()
         one.host.tulle("gateway", "192.168.8.0/24", "h2", "h3")
         wait_until(reached)
+        one.docker("network", "create", "--driver", "tulle", "shop")
+        one.run("both", options=["--network", "shop"])
+        one.docker("network", "connect", "tulle", "both")
+        with followed(Code.GATEWAY_BYPASSED, one.host.report, "their route uses shop") as advice:
+            advice.run(one.host, "tulle gateway add")
+        wait_until(lambda: reached("both"))
+        one.docker("rm", "--force", "both")
+        one.host.tulle("gateway", "rm", "192.168.8.0/24", "--network", "shop")
         two.host.kill()
         lab.partition([two.host], [one.host, three.host])
         wait_until(lambda: one.host.json("gateway")["gateways"][0]["through"] == "h3", 60)

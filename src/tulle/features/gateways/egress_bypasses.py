@@ -3,18 +3,20 @@
 It looks up routes in each container's network namespace, and changes nothing: ``status`` reports the result.
 """
 
-from collections.abc import Sequence
+import shlex
+from collections.abc import Callable, Sequence
 
 from tulle.core.node.runner import now
 from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
 from tulle.host.probes.uplinks import mac_towards
+from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.names.short_names import short_name, some_of
 from tulle.networks.endpoints import Endpoint, Endpoints
 from tulle.problems import Code, Problem
 from tulle.resources.channel import Gateway
-from tulle.resources.egress import contains
+from tulle.resources.egress import INTERNET, contains
 
 PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 """Seconds between two checks, plus seconds for each container. Engines change routes without any event."""
@@ -23,22 +25,28 @@ PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 class EgressBypasses:
     """Inspects the containers of this host from time to time, and reports those that bypass a gateway."""
 
-    def __init__(self, endpoints: Endpoints, names: Nameserver | None) -> None:
+    def __init__(
+        self, endpoints: Endpoints, names: Nameserver | None, host_name: Callable[[PeerName], str]
+    ) -> None:
         self._endpoints = endpoints
         self._names = names
-        self._found: dict[Gateway, list[Endpoint]] = {}
+        self._host_name = host_name
+        self._found: dict[tuple[Gateway, str | None], list[Endpoint]] = {}
+        """By gateway, and by the tulle network that has the route; None for another interface."""
         self._due = 0.0
 
     async def look(self, gateways: Sequence[Gateway]) -> None:
         """Inspect the containers, if it is time. Raises OSError."""
         if gateways and now().mono < self._due:
             return
-        found: dict[Gateway, list[Endpoint]] = {}
+        found: dict[tuple[Gateway, str | None], list[Endpoint]] = {}
         for endpoint in self._endpoints:
             own = [gateway for gateway in gateways if gateway.network == endpoint.network.name]
             for gateway, mac in zip(own, await _macs_towards(endpoint, own), strict=False):
                 if mac not in ("", endpoint.mac) and mac not in self._macs_to(gateway, endpoint, gateways):
-                    found.setdefault(gateway, []).append(endpoint)
+                    siblings = self._endpoints.beside(endpoint.container)
+                    network = next((sibling.network.name for sibling in siblings if sibling.mac == mac), None)
+                    found.setdefault((gateway, network), []).append(endpoint)
         self._found = found
         self._due = now().mono + PAUSE + PAUSE_FOR_EACH * len(self._endpoints)
 
@@ -53,15 +61,28 @@ class EgressBypasses:
 
     def problems(self) -> list[Problem]:
         """A line for each gateway that containers do not use."""
-        return [
-            Problem(
-                Code.GATEWAY_BYPASSED,
-                f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}:"
-                " their route uses another network, as for attached containers and those on a bridge.",
-                "Restart them with only tulle networks",
+        return [self._problem(gateway, network, found) for (gateway, network), found in self._found.items()]
+
+    def _problem(self, gateway: Gateway, network: str | None, found: Sequence[Endpoint]) -> Problem:
+        if network is None:
+            route = "another network, as for attached containers and those on a bridge"
+            remedy = "Restart them with only tulle networks"
+        else:
+            route = network or "the shared network"
+            remedy = (
+                f"Give that network the gateway too: `tulle gateway add {self._arguments(gateway, network)}`"
             )
-            for gateway, found in self._found.items()
-        ]
+        facts = f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}"
+        return Problem(Code.GATEWAY_BYPASSED, f"{facts}: their route uses {route}.", remedy)
+
+    def _arguments(self, gateway: Gateway, network: str) -> str:
+        words = ["--internet" if gateway.subnet == INTERNET else str(gateway.subnet)]
+        words += [self._host_name(PeerName(host)) for host in gateway.hosts]
+        if network:
+            words += ["--network", network]
+        if gateway.check:
+            words += ["--check", gateway.check]
+        return shlex.join(words)
 
     def _listed(self, endpoints: Sequence[Endpoint]) -> str:
         return some_of(sorted(set(map(self._name, endpoints))))
