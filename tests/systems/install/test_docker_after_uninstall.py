@@ -65,6 +65,13 @@ def test_remove_and_purge(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
 
     machine.sh(f"dpkg --install {package}; tulle init")
     wait_until(lambda: machine.sh(NETWORKS).stdout, what="Docker has the network")
+    machine.sh("tulle down; systemctl stop tulle-docker.socket; systemctl restart docker")  # as after a boot
+    assert "remove them with" not in machine.sh("dpkg --purge tulle").stderr
+    assert not machine.sh(f"{NETWORKS}; find /etc/docker /usr/lib -name 'tulle*'").stdout
+    wait_until(lambda: not machine.sh(RESPONDERS).stdout, what="no responder is left")
+
+    machine.sh(f"dpkg --install {package}; tulle init")
+    wait_until(lambda: machine.sh(NETWORKS).stdout, what="Docker has the network")
     printed = machine.sh("systemctl stop docker; dpkg --purge tulle").stderr
     assert machine.sh("systemctl is-active docker.socket docker").stdout.split() == ["active", "inactive"]
     machine.sh(printed.partition("remove them with:\ntulle:")[2].splitlines()[0])
