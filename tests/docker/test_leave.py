@@ -1,14 +1,13 @@
 """``cluster leave`` leaves nothing for which Docker would call a driver that is gone."""
 
 import re
-import shlex
 
 import pytest
 
 from lab import Host, Lab, wait_until
 from lab.engines import engines, joined_engines
 from lab.host import tulle_program
-from testlib.problem_codes import provoked
+from testlib.advice import followed
 from tulle.problems import Code
 
 
@@ -60,14 +59,13 @@ def test_the_printed_commands_connect_the_containers_again(lab: Lab) -> None:
     host.relaunch()
     engine.wait_network("shop")
     wait_until(lambda: host.view("status").count("container-cut-off") == 3, 30)
-    assert commands["shop-db"] in provoked(Code.CONTAINER_CUT_OFF, host.report())
-
-    engine.docker(*shlex.split(commands["shop-db"])[1:])
-    host.tulle(*shlex.split(commands[box.reference])[1:])
-    engine.docker("rm", "--force", "removed")
+    with followed(Code.CONTAINER_CUT_OFF, host.report) as advice:
+        advice.run(engine, commands["shop-db"])
+        advice.run(host, commands[box.reference])
+        engine.docker("rm", "--force", "removed")
     wait_until(lambda: client.pings("db") and box.pings("10.9.0.77"), 30)
     # A container leaves the status when it exits, but the file only when the daemon sees its removal.
     saved_list = host.state / "cut-off.json"
-    wait_until(lambda: "container-cut-off" not in host.view("status") and not saved_list.exists())
+    wait_until(lambda: not saved_list.exists())
     engine.docker("restart", "--time", "0", "shop-db")
     wait_until(lambda: client.pings("db"), 30)

@@ -1,12 +1,10 @@
 """A container with ``ports`` beside a firewalld before 2.2, whose zones tulle leaves alone."""
 
-import re
-
 from test_ports import exchange, start
 
 from lab import Lab, firewalls, wait_until
 from lab.engines import Engine
-from testlib.problem_codes import provoked
+from testlib.advice import followed
 from tulle.problems import Code
 
 
@@ -23,9 +21,7 @@ def test_the_advised_zone_opens_host_services(lab: Lab) -> None:
     def reaches_host() -> bool:
         return bool(exchange(box, (gateway, 99), host, ("", 99)))
 
-    problem = wait_until(lambda: provoked(Code.HOST_SERVICES_BLOCKED, host.report()))
-    assert not reaches_host()
-    for arguments in re.findall("`firewall-cmd (.+?)`", problem):
-        firewalls.firewall_cmd(host, programs, *arguments.split())
+    with followed(Code.HOST_SERVICES_BLOCKED, host.report) as advice:
+        assert not reaches_host()
+        advice.run(lambda line: firewalls.firewall_cmd(host, programs, *line.split()[1:]), "firewall-cmd")
     wait_until(reaches_host)
-    wait_until(lambda: "firewalld's default zone" not in host.view("status"))

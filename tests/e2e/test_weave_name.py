@@ -13,7 +13,7 @@ import pytest
 
 from lab import Host, Lab, wait_until
 from lab.namespace import CommandFailed
-from testlib.problem_codes import provoked
+from testlib.advice import followed
 from tulle.problems import Code
 
 WEAVE = Path(sys.executable).with_name("weave")
@@ -157,11 +157,11 @@ def test_containers_that_weave_net_left_connected_are_told_of(lab: Lab, options:
     old.run("ip", "link", "set", "ethwe", "up")
     launched = one.tried(f"launch {options}")
     assert "vethwepl4711 (10.32.0.1/12)" in launched.stdout + launched.stderr
-    assert "vethwepl4711" in provoked(Code.WEAVE_LEFTOVERS, json.loads(one("report")))
     assert one(f"attach {new.reference}") != "10.32.0.1"
     assert new.pings(IPv4Address("10.32.0.1"))
-    one.host.run("ip", "link", "delete", "vethwepl4711")
-    assert one(f"attach 10.32.0.1/12 {old.reference}") == "10.32.0.1"
-    assert "vethwepl" not in one("status")
+    with followed(Code.WEAVE_LEFTOVERS, lambda: json.loads(one("report")), "vethwepl4711") as advice:
+        advice.run(one.host, "ip link delete", PORT="vethwepl4711")
+        advice.run(one.host, "tulle container attach", ADDRESS="10.32.0.1/12", CONTAINER=old.reference)
+    assert new.pings(IPv4Address("10.32.0.1"))
     one("stop")
     assert "Traceback" not in (one.host.state / "tulle.log").read_text()

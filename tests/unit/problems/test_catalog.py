@@ -9,13 +9,13 @@ from tulle.problems.causes import CAUSES
 from tulle.problems.reference import reference
 
 ROOT = Path(__file__).parents[3]
-PROVOKED = re.compile(r"^[^#\n]*\bprovoked(?:_alone)?\(\s*Code\.(\w+)", re.MULTILINE)
+PROVOKED = re.compile(r"^[^#\n]*\b(?:provoked|provoked_alone|followed)\(\s*Code\.(\w+)", re.MULTILINE)
 
 
 def test_each_code_is_provoked_by_a_test() -> None:
     """This reads the source, so it does not depend on which tests run, or in which process."""
     sources = (path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
-    provoked = {name for source in sources if "provoked" in source for name in PROVOKED.findall(source)}
+    provoked = {name for source in sources if "Code." in source for name in PROVOKED.findall(source)}
     missing = [code.name for code in Code if code.name not in provoked]
     assert not missing, f"cause {missing} in a test, and assert each with provoked() from problem_codes.py"
 

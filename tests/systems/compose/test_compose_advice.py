@@ -1,0 +1,48 @@
+"""The Compose commands that `status` and `trace` print make the services reach each other."""
+
+import json
+import shlex
+from functools import partial
+
+import pytest
+from test_proxy_project import executable
+
+from lab import Lab
+from lab.engines import IMAGE, Engine, joined_engines
+from testlib.advice import followed, followed_trace
+from tulle.problems import Code
+
+
+def write_project(engine: Engine, service: str, **network: object) -> None:
+    services = {service: {"image": IMAGE, "command": "sleep infinity", "stop_signal": "SIGKILL"}}
+    project = {"name": "shop", "services": services, "networks": {"default": {"driver": "tulle", **network}}}
+    (engine.host.directory / "compose.yaml").write_text(json.dumps(project))
+
+
+def compose(engine: Engine, command: str) -> None:
+    """The lab's Compose is not installed as a plugin of Docker's client."""
+    environment = engine.host.environment() | {"COMPOSE_FILE": str(engine.host.directory / "compose.yaml")}
+    arguments = shlex.split(command.removeprefix("docker compose"))
+    engine.host.run(executable("docker-compose"), *arguments, env=environment, timeout=180)
+
+
+@pytest.mark.long
+def test_two_project_names_and_a_changed_network(lab: Lab) -> None:
+    one, two = joined_engines(lab, 2)
+    write_project(one, "db")
+    write_project(two, "web")
+    compose(one, "docker compose up -d")
+    compose(two, "docker compose -p store up -d")
+    with followed_trace(two.host, "web", "db", "no running container has this name") as advice:
+        advice.run(partial(compose, two), "docker compose -p")
+        compose(two, "docker compose -p shop up -d")
+
+    for engine, service in (one, "db"), (two, "web"):
+        write_project(engine, service, ipam={"config": [{"subnet": "10.9.0.0/24"}]})
+    compose(one, "docker compose up -d --force-recreate")
+    with (
+        followed(Code.NETWORK_SPLIT, one.host.report, "was changed") as from_status,
+        followed_trace(two.host, "web", "db", "was changed") as from_trace,
+    ):
+        from_status.run(partial(compose, two), "docker compose up")
+        from_trace.run(partial(compose, two), "docker compose up")
