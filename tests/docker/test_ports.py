@@ -448,7 +448,7 @@ def test_ports_follow_the_networks_even_after_a_crash(boxes: dict[str, Box], cli
     engine.docker("network", "connect", "bridged", box.name)
     wait_served(box, client, on="bridged")
     engine.docker("network", "disconnect", "bridged", box.name)
-    box.nft("delete table ip tulle-ports")  # the next daemon learns the ports without a join
+    box.nft("flush table ip tulle-ports")  # the next daemon learns the ports without a join
     engine.host.relaunch()
     wait_served(box, client)
     assert not reaches_unpublished_port(box)

@@ -34,6 +34,7 @@ from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
 from tulle.host.firewall import nft
 from tulle.host.firewall.expressions import DROP, IS_LOCAL, field, match, meta
+from tulle.host.firewall.nfnetlink import FAMILIES, NftSocket, comment_of
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import forget_udp_to
@@ -50,6 +51,7 @@ TABLE = "tulle-ports"
 _PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
 """After the container's own NAT rules, because a connection is translated only once."""
 _INPUT = nft.Chain("input", "input", "nat", 110)
+_OTHER_PORTS = "other ports"
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
 _ETHERNET_HEADER, _ANY_LENGTH = 14, 0xFFFFFFFF
@@ -225,7 +227,7 @@ class _Sandbox:
             self._move_routes(wanted, endpoint.addresses[0].ip, is_lost)
         if is_outdated:
             filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
-        if former != wanted or not nft.exists(TABLE, "ip"):
+        if former != wanted or not _has_rules():
             _translate(wanted, endpoint, ports)
         for link in links:
             link.replies.verify()
@@ -364,6 +366,12 @@ def _settings_of(program: int | None) -> Redirect | None:
         return Map(found.fd, _SETTINGS).get(0)
 
 
+def _has_rules() -> bool:
+    """A flushed table still exists, and leaves all ports open."""
+    with NftSocket() as kernel:
+        return _OTHER_PORTS in map(comment_of, kernel.rules(FAMILIES["ip"], TABLE))
+
+
 def _inbound_rules(redirect: Redirect, own: IPv4Address, ports: PortRanges) -> Iterator[nft.Rule]:
     """No allow rule applies on docker_gwbridge, so the host must reach only the ``ports`` there."""
     to_published = match(field("ip", "daddr"), str(IPv4Address(redirect.address)))
@@ -371,7 +379,7 @@ def _inbound_rules(redirect: Redirect, own: IPv4Address, ports: PortRanges) -> I
     for protocol, first, last in ports:
         to_port = [match(meta("l4proto"), protocol), match(field("th", "dport"), {"range": [first, last]})]
         yield _PREROUTING.name, "Docker's ports", [to_published, *to_port, dnat]
-    yield _PREROUTING.name, "other ports", [to_published, DROP]
+    yield _PREROUTING.name, _OTHER_PORTS, [to_published, DROP]
     from_gwbridge = match(meta("iifname"), interfaces.name_of(redirect.gwbridge_if) or "")
     yield _PREROUTING.name, "other addresses", [from_gwbridge, IS_LOCAL, DROP]
 
