@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import pytest
 
-from e2e.test_user_space_path import WITHOUT_BPF, launch
+from e2e.test_user_space_path import WITHOUT_BPF
 from lab import Lab, wait_until
 from lab.engines import Engine, engines, joined_engines
 from lab.namespace import Namespace
@@ -472,14 +472,16 @@ def test_replies_fit_gwbridge_in_a_cluster_with_jumbo_frames(lab: Lab) -> None:
 def test_later_daemons_report_ports_at_a_second_address(lab: Lab) -> None:
     (engine,) = engines(lab, 1)
     host, client = engine.host, lab.host()
-    launch(host, WITHOUT_BPF)
+    host.daemon_wrapper = WITHOUT_BPF
+    host.launch()
     engine.wait_network()
     engine.run("tulle", options=["--network", "tulle", "-p", "80", "-p", "81/udp"])
     wait_until(lambda: Box(engine, "tulle").sees(client, 81, UDP))
     wait_until(lambda: "use a kernel with eBPF" in host.view("status"))
     for wrapper in (WITHOUT_BPF, ()):
         host.kill()
-        launch(host, wrapper)
+        host.daemon_wrapper = wrapper
+        host.launch()
         wait_until(lambda: "0.0.0.0, or restart it" in host.view("status"))
     engine.docker("restart", "tulle")
     wait_until(lambda: Box(engine, "tulle").sees(client))
