@@ -360,14 +360,14 @@ class InstalledCluster(Cluster):
     def _restore(self, host: str, lost: list[str]) -> None:
         """Back up a host, and restore it after these hosts have got new disks."""
         system = self.engines[host]
-        system.tulle("backup", "/root/backup.db")
-        saved = {path: (system.root / path).read_bytes() for path in ("root/backup.db", "etc/default/tulle")}
+        system.tulle("backup", "/srv/backup.db")
+        saved = {path: (system.root / path).read_bytes() for path in ("srv/backup.db", "etc/default/tulle")}
         with ThreadPoolExecutor() as pool:
             list(pool.map(self._replace_disk, lost))
         self._change_package(host, "install")
         for path, content in saved.items():
             (system.root / path).write_bytes(content)
-        system.sh("install -D -m 600 /root/backup.db /var/lib/tulle/tulle.db; tulle up")
+        system.sh("install -D -m 600 /srv/backup.db /var/lib/tulle/tulle.db; tulle up")
         system.sh(
             "systemctl restart tulle"
         )  # until then, `status` says that the state is from another machine

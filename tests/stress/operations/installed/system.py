@@ -33,7 +33,7 @@ _FILES = {
         "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=mount -o remount,bind,ro /sys\n"
     ),
     "/etc/ufw/ufw.conf": "ENABLED=yes\nLOGLEVEL=off\n",
-    "/root/.ssh/config": "StrictHostKeyChecking accept-new\n",
+    "/etc/ssh/ssh_config.d/lab.conf": "StrictHostKeyChecking accept-new\n",
 }
 _MASKED = (
     "sysctl.d/*.conf",
@@ -92,7 +92,7 @@ class System(RebootableDebian):
         self.sh(f"""
             cd {self.put(self._uploads)}
             key=/etc/ssh/ssh_host_ed25519_key  # the same on all systems
-            cp $key ~/.ssh/id_ed25519; cp $key.pub ~/.ssh/authorized_keys
+            install -D -m 600 $key ~/.ssh/id_ed25519; cp $key.pub ~/.ssh/authorized_keys
             ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
             ln -s /bin/true /usr/local/bin/udevadm  # for netplan
             chmod 600 {_NETPLAN}
@@ -161,7 +161,7 @@ class System(RebootableDebian):
 
     def read_journal(self) -> None:
         """Append the new entries to ``log``, and tulle's to the lab host's log too."""
-        entries = self.sh("journalctl -q -o short-precise --cursor-file=/root/cursor").stdout
+        entries = self.sh("journalctl -q -o short-precise --cursor-file=/var/journal-cursor").stdout
         with self.log.open("a") as everything, self.host.log.open("a") as own:
             everything.write(entries)
             own.writelines(line for line in entries.splitlines(True) if " tulle[" in line or " env[" in line)
