@@ -49,19 +49,16 @@ def with_restart_time(limits: str, entries: Entries) -> str:
 def _compose(measured: Figures) -> str:
     if not (projects := measured.get("compose", {}).get("projects")):
         return ""
-    ups = [
-        f"{project['creating']['up']['ratio']:.2f}× with {project['services']} services"
-        for project in projects
-    ]
-    worst = max(
-        times["ratio"].median
-        for project in projects
-        for host in ("creating", "joining")
-        for times in project[host].values()
-    )
+    cases = [project[host] for project in projects for host in ("creating", "joining")]
+
+    def ratios(*commands: str) -> str:
+        medians = [case[command]["ratio"].median for case in cases for command in commands]
+        return f"{min(medians):.2f} to {max(medians):.2f}×"
+
+    sizes = " or ".join(str(project["services"]) for project in projects)
     return (
-        f"\nThe duration of `docker compose up`, compared with a bridge, is {' and '.join(ups)}."
-        f" The worst case of four Compose commands is {worst:.2f}×.\n"
+        f"\nWith {sizes} services, `docker compose up` takes {ratios('up')} as long as on a bridge."
+        f" Restarting, recreating and removing them takes {ratios('restart', 'recreate', 'down')} as long.\n"
     )
 
 
