@@ -55,7 +55,7 @@ def _compose(measured: Figures) -> str:
         medians = [case[command]["ratio"].median for case in cases for command in commands]
         return f"{min(medians):.2f} to {max(medians):.2f}×"
 
-    sizes = " or ".join(str(project["services"]) for project in projects)
+    sizes = " or ".join(f"{project['services']}" for project in projects)
     return (
         f"\nWith {sizes} services, `docker compose up` takes {ratios('up')} as long as on a bridge."
         f" Restarting, recreating and removing them takes {ratios('restart', 'recreate', 'down')} as long.\n"

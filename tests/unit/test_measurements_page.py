@@ -90,14 +90,17 @@ def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
 
 
 def test_compose_is_in_the_summary_and_the_readme() -> None:
-    durations = {"creating": ratios(up=1.2, down=0.9), "joining": ratios(up=1.3)}
+    others = {"down": 0.9, "restart": 1.1, "recreate": 1.4}
+    durations = {"creating": ratios(up=1.2, **others), "joining": ratios(up=1.3, **others)}
     project = {"services": 20, "cpu_ms": {"creating": 40, "bridge": 5}, **durations}
     host = {"containers": 100, "cpu_percent": 1.5, "restart_s": 2}
     entries = {"compose": entry({"projects": [project], "hosts": [host]})}
     assert "100 containers | 1.50 % of a core while idle, 2.0 s for a restart |" in page(entries)
     summary = page(entries).partition("##")[0]
-    assert "| up **1.20× as long (slower)**, down 0.90× as long |" in summary
-    assert "is 1.20× with 20 services." in with_headlines(f"{BEGIN}\n{END}", entries)
+    assert "| up **1.20× as long (slower)**, down 0.90× as long," in summary
+    readme = with_headlines(f"{BEGIN}\n{END}", entries)
+    assert "With 20 services, `docker compose up` takes 1.20 to 1.30× as long" in readme
+    assert "removing them takes 0.90 to 1.40× as long" in readme
 
 
 def test_repeating_a_run_changes_only_the_counts() -> None:
