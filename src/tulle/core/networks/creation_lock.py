@@ -64,22 +64,22 @@ class CreationLock:
         self._attempts: dict[str, _Attempt] = {}
         rpc.serve(SUBJECT, self._respond)
 
-    async def request(self, docker_id: str) -> None:
+    async def request(self, creation_id: str) -> None:
         """Ask all other hosts concurrently. ``release`` must follow, whatever they respond.
 
         Even if a host is missing, the others must take turns: one of them may still reach it.
         """
         self._clock = min(self._clock + 1, MAX_CLOCK)
-        attempt = self._attempts[docker_id] = _Attempt(Request(self._clock, self._hosts.me, self._digest()))
+        attempt = self._attempts[creation_id] = _Attempt(Request(self._clock, self._hosts.me, self._digest()))
         grants = await asyncio.gather(*(self._ask(host, attempt.request) for host in self._others()))
         attempt.is_granted = all(grants)
 
-    def is_held(self, docker_id: str) -> bool:
-        attempt = self._attempts.get(docker_id)
+    def is_held(self, creation_id: str) -> bool:
+        attempt = self._attempts.get(creation_id)
         return attempt is not None and attempt.is_granted and not attempt.is_revoked
 
-    def release(self, docker_id: str) -> None:
-        if (attempt := self._attempts.pop(docker_id, None)) is not None:
+    def release(self, creation_id: str) -> None:
+        if (attempt := self._attempts.pop(creation_id, None)) is not None:
             attempt.released.set()
 
     def misses_a_host(self) -> bool:
@@ -104,7 +104,7 @@ class CreationLock:
             timeout = round(deadline - now().mono, 1)
             response = await self._rpc.call_for(host.id, SUBJECT, body, Response, timeout)
         except UserError as error:
-            log.info("a host does not confirm Docker's new network: %s", error)
+            log.info("a host does not confirm a new network: %s", error)
             return host.role is Role.EPHEMERAL  # they disappear routinely
         remaining = deadline - now().mono
         is_current = await wait_until(lambda: self._channel().has_seen(response.versions), remaining, _PAUSE)

@@ -14,6 +14,7 @@ from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import PODMAN, Endpoint
 from tulle.networks.network import SHARED
+from tulle.networks.network import Network as ClusterNetwork
 from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import second_name
 from tulle.runtimes.netavark.networks import CreatedNetwork, is_same, network_request
@@ -84,10 +85,8 @@ class Netavark:
             if not is_same(wanted, SHARED):
                 raise UserError(f"the network {wanted.name} has no options; choose another name")
         else:
-            there = self._connecting.networks.channel.find(wanted.name)
-            if there is None:
-                await self._create_everywhere(replace(wanted, from_engine=True))
-            elif not is_same(wanted, there):
+            there = self._connecting.networks.channel.find(wanted.name) or await self._create_in_turn(wanted)
+            if there is not None and not is_same(wanted, there):
                 kind = "an internal network" if there.internal else "a network"
                 raise UserError(
                     f"there is {kind} {there.name} with {there.subnet} on all hosts already, and some of its"
@@ -95,6 +94,21 @@ class Netavark:
                     409,
                 )
         return {**response, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
+
+    async def _create_in_turn(self, wanted: NetworkRequest) -> ClusterNetwork | None:
+        """Create a network, or return the network with its name if another host was first."""
+        lock, find = self._connecting.networks.creation_lock, self._connecting.networks.channel.find
+        try:
+            await lock.request(wanted.name)
+            if find(wanted.name) is None:
+                await self._create_everywhere(replace(wanted, from_engine=True))
+                return None
+        except UserError:
+            if find(wanted.name) is None:  # otherwise it has just come from a host without the lock
+                raise
+        finally:
+            lock.release(wanted.name)
+        return find(wanted.name)
 
     async def _set_up(self, namespace: str, call: Call) -> dict[str, Any]:
         request = connect_request(namespace, call, self._network(call.network))
