@@ -69,7 +69,7 @@ class Machine:
         services = SimpleNamespace(
             addresses=addresses,
             names=docker.daemon,
-            networks=SimpleNamespace(addresses=addresses),
+            networks=SimpleNamespace(addresses=addresses, zone=lambda _network: ""),
             veths=docker.veths,
         )
         self.ipam = Ipam(cast(Any, services), WHOLE, on_idle=lambda: None)
