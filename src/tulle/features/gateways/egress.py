@@ -21,6 +21,7 @@ from tulle.errors import UserError
 from tulle.features.gateways.earlier_routes import EarlierRoutes
 from tulle.features.gateways.failover import Failover, Health
 from tulle.features.gateways.hosts import GatewayHosts, number_of, subnet_of
+from tulle.features.gateways.remedies import add_command, subnet_argument
 from tulle.host.maps.egress import NOBODY, Destination, Standby
 from tulle.host.netlink import interfaces
 from tulle.host.netlink.reserved_subnets import local_addresses
@@ -352,7 +353,8 @@ class EgressGateways:
 
     def _host_problem(self, gateway: Gateway, host: PeerName) -> str:
         if self._hosts.has_left(host):
-            return f"it has left the cluster, so repeat `{_add_command(gateway)}` with the current hosts"
+            command = add_command(gateway, gateway.network)
+            return f"it has left the cluster, so repeat `{command}` with the current hosts"
         if self._hosts.is_able(host) is False:
             return self._hosts.why_unable(host)
         return {
@@ -367,7 +369,7 @@ class EgressGateways:
             return ""
         return (
             f"there is no network {gateway.network}, or it is internal or has a router of its own; create it,"
-            f" or run `tulle gateway rm {_arguments(gateway.subnet)} --network {gateway.network}`"
+            f" or run `tulle gateway rm {subnet_argument(gateway.subnet)} --network {gateway.network}`"
         )
 
     def problems(self) -> list[Problem]:
@@ -419,26 +421,14 @@ class EgressGateways:
                 Code.GATEWAY_UNAPPLIED,
                 f"packets to {shown(subnet)} use a gateway that this host's database lacks, until another"
                 " host sends the settings",
-                f"set it again, or run `tulle gateway rm {_arguments(subnet)}`",
+                f"set it again, or run `tulle gateway rm {subnet_argument(subnet)}`",
             )
             for subnet in dict.fromkeys(destination.prefix for destination in self._earlier.remote())
         ]
 
 
 def _remedy(gateway: Gateway) -> str:
-    return f"bring one of its hosts back, or set others with `{_add_command(gateway)}`"
-
-
-def _add_command(gateway: Gateway) -> str:
-    """The command that changes only the hosts of a gateway."""
-    network = f" --network {gateway.network}" if gateway.network else ""
-    check = f" --check {gateway.check}" if gateway.check else ""
-    return f"tulle gateway add {_arguments(gateway.subnet)} HOST{network}{check}"
-
-
-def _arguments(subnet: Subnet) -> str:
-    """How the command line writes a subnet."""
-    return "--internet" if subnet == INTERNET else str(subnet)
+    return f"bring one of its hosts back, or set others with `{add_command(gateway, gateway.network)}`"
 
 
 def _attached() -> set[Subnet]:

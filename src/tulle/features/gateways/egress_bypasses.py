@@ -3,11 +3,11 @@
 It looks up routes in each container's network namespace, and changes nothing: ``status`` reports the result.
 """
 
-import shlex
 from collections.abc import Callable, Sequence
 
 from tulle.core.node.runner import now
 from tulle.errors import UserError
+from tulle.features.gateways.remedies import add_command
 from tulle.host.containers import netns_lookup
 from tulle.host.probes.uplinks import mac_towards
 from tulle.mesh.peername import PeerName
@@ -16,7 +16,7 @@ from tulle.names.short_names import short_name, some_of
 from tulle.networks.endpoints import Endpoint, Endpoints
 from tulle.problems import Code, Problem
 from tulle.resources.channel import Gateway
-from tulle.resources.egress import INTERNET, contains
+from tulle.resources.egress import contains
 
 PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 """Seconds between two checks, plus seconds for each container. Engines change routes without any event."""
@@ -69,20 +69,10 @@ class EgressBypasses:
             remedy = "Restart them with only tulle networks"
         else:
             route = network or "the shared network"
-            remedy = (
-                f"Give that network the gateway too: `tulle gateway add {self._arguments(gateway, network)}`"
-            )
+            hosts = (self._host_name(PeerName(host)) for host in gateway.hosts)
+            remedy = f"Give that network the gateway too: `{add_command(gateway, network, hosts)}`"
         facts = f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}"
         return Problem(Code.GATEWAY_BYPASSED, f"{facts}: their route uses {route}.", remedy)
-
-    def _arguments(self, gateway: Gateway, network: str) -> str:
-        words = ["--internet" if gateway.subnet == INTERNET else str(gateway.subnet)]
-        words += [self._host_name(PeerName(host)) for host in gateway.hosts]
-        if network:
-            words += ["--network", network]
-        if gateway.check:
-            words += ["--check", gateway.check]
-        return shlex.join(words)
 
     def _listed(self, endpoints: Sequence[Endpoint]) -> str:
         return some_of(sorted(set(map(self._name, endpoints))))
