@@ -260,7 +260,8 @@ class VxlanTransport:
 
     def _heartbeat(self, frame: ControlFrame, now: float) -> None:
         paths = self._by_id.get(frame.src, ())
-        path = next((one for one in paths if heartbeat.is_valid(frame.payload, one.neighbour.conn_uid)), None)
+        matching = (path for path in paths if heartbeat.is_valid(frame.payload, path.neighbour.conn_uid))
+        path = next(matching, None)
         if path is None:
             return
         if self._permanent_reason(path.neighbour):  # it belongs to another transport
@@ -278,7 +279,7 @@ class VxlanTransport:
             self._watch.answered(frame.src, now)
             return
         paths = self._by_id.get(frame.src, ())
-        path = next((one for one in paths if echo.uid == one.neighbour.conn_uid), None)
+        path = next((path for path in paths if echo.uid == path.neighbour.conn_uid), None)
         if path is None:
             return
         if frame.remote_ip != _sender(path.neighbour):  # it came over a relay, or by another transport

@@ -13,7 +13,7 @@ _PORT = re.compile(r"([0-9]+)/(tcp|udp|sctp)")
 
 
 def bound_ports(container: Inspected) -> PortRanges:
-    """The container's side of its ``ports``: those that a user named, and those of ``--publish-all``."""
+    """The container's side of its ``ports``, whether from ``--publish`` or from ``--publish-all``."""
     active = (port for port, bindings in (container.network_settings.ports or {}).items() if bindings)
     matches = map(_PORT.fullmatch, [*active, *(container.host_config.port_bindings or ())])
     return port_ranges((match[2], int(match[1])) for match in matches if match)
