@@ -5,9 +5,9 @@ Such a host asks for a little space while others have plenty. It asks for little
 uses is lost to all if the host disappears.
 
 The *reserve*, which stands for all isolated networks, is small, and a host needs a good part of it to start
-containers during a partition. So a host gets a starter share, and its fair share with its first container.
-Once unreachable hosts own much of the reserve, newcomers take only a few addresses, and ask when they need
-more. ``rebalancer`` restores a share that has shrunk.
+containers during a partition. So a host gets half of its fair share, and the rest with its first container.
+The more of the reserve unreachable hosts own, the less newcomers take; they ask when they need more.
+``rebalancer`` restores a share that has shrunk.
 """
 
 import math
@@ -35,7 +35,7 @@ MIN_RETRY, MAX_RETRY = 5.0, 60.0
 """Seconds until the next request; the delay doubles each time, up to the maximum."""
 
 STARTER_SHARE = 1024
-"""Of the reserve, for a host without containers: two addresses on every /24 network."""
+"""For a host without containers while an owner is unreachable: two addresses on every /24 network."""
 
 SCARCE = 0.25
 """If unreachable hosts own more than this fraction of the reserve, the next two limits apply."""
@@ -148,21 +148,25 @@ class Prefetch:
     @property
     def share(self) -> int:
         """How many addresses of the reserve this host should own."""
-        fair = self.fair_share
-        if self._is_scarce:
+        fair, out_of_reach = self.fair_share, self._out_of_reach
+        if out_of_reach > SCARCE * self.subnet.size:
             return min(fair, SCARCE_SHARE if self._has_containers else SCARCE_STARTER_SHARE)
-        return fair if self._has_containers else min(fair, STARTER_SHARE)
+        if self._has_containers:
+            return fair
+        starter = min(fair, STARTER_SHARE)
+        # A standby host must be able to start a whole project after the others have failed.
+        return starter if out_of_reach else max(starter, fair // 2)
 
     @property
-    def _is_scarce(self) -> bool:
+    def _out_of_reach(self) -> int:
+        """How many addresses of the subnet unreachable hosts own."""
         present = {self._owned.me, *self._space_requests.reachable}
-        out_of_reach = sum(
+        return sum(
             max(piece.clip(self.subnet).size, 0)
             for arc in self._owned.ring.arcs()
             if arc.entry.peer not in present
             for piece in arc.ranges
         )
-        return out_of_reach > SCARCE * self.subnet.size
 
     def _candidates(self, within: Range) -> list[Range]:
         """A part of each span with plenty of free space: its end, which is used last."""

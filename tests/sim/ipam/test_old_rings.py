@@ -72,3 +72,17 @@ def test_a_requested_block_can_span_several_arcs() -> None:
     cluster.settle(2)
     cluster.deliver_all()
     assert own_addresses(cluster)[1] == 1
+
+
+def test_standby_hosts_have_addresses_for_a_project() -> None:
+    """They have never had a container when the active host fails."""
+    ring = Ring(*network_range(RANGE)).divide([PeerName(1)])
+    cluster = Cluster(3, str(RANGE))
+    for name, host in cluster.hosts.items():
+        host.run(Allocator(IpamConfig(name, name, RANGE, RANGE, Observer(), RESERVE), Random(name)))
+        host.ipam.adopt_ring(ring, cluster.now)
+    cluster.heal()
+    cluster.run(2)
+    assert min(own_addresses(cluster)) >= 4  # both have asked for the same range
+    cluster.run(3600, 30)
+    assert min(own_addresses(cluster)) >= 8

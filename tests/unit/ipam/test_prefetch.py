@@ -153,7 +153,7 @@ def _request(host: Host, prefetch: Prefetch, now: Instant) -> Range:
 def test_the_fair_share_of_the_reserve_comes_with_the_first_container() -> None:
     host, prefetch = _with_reserve(Ring(0, 1 << 16).divide([B]))
     wanted = _request(host, prefetch, NOW)
-    assert wanted.size == 2 * STARTER_SHARE
+    assert wanted.size == prefetch.fair_share  # which the giver halves
     host.land.adopt(host.land.ring.grant(Range(wanted.end - STARTER_SHARE, wanted.end), A))
     host.land.assign("web", IPv4Interface((wanted.end - 2, 16)))
     assert _request(host, prefetch, NOW.later(5)).size > RESERVE.size // 2
