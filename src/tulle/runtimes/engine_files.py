@@ -9,11 +9,13 @@ import logging
 from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 from tulle.host.state.atomic_files import replace_file
 from tulle.networks.channel import MAX_NETWORKS
+from tulle.networks.endpoints import COPY
 from tulle.networks.network import Network
 
 log = logging.getLogger(__name__)
@@ -89,6 +91,11 @@ def second_name(network: str, shared: str) -> str:
     ``shared`` is the name of the shared network.
     """
     return f"{network}.{shared}"
+
+
+def copy_suffix(name: str) -> str:
+    """The end of ``Endpoint.engine_network`` on a user's copy of a CNI network with this name."""
+    return f"{COPY}{sha256(name.encode()).hexdigest()[:12]}"  # a name can be long, and have spaces
 
 
 def names_here(

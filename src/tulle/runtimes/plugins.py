@@ -47,7 +47,7 @@ class Plugins(Feature):
         """``create`` creates a network on all hosts."""
         name = core.options.plugin_name
         self._core = core
-        self.connecting = connecting = Connecting(core.containers, core.exposures, core.features)
+        self.connecting = connecting = Connecting(core.containers, core.exposures, core.features, name)
         self._files = installed_files(name, core.options.socket, core.options.cni, core.options.kubernetes)
         self._has_started = False
         self.cni = Cni(connecting, name).call
@@ -94,7 +94,8 @@ class Plugins(Feature):
     async def start(self) -> None:
         """Install the plugins. From now on, follow what users do with networks and names in the runtimes."""
         spawn = self._core.runner.spawn
-        spawn(KilledContainers(self._core.containers, self.podman.has_stopped).check.run(immediately=False))
+        spawn(KilledContainers(self._core.containers).check.run(immediately=False))
+        spawn(self.connecting.stale_endpoints.run())
         spawn(self.podman.check.run())
         if self._files is None:
             return

@@ -7,7 +7,6 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import replace
-from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -20,7 +19,7 @@ from tulle.networks.endpoints import CNI, COPY, Endpoint
 from tulle.runtimes.cni.files import VERSIONS
 from tulle.runtimes.cni.nomad import allocation_of
 from tulle.runtimes.connecting import Connecting
-from tulle.runtimes.engine_files import second_name
+from tulle.runtimes.engine_files import copy_suffix, second_name
 
 WRONG_VERSION, WRONG_ENVIRONMENT, UNREADABLE, WRONG_CONFIGURATION, TRY_AGAIN = 1, 4, 6, 7, 11
 NOT_AVAILABLE = 50
@@ -148,7 +147,7 @@ class Cni:
         name = asked.network or self._shared
         if asked.name in (name, second_name(name, self._shared)):
             return ""
-        return f"{COPY}{sha256(asked.name.encode()).hexdigest()[:12]}"  # a name can be long, and have spaces
+        return copy_suffix(asked.name)
 
     async def _check(self, namespace: str, interface: str, asked: Configuration) -> None:
         endpoint = self._connecting.find(namespace, asked.network)

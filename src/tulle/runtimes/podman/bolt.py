@@ -31,6 +31,14 @@ def read_value(file: Path, keys: Sequence[bytes], timeout: float) -> bytes | Non
         return _value(data, size, root, keys)
 
 
+def list_bucket(file: Path, path: Sequence[bytes], timeout: float) -> set[bytes] | None:
+    """The keys of a nested bucket; None if it does not exist. Blocking. Raises OSError and ValueError."""
+    with _opened(file, timeout) as data:
+        size, root = _root(data)
+        page = _descend(data, size, root, path)
+        return None if page is None else {key for key, _ in _items(data, size, page)}
+
+
 def read_buckets(file: Path, bucket: bytes, keys: Sequence[bytes], timeout: float) -> list[tuple[bytes, ...]]:
     """The values of these keys in each bucket inside ``bucket``. Blocking. Raises OSError and ValueError."""
     with _opened(file, timeout) as data:
@@ -82,12 +90,18 @@ def _page_of(data: mmap.mmap, size: int, bucket: int) -> int:
     return size * root or bucket + _BUCKET.size
 
 
-def _value(data: mmap.mmap, size: int, page: int, keys: Sequence[bytes]) -> bytes | None:
-    for key in keys[:-1]:
+def _descend(data: mmap.mmap, size: int, page: int, path: Sequence[bytes]) -> int | None:
+    """The offset of the tree of a nested bucket."""
+    for key in path:
         if (bucket := _find(data, size, page, key)) is None:
             return None
         page = _page_of(data, size, bucket.start)
-    found = _find(data, size, page, keys[-1])
+    return page
+
+
+def _value(data: mmap.mmap, size: int, page: int, keys: Sequence[bytes]) -> bytes | None:
+    inner = _descend(data, size, page, keys[:-1])
+    found = None if inner is None else _find(data, size, inner, keys[-1])
     return None if found is None else data[found]
 
 

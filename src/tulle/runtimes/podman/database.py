@@ -7,7 +7,9 @@ and raises one of ``READ_ERRORS``.
 import json
 import sqlite3
 from base64 import b64encode
+from collections.abc import Iterable
 from contextlib import closing
+from ipaddress import IPv4Interface
 from pathlib import Path
 
 import msgspec
@@ -72,9 +74,33 @@ class Config(msgspec.Struct, frozen=True):
     health_log: str | None = msgspec.field(name="healthLogDestination", default=None)
 
 
+class _Subnet(msgspec.Struct, frozen=True):
+    ipnet: str = ""
+
+
+class _Interface(msgspec.Struct, frozen=True):
+    subnets: list[_Subnet] | None = None
+
+
+class _NetworkStatus(msgspec.Struct, frozen=True):
+    """A plugin's response, which Podman keeps until it has called the plugin's teardown."""
+
+    interfaces: dict[str, _Interface] | None = None
+
+
 class State(msgspec.Struct, frozen=True):
     state: int = 0
     run_directory: str = msgspec.field(name="runDir", default="")
+    networks: dict[str, _NetworkStatus] | None = msgspec.field(name="networkStatus", default=None)
+
+    def has_any(self, addresses: Iterable[IPv4Interface]) -> bool:
+        stored = {
+            subnet.ipnet
+            for network in (self.networks or {}).values()
+            for interface in (network.interfaces or {}).values()
+            for subnet in interface.subnets or ()
+        }
+        return not stored.isdisjoint(map(str, addresses))
 
 
 class _NamedNetwork(msgspec.Struct):
@@ -86,6 +112,9 @@ class _Networks(msgspec.Struct, rename="camel"):
 
     new_networks: dict[str, object] | None = None
     ordered_networks: list[_NamedNetwork] | None = None
+
+    def names(self) -> set[str]:
+        return {network.name for network in self.ordered_networks or ()} or set(self.new_networks or ())
 
 
 class _Pod(msgspec.Struct):
@@ -111,6 +140,21 @@ class Database:
         """None if there is no such container."""
         text = self._value("ContainerConfig", container_id, b"ctr", b"config")
         return None if text is None else msgspec.json.decode(text, type=Config)
+
+    def state(self, container_id: str) -> State | None:
+        """None if there is no such container."""
+        text = self._value("ContainerState", container_id, b"ctr", b"state")
+        return None if text is None else msgspec.json.decode(text, type=State)
+
+    def networks_of(self, container_id: str) -> set[str] | None:
+        """The names of a container's networks. None if there is no list, as on Podman 3's default network."""
+        for (text,) in self._query("SELECT JSON FROM ContainerConfig WHERE ID = ?", container_id):
+            return msgspec.json.decode(text, type=_Networks).names()
+        for file in self._files(_BOLT):
+            keys = bolt.list_bucket(file, (b"ctr", container_id.encode(), b"networks"), _TIMEOUT)
+            if keys is not None:
+                return {key.decode() for key in keys}
+        return None
 
     def pod_labels(self, pod_id: str) -> dict[str, str]:
         text = self._value("PodConfig", pod_id, b"pod", b"config")
@@ -138,9 +182,7 @@ class Database:
         """The networks of all containers, running or not."""
         names = set[str]()
         for (text,) in self._query("SELECT JSON FROM ContainerConfig"):
-            config = msgspec.json.decode(text, type=_Networks)
-            ordered = [network.name for network in config.ordered_networks or ()]
-            names.update(ordered or config.new_networks or ())
+            names |= msgspec.json.decode(text, type=_Networks).names()
         for file in self._files(_BOLT):
             names.update(key.decode() for key in bolt.read_keys(file, b"ctr", b"networks", _TIMEOUT))
         return names

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from tulle.core.containers import Containers
+from tulle.core.containers.attachments import Attachment
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.host.concurrency.checks import Check
 from tulle.networks.container_reference import is_engine_id
@@ -62,6 +63,9 @@ class PodmanInventory:
         self._snapshots: dict[storage.Storage, _Snapshot] = {}
         self.update_needs: Callable[[set[str]], bool] = lambda names: False
         """Gets the network names of all containers, running or not. Returns whether any is tulle's."""
+        self.listeners: list[Callable[[], None]] = []
+        """Called after a poll that has found a changed database."""
+        self._notified: list[Sequence[object]] = []
         self._connecting: list[str] = []
         self._errors: list[str] = []
         """The errors of the last two polls. A single error may come from a file that was being written."""
@@ -91,7 +95,7 @@ class PodmanInventory:
             yield
         finally:
             self._connecting.remove(container_id)
-            self._remove_if_disconnected(container_id)
+            self.remove_if_disconnected(container_id)
 
     async def _enter(self, container_id: str, namespace: str, engine: Engine, names: Sequence[str]) -> None:
         if not is_engine_id(container_id):
@@ -106,7 +110,7 @@ class PodmanInventory:
                 raise FileNotFoundError("the container is in no storage that tulle knows")
             self._databases[container_id], container = found
         except READ_ERRORS as error:
-            container = structs.replace(container, labels=Labels(error=_unreadable(error)))
+            container = structs.replace(container, labels=Labels(error=unreadable(error)))
         if known is not None and known.labels.decided:
             container = structs.replace(container, labels=known.labels)
         if known is not None and known.namespace == namespace:  # it runs already
@@ -119,26 +123,35 @@ class PodmanInventory:
 
     def _read(self, container_id: str, engine: Engine) -> tuple[Database, ContainerInfo] | None:
         """Blocking. Raises READ_ERRORS."""
-        for database in map(Database, self._storages(engine)):
+        for database in map(Database, self._storages(container_id, engine)):
             if (config := database.config(container_id)) is not None:
                 healthy = _is_healthy(config, State())
                 return database, structs.replace(_describe(database, config), healthy=healthy)
         return None
 
-    def _storages(self, engine: Engine) -> Iterator[storage.Storage]:
+    def read_networks(self, record: Attachment) -> tuple[State, set[str] | None]:
+        """A container's current state, and its networks if they are known. Blocking. Raises READ_ERRORS."""
+        for database in map(Database, self._storages(record.runtime_id, record.kind)):
+            if (state := database.state(record.runtime_id)) is not None:
+                return state, database.networks_of(record.runtime_id)
+        return State(), None
+
+    def _storages(self, container_id: str, engine: Engine) -> Iterator[storage.Storage]:
+        if (known := self._databases.get(container_id)) is not None:
+            yield known.storage
         yield storage.configured(self._root)
         if engine == PODMAN or shutil.which("podman"):  # other runtimes need not wait for the search
             yield from storage.in_use()
 
     def _endpoint_changed(self, change: Change) -> None:
         if change.after is None and change.before is not None:
-            self._remove_if_disconnected(self._inventory.id_of(change.before))
+            self.remove_if_disconnected(self._inventory.id_of(change.before))
         elif change.after is not None and change.after.engine.routed:
             container, name = self._inventory.of(change.after), change.after.container.name
             if container is not None and name not in ("", container.name):  # `podman rename`
                 self._inventory.put(structs.replace(container, name=name))
 
-    def _remove_if_disconnected(self, container_id: str) -> None:
+    def remove_if_disconnected(self, container_id: str) -> None:
         container = self._inventory.get(container_id)
         if container is None or container.runtime is not Runtime.PODMAN or container_id in self._connecting:
             return
@@ -156,7 +169,7 @@ class PodmanInventory:
         try:
             found = await asyncio.to_thread(self._scan, storages, before)
         except READ_ERRORS as error:
-            self._errors = [*self._errors[-1:], _unreadable(error)]
+            self._errors = [*self._errors[-1:], unreadable(error)]
             raise
         self._errors = []
         for container_id in before.keys() | found.keys():
@@ -166,22 +179,29 @@ class PodmanInventory:
             if container is not None and container != known:
                 self._inventory.put(container)
             elif container is None and known is not None and not known.namespace:
-                self._remove_if_disconnected(container_id)
+                self.remove_if_disconnected(container_id)
         if Runtime.PODMAN in self._inventory.unlisted:
             self._inventory.unlisted.remove(Runtime.PODMAN)
             for container in filter(None, map(self._inventory.get, found)):
                 self._inventory.put(container)  # listeners now know which guests have exited meanwhile
+        if (versions := [snapshot.version for snapshot in self._snapshots.values()]) != self._notified:
+            self._notified = versions
+            for listener in self.listeners:
+                listener()
         names = {name for snapshot in self._snapshots.values() for name in snapshot.network_names}
         if self.update_needs(names) or self._databases:
             return POLL
         has_files = any(snapshot.version for snapshot in self._snapshots.values())
         return IDLE_POLL if has_files else ABSENT_POLL
 
-    def has_stopped(self, container_id: str) -> bool:
-        """Whether Podman's databases were read, and none lists this container as running."""
-        snapshots = [snapshot for snapshot in self._snapshots.values() if snapshot.version]
-        running = (config.id for snapshot in snapshots for config, _ in snapshot.running)
-        return bool(snapshots) and container_id not in running
+    def running(self) -> Running:
+        """As of the last poll."""
+        snapshots = list(self._snapshots.values())  # the poll's thread may add a storage
+        return [container for snapshot in snapshots for container in snapshot.running]
+
+    def is_connected(self, container_id: str) -> bool:
+        """Whether a container was found in Podman's database, and has an endpoint."""
+        return container_id in self._databases
 
     def problems(self) -> list[Problem]:
         """Why the health of connected containers is not followed."""
@@ -265,7 +285,7 @@ def read_labels(database: Database, config: Config) -> Labels:
     try:
         of_pod = database.pod_labels(config.pod) if config.pod else {}
     except READ_ERRORS as error:
-        return Labels(error=_unreadable(error))
+        return Labels(error=unreadable(error))
     if config.is_infra:
         merged = merged | of_pod
     else:
@@ -302,5 +322,5 @@ def _is_healthy(config: Config, state: State) -> bool:
     return not (check.interval and os.path.isdir(_SYSTEMD))
 
 
-def _unreadable(error: Exception) -> str:
+def unreadable(error: Exception) -> str:
     return f"Podman's files cannot be read ({error})"

@@ -1,13 +1,11 @@
 """Notices Podman containers that have exited without a report, and whose network namespace remains.
 
 If a container is killed together with everything that would report its exit, Podman keeps the namespace until
-a user starts or removes it. So the container has exited if no process is in its namespace. If a container
-stops while no daemon runs, Podman unmounts the namespace, but a sidecar can keep it alive.
+a user starts or removes it. So the container has exited if no process is in its namespace.
 """
 
 import asyncio
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from itertools import filterfalse
 from pathlib import Path
@@ -16,7 +14,6 @@ from msgspec import structs
 
 from tulle.core.containers import Containers
 from tulle.core.containers.attachments import Attachment
-from tulle.core.containers.inventory import Runtime
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers import netns_lookup
 from tulle.networks.endpoints import PODMAN
@@ -32,15 +29,12 @@ class KilledContainers:
     They keep their interface, because Podman uses it again.
     """
 
-    def __init__(self, containers: Containers, has_stopped: Callable[[str], bool]) -> None:
-        """``has_stopped`` takes a container's ID in Podman."""
-        self._has_stopped = has_stopped
+    def __init__(self, containers: Containers) -> None:
         self._containers, self._names = containers, containers.names
         self._empty: set[str] = set()
         self.check = Check("the list of killed containers", self._reconcile, INTERVAL)
 
     async def _reconcile(self) -> None:
-        await self._end_unmounted()
         ours = (endpoint.container for endpoint in self._containers.endpoints if endpoint.engine == PODMAN)
         there, before = {container.id: container.reference for container in ours}, self._empty
         self._empty = await asyncio.to_thread(_without_processes, there) if there else set()
@@ -50,13 +44,6 @@ class KilledContainers:
                     self._give_names(record)
                 elif ident in before:
                     self._take_names(record)
-
-    async def _end_unmounted(self) -> None:
-        for endpoint in list(self._containers.endpoints):
-            container = self._containers.inventory.of(endpoint)
-            if container and container.runtime is Runtime.PODMAN and self._has_stopped(container.id):
-                async with self._containers.veths.locks.of(endpoint.container.id):
-                    await self._containers.end_if_gone(endpoint.container.id)
 
     def _take_names(self, record: Attachment) -> None:
         ident, ips = record.container.id, [address.ip for address in record.addresses]

@@ -33,12 +33,12 @@ async def test_names_are_away_while_it_has_no_process_also_after_a_restart(
     endpoint = veths.add(BOX, "10.40.0.1/16", wiring=Wiring(engine=PODMAN))
     containers.attachments.put(Attachment.of(endpoint))
     names.put(BOX, "web", [endpoint.addresses[0].ip])
-    before, check = names.records_of(BOX), KilledContainers(containers, lambda _: False).check
+    before, check = names.records_of(BOX), KilledContainers(containers).check
     await check.finish()
     assert names.records_of(BOX) == before, "it may be starting"
     await check.finish()
     assert names.records_of(BOX) == []
-    check = KilledContainers(start(), lambda _: False).check
+    check = KilledContainers(start()).check
     await check.finish()
     assert names.records_of(BOX) == []
     empty.clear()

@@ -1,0 +1,80 @@
+"""Removes the endpoints that Podman no longer has. Its teardown calls succeed even if no daemon gets them.
+
+Podman lists a network for a container before it calls the plugin, and stores the addresses afterwards. So an
+endpoint stays while Podman has its address, or while its network is listed and its namespace is mounted.
+A sidecar keeps an unmounted namespace alive, so the kernel does not report the end of its owner.
+"""
+
+import asyncio
+import logging
+
+from tulle.core.containers import Containers
+from tulle.core.containers.attachments import Attachment, network_key
+from tulle.core.containers.inventory import Runtime
+from tulle.errors import UserError
+from tulle.host.concurrency.checks import Check
+from tulle.host.concurrency.tasks import uncancelled
+from tulle.networks.network import Network
+from tulle.runtimes.engine_files import copy_suffix, second_name
+from tulle.runtimes.podman.database import READ_ERRORS, State
+from tulle.runtimes.podman.inventory import PodmanInventory, unreadable
+
+log = logging.getLogger(__name__)
+
+
+class StaleEndpoints:
+    """``shared`` is the name of the shared network in Podman."""
+
+    def __init__(self, containers: Containers, podman: PodmanInventory, shared: str) -> None:
+        self._containers, self._podman, self._shared = containers, podman, shared
+        self.check = Check("the endpoints of Podman's containers", self._reconcile)
+        podman.listeners.append(self.check.request)
+
+    async def _reconcile(self) -> None:
+        """The last poll only selects what to read again, because it may be older than an endpoint."""
+        polled = {config.id: state for config, state in self._podman.running()}
+        for record in filter(self._is_podman, self._containers.attachments):
+            if not polled.get(record.runtime_id, State()).has_any(record.addresses):
+                async with self._containers.veths.locks.of(record.container.id):
+                    await self._reconcile_namespace(record.container.id)
+                    if not self._containers.attachments.of(record.container.id):
+                        self._podman.remove_if_disconnected(record.runtime_id)
+
+    async def _reconcile_namespace(self, namespace: str) -> None:
+        """The caller holds its lock, so the database is read after its last endpoint was set up."""
+        records = [record for record in self._containers.attachments.of(namespace) if record.kind.routed]
+        if not records:
+            return
+        try:
+            state, listed = await asyncio.to_thread(self._podman.read_networks, records[0])
+        except READ_ERRORS as error:
+            raise UserError(unreadable(error)) from error
+        unconfirmed = [record for record in records if not state.has_any(record.addresses)]
+        if unconfirmed == records and await uncancelled(self._containers.end_if_gone(namespace)):
+            return
+        for record in unconfirmed:
+            network = self._network_of(record)
+            if listed is not None and network is not None and not self._is_listed(record, network, listed):
+                log.info("Podman has disconnected %s from %s", record.container.shown, self._name(network))
+                await uncancelled(self._containers.withdraw(namespace, network, record.addresses))
+
+    def _is_podman(self, record: Attachment) -> bool:
+        container = self._containers.inventory.get(record.runtime_id)
+        return record.kind.routed and container is not None and container.runtime is Runtime.PODMAN
+
+    def _network_of(self, record: Attachment) -> Network | None:
+        """None if it is not known. An endpoint keeps a network that was replaced or removed."""
+        for endpoint in self._containers.endpoints.of(record.container.id):
+            if network_key(endpoint.network) == record.network:
+                return endpoint.network
+        try:
+            return self._containers.networks.with_id(record.network)
+        except UserError:
+            return None
+
+    def _name(self, network: Network) -> str:
+        return network.name if network.isolated else self._shared
+
+    def _is_listed(self, record: Attachment, network: Network, listed: set[str]) -> bool:
+        own_names = self._name(network), second_name(self._name(network), self._shared)
+        return any(name in own_names or record.engine_network.endswith(copy_suffix(name)) for name in listed)

@@ -1,0 +1,41 @@
+"""Podman commands whose plugin calls reach no daemon."""
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.podman import IMAGE, NewPodmanHost, PodmanHost, missing
+
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param(PodmanHost, marks=pytest.mark.long), NewPodmanHost], ids=["bolt", "sqlite"]
+)
+def test_the_next_daemon_keeps_only_the_endpoints_that_podman_has(lab: Lab, kind: type[PodmanHost]) -> None:
+    host = lab.host(kind=kind)
+    host.launch()
+    host.tulle("network", "create", "shop")
+    wait_until(lambda: "shop" in host.podman("network", "ls").stdout, what="Podman has the network")
+    host.start_container("web", "--network", "tulle")
+    host.start_container("sidecar", "--network", "container:web")
+    host.start_container("db", "--network", "tulle", "--network", "shop")
+    infra = "--infra-name", "infra", "--infra-image", IMAGE, "--infra-command", "sleep 100000"
+    host.podman("pod", "create", "--name", "api", "--network", "tulle", *infra)
+    host.podman("pod", "start", "api")
+    assert all(map(host.knows, ("web", "db", "api")))
+
+    def interfaces(name: str) -> int:
+        return host.in_container(name, "cat", "/proc/net/dev").count(" eth")
+
+    host.kill()
+    host.podman("stop", "--time", "0", "web")
+    host.podman("network", "disconnect", "shop", "db")
+    host.podman("network", "disconnect", "tulle", "infra")
+    host.relaunch()
+    wait_until(lambda: not host.knows("web") and not host.knows("api"), what="the names are gone")
+    wait_until(lambda: interfaces("db") == 1, what="db has left one network")
+    assert (interfaces("sidecar"), interfaces("infra")) == (0, 0)
+    assert host.knows("db")
+    host.podman("network", "connect", "shop", "db")
+    assert interfaces("db") == 2
+    host.podman("pod", "rm", "--force", "--time", "0", "api")
