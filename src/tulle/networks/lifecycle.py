@@ -35,7 +35,7 @@ class Outcome(Enum):
 
 def prevents(need: Need, removal: Removal) -> bool:
     """As on a bridge, a user who names a network may take it from stopped containers."""
-    return need is not Need.STOPPED or removal in (Removal.COMPOSE_DOWN, Removal.PRUNE)
+    return need is not Need.STOPPED or removal is not Removal.BY_NAME
 
 
 def outcome(removal: Removal, needs: Iterable[Need]) -> Outcome:

@@ -100,14 +100,15 @@ class NetworkLifecycle:
     def _remove(self, network: Network, removal: Removal) -> None:
         """A need that crosses the removal restores the network, unless the command ignores such needs."""
         self._pending.pop(network.id, None)
-        is_final = removal is Removal.BY_NAME or bool(self._networks.channel.needs.of(network))
-        self._networks.remove(network, pruned=not is_final)
+        self._networks.remove(network, pruned=removal is not Removal.BY_NAME)
 
     def is_given_up(self, network: Network) -> bool:
-        """Whether its removal is pending, and nothing prevents that now."""
+        """Whether its removal is pending, and a user may create another network in its place."""
         if network.id not in self._pending:
             return False
         removal, _ = self._pending[network.id]
+        if removal is Removal.UNCLEAR:  # the creation shows that it was meant to go
+            removal = Removal.BY_NAME
         return not self._networks.channel.needs.preventing(network, removal)
 
     def finish_removals(self) -> bool:
@@ -120,7 +121,7 @@ class NetworkLifecycle:
                 del self._pending[network_id]
             elif due <= now:
                 network = channel.live.get(network_id)
-                if network and channel.owns_name(network) and self.is_given_up(network):
+                if network and channel.owns_name(network) and not channel.needs.preventing(network, removal):
                     self._remove(network, removal)
                 self._pending.pop(network_id, None)
         return bool(self._pending)

@@ -977,7 +977,7 @@ async def remove_copy_without_containers(engine: FakeEngine) -> Network:
     return shop
 
 
-async def test_network_rm_on_a_host_without_containers_ignores_stopped_containers(
+async def test_down_on_a_host_without_containers_keeps_the_network_of_stopped_containers(
     engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = await remove_copy_without_containers(engine)
@@ -985,7 +985,15 @@ async def test_network_rm_on_a_host_without_containers_ignores_stopped_container
     assert (names(engine), engine.ours.networks.all()) == ([], [shop]), "it may be `up` on both hosts"
     let_time_pass(monkeypatch)
     await engine.synchronize()
-    assert (names(engine), engine.ours.networks.all()) == ([], [])
+    assert (names(engine), engine.ours.networks.all()) == (["shop"], [shop])
+
+
+async def test_a_host_without_containers_can_replace_the_network_of_stopped_containers(
+    engine: FakeEngine,
+) -> None:
+    shop = await remove_copy_without_containers(engine)
+    created = await engine.ours.publish(engine.make("shop", "172.19.0.0/16", Internal=True))
+    assert (created.internal, created.generation) == (True, shop.generation + 1)
 
 
 async def test_up_directly_after_down_has_the_network_on_a_host_without_containers(
