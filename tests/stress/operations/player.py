@@ -29,7 +29,7 @@ _OPERATOR_ERROR = re.compile(
     r"|no endpoint attached to network \S+ found"  # a rename after a failed `network connect`
     r"|cannot join network (namespace )?of a non running container"
     r"|network already exists|network is being used|has dependent containers"  # Podman
-    r"|container state improper|no such container"
+    r"|container state improper|no such container|UNIQUE constraint failed: ContainerConfig.Name"
 )
 """The engine says the same about a bridge."""
 
