@@ -208,7 +208,7 @@ class Database:
     def _query(self, query: str, *parameters: str) -> list[tuple[bytes, ...]]:
         rows = []
         for file in self._files(_SQLITE):
-            with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", _TIMEOUT, uri=True)) as database:
+            with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", timeout=_TIMEOUT, uri=True)) as database:
                 database.text_factory = bytes
                 rows += database.execute(query, parameters).fetchall()
         return rows
