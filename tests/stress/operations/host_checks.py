@@ -10,6 +10,7 @@ from stress.operations.workloads import CONTAINER_PORTS, HOSTS, PROJECTS, SHARED
 
 _BUSY_MACHINE = {"host-overloaded", "packet-loss"}
 """True reports about the machine that runs the lab, whose load no history controls."""
+_NO_DAEMON = ("tulle is not running on this", "tulle stopped before it answered")
 
 
 def checks(model: Model) -> Checks:
@@ -27,6 +28,8 @@ async def _check_splits(model: Model) -> str:
 
 
 async def _check_container(container: Container) -> str:
+    if container.is_podman and any(error in container.restart_error for error in _NO_DAEMON):
+        return ""  # Podman never repeats a failed start: see docs/podman.md
     if container.is_restarting or container.restart_error:
         return f"has a restart policy, but stays down: {container.restart_error}"
     if not container.pid:

@@ -78,7 +78,8 @@ class OpenConnections:
 
 
 def _identity(container: Container) -> tuple[int, list[str], list[str]]:
-    endpoints = sorted(endpoint.id for endpoint in container.endpoints.values())
+    """Podman has no endpoint IDs."""
+    endpoints = sorted(endpoint.id or endpoint.address for endpoint in container.endpoints.values())
     return container.pid, endpoints, container.configured_networks
 
 
