@@ -22,12 +22,14 @@ def test_the_next_daemon_keeps_only_the_endpoints_that_podman_has(lab: Lab, kind
     infra = "--infra-name", "infra", "--infra-image", IMAGE, "--infra-command", "sleep 100000"
     host.podman("pod", "create", "--name", "api", "--network", "tulle", *infra)
     host.podman("pod", "start", "api")
-    assert all(map(host.knows, ("web", "db", "api")))
+    host.podman("rename", "db", "old")
+    wait_until(lambda: all(map(host.knows, ("web", "old", "api"))), what="all have their names")
 
     def interfaces(name: str) -> int:
         return host.in_container(name, "cat", "/proc/net/dev").count(" eth")
 
     host.kill()
+    host.podman("rename", "old", "db")
     host.podman("stop", "--time", "0", "web")
     host.podman("network", "disconnect", "shop", "db")
     host.podman("network", "disconnect", "tulle", "infra")
@@ -35,7 +37,7 @@ def test_the_next_daemon_keeps_only_the_endpoints_that_podman_has(lab: Lab, kind
     wait_until(lambda: not host.knows("web") and not host.knows("api"), what="the names are gone")
     wait_until(lambda: interfaces("db") == 1, what="db has left one network")
     assert (interfaces("sidecar"), interfaces("infra")) == (0, 0)
-    assert host.knows("db")
+    wait_until(lambda: host.knows("db") and not host.knows("old"), what="db has its first name again")
     host.podman("network", "connect", "shop", "db")
     assert interfaces("db") == 2
     host.podman("pod", "rm", "--force", "--time", "0", "api")

@@ -51,7 +51,6 @@ class Plugins(Feature):
         self._files = installed_files(name, core.options.socket, core.options.cni, core.options.kubernetes)
         self._has_started = False
         self.cni = Cni(connecting, name).call
-        self._podman_names = PodmanNames()
         self._netavark = Netavark(connecting, name, create).call
         self.identify = connecting.identify
         self.podman = connecting.podman
@@ -96,6 +95,7 @@ class Plugins(Feature):
         spawn = self._core.runner.spawn
         spawn(KilledContainers(self._core.containers).check.run(immediately=False))
         spawn(self.connecting.stale_endpoints.run())
+        spawn(PodmanNames(self._core.containers, self.podman).check.run(immediately=False))
         spawn(self.podman.check.run())
         if self._files is None:
             return
@@ -114,9 +114,8 @@ class Plugins(Feature):
         self._needs.update(names, self._offered)
         return bool(self._needs.local.needed)
 
-    async def _reconcile(self, files: InstalledFiles) -> None:
+    def _reconcile(self, files: InstalledFiles) -> None:
         """Poll the engines' files. A change of networks is applied once it is stable for two polls."""
-        await self.connecting.rename(self._podman_names.read())
         before, self._seen = self._seen, files.changes()
         if before == self._seen != self._handled:
             self.update()

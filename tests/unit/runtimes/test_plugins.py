@@ -28,8 +28,7 @@ class Host:
         self.files, self._directory = InstalledFiles("tulle", root=root), root / NETWORKS
         monkeypatch.setattr(PodmanFiles, "calls_plugins", True)
         monkeypatch.setattr(plugins, "installed_files", lambda *_: self.files)
-        monkeypatch.setattr(plugins, "Connecting", lambda *_: Mock(networks=networks, rename=AsyncMock()))
-        monkeypatch.setattr(plugins, "PodmanNames", Mock)
+        monkeypatch.setattr(plugins, "Connecting", lambda *_: Mock(networks=networks))
         self.plugins = plugins.Plugins(Mock(networks=networks, records=()), AsyncMock())
         self.plugins.update()
         os.utime(self._directory, (0, 0))  # so that the next change has another time
@@ -39,7 +38,7 @@ class Host:
 
 
 @pytest.mark.parametrize("step", ["install_plugins", "offered"])
-async def test_a_removal_during_an_update(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+def test_a_removal_during_an_update(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     host = Host(tmp_path, monkeypatch)
 
     def interrupted() -> object:
@@ -49,7 +48,7 @@ async def test_a_removal_during_an_update(tmp_path: Path, monkeypatch: pytest.Mo
 
     setattr(host.files, step, interrupted)
     for _ in range(4):
-        await host.plugins._reconcile(host.files)
+        host.plugins._reconcile(host.files)
     assert not host.live
 
 

@@ -27,7 +27,7 @@ class StaleEndpoints:
 
     def __init__(self, containers: Containers, podman: PodmanInventory, shared: str) -> None:
         self._containers, self._podman, self._shared = containers, podman, shared
-        self.check = Check("the endpoints of Podman's containers", self._reconcile)
+        self.check = Check("the list of Podman's endpoints", self._reconcile)
         podman.listeners.append(self.check.request)
 
     async def _reconcile(self) -> None:
