@@ -71,7 +71,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     that it may write to. ``has_service_name``: it has the name of its Compose service as an alias.
     ``disables_ipv6``: by a sysctl of its user. ``links``: the aliases that only it has for other containers,
     each with that container's name. ``has_chosen_dns``: it has Docker's ``--dns``. ``networks``: the
-    names of its Docker networks, and ``aliases``: its further names there, even while it is stopped.
+    names of its networks, and ``aliases``: its further names there, even while it is stopped.
     ``has_port_bindings``: it has Docker's ``ports``. ``interfaces_without_ipv6``: by named sysctls.
     ``bound_ports``: its own ports to which Docker forwards while it runs.
     ``ipv6_ports``: the ``ports`` at the host's IPv6 addresses, if it has an IPv6 address from Docker.

@@ -31,28 +31,29 @@ def read_value(file: Path, keys: Sequence[bytes], timeout: float) -> bytes | Non
         return _value(data, size, root, keys)
 
 
-def list_bucket(file: Path, path: Sequence[bytes], timeout: float) -> set[bytes] | None:
-    """The keys of a nested bucket; None if it does not exist. Blocking. Raises OSError and ValueError."""
+def read_bucket(file: Path, path: Sequence[bytes], timeout: float) -> dict[bytes, bytes] | None:
+    """The items of a nested bucket; None if it does not exist. Blocking. Raises OSError and ValueError."""
     with _opened(file, timeout) as data:
         size, root = _root(data)
-        page = _descend(data, size, root, path)
-        return None if page is None else {key for key, _ in _items(data, size, page)}
+        return _contents(data, size, root, path)
 
 
-def read_buckets(file: Path, bucket: bytes, keys: Sequence[bytes], timeout: float) -> list[tuple[bytes, ...]]:
-    """The values of these keys in each bucket inside ``bucket``. Blocking. Raises OSError and ValueError."""
+def read_buckets(
+    file: Path, bucket: bytes, keys: Sequence[bytes], inner: bytes, timeout: float
+) -> list[tuple[list[bytes], dict[bytes, bytes]]]:
+    """For each bucket inside ``bucket``: the values of ``keys``, and the items of its bucket ``inner``.
+
+    Blocking. Raises OSError and ValueError.
+    """
     with _opened(file, timeout) as data:
         size, root = _root(data)
-        pages = [_page_of(data, size, start) for _, start in _bucket_items(data, size, root, bucket)]
-        return [tuple(_value(data, size, page, [key]) or b"{}" for key in keys) for page in pages]
-
-
-def read_keys(file: Path, bucket: bytes, inner: bytes, timeout: float) -> set[bytes]:
-    """The keys of ``inner`` in each bucket inside ``bucket``. Blocking. Raises OSError and ValueError."""
-    with _opened(file, timeout) as data:
-        size, root = _root(data)
-        pages = [_page_of(data, size, start) for _, start in _bucket_items(data, size, root, bucket)]
-        return {key for page in pages for key, _ in _bucket_items(data, size, page, inner)}
+        found = []
+        outer = _descend(data, size, root, [bucket])
+        for _, value in () if outer is None else _items(data, size, outer):
+            page = _page_of(data, size, value.start)
+            values = [_value(data, size, page, [key]) or b"{}" for key in keys]
+            found.append((values, _contents(data, size, page, [inner]) or {}))
+        return found
 
 
 @contextmanager
@@ -105,13 +106,13 @@ def _value(data: mmap.mmap, size: int, page: int, keys: Sequence[bytes]) -> byte
     return None if found is None else data[found]
 
 
-def _bucket_items(data: mmap.mmap, size: int, page: int, bucket: bytes) -> Iterator[tuple[bytes, int]]:
-    if (found := _find(data, size, page, bucket)) is not None:
-        yield from _items(data, size, _page_of(data, size, found.start))
+def _contents(data: mmap.mmap, size: int, page: int, path: Sequence[bytes]) -> dict[bytes, bytes] | None:
+    inner = _descend(data, size, page, path)
+    return None if inner is None else {key: data[value] for key, value in _items(data, size, inner)}
 
 
-def _items(data: mmap.mmap, size: int, page: int, depth: int = 0) -> Iterator[tuple[bytes, int]]:
-    """Each key and the offset of its value, in the tree that begins at the offset ``page``."""
+def _items(data: mmap.mmap, size: int, page: int, depth: int = 0) -> Iterator[tuple[bytes, slice]]:
+    """Each key and the position of its value, in the tree that begins at the offset ``page``."""
     if depth == _MAX_DEPTH:
         raise ValueError("the database is damaged")
     flags, count = _PAGE.unpack_from(data, page)
@@ -120,7 +121,7 @@ def _items(data: mmap.mmap, size: int, page: int, depth: int = 0) -> Iterator[tu
         distance, length, last = element.unpack_from(data, at)
         if element is _LEAF:
             end = at + distance + length
-            yield data[at + distance : end], end
+            yield data[at + distance : end], slice(end, end + last)
         else:
             yield from _items(data, size, size * last, depth + 1)
 

@@ -24,6 +24,9 @@ _TIMEOUT = 5.0
 """Seconds to wait while Podman writes."""
 _SQLITE, _BOLT = "db.sql", "bolt_state.db"
 
+Networks = dict[str, list[str]]
+"""A container's aliases on each of its networks, by network name."""
+
 
 class HealthCheck(msgspec.Struct, frozen=True, rename="pascal"):
     """``interval`` is 0 if the check only runs on demand."""
@@ -93,6 +96,10 @@ class State(msgspec.Struct, frozen=True):
     run_directory: str = msgspec.field(name="runDir", default="")
     networks: dict[str, _NetworkStatus] | None = msgspec.field(name="networkStatus", default=None)
 
+    @property
+    def runs(self) -> bool:
+        return self.state in (RUNNING, PAUSED, STOPPING)
+
     def has_any(self, addresses: Iterable[IPv4Interface]) -> bool:
         stored = {
             subnet.ipnet
@@ -103,18 +110,16 @@ class State(msgspec.Struct, frozen=True):
         return not stored.isdisjoint(map(str, addresses))
 
 
-class _NamedNetwork(msgspec.Struct):
+class _NetworkOptions(msgspec.Struct):
     name: str = ""
+    aliases: list[str] | None = None
 
 
 class _Networks(msgspec.Struct, rename="camel"):
     """The networks in a container's configuration: before Podman 6, and since."""
 
-    new_networks: dict[str, object] | None = None
-    ordered_networks: list[_NamedNetwork] | None = None
-
-    def names(self) -> set[str]:
-        return {network.name for network in self.ordered_networks or ()} or set(self.new_networks or ())
+    new_networks: dict[str, _NetworkOptions] | None = None
+    ordered_networks: list[_NetworkOptions] | None = None
 
 
 class _Pod(msgspec.Struct):
@@ -146,14 +151,14 @@ class Database:
         text = self._value("ContainerState", container_id, b"ctr", b"state")
         return None if text is None else msgspec.json.decode(text, type=State)
 
-    def networks_of(self, container_id: str) -> set[str] | None:
-        """The names of a container's networks. None if there is no list, as on Podman 3's default network."""
+    def networks_of(self, container_id: str) -> Networks | None:
+        """None if the container has no list of networks, as on Podman 3's default network."""
         for (text,) in self._query("SELECT JSON FROM ContainerConfig WHERE ID = ?", container_id):
-            return msgspec.json.decode(text, type=_Networks).names()
+            return _sqlite_networks(text)
         for file in self._files(_BOLT):
-            keys = bolt.list_bucket(file, (b"ctr", container_id.encode(), b"networks"), _TIMEOUT)
-            if keys is not None:
-                return {key.decode() for key in keys}
+            items = bolt.read_bucket(file, (b"ctr", container_id.encode(), b"networks"), _TIMEOUT)
+            if items is not None:
+                return _bolt_networks(items)
         return None
 
     def pod_labels(self, pod_id: str) -> dict[str, str]:
@@ -162,30 +167,20 @@ class Database:
             raise FileNotFoundError(f"the pod {pod_id[:12]} is not in {self.storage.graph_root}")
         return msgspec.json.decode(text, type=_Pod).labels or {}
 
-    def running(self) -> list[tuple[Config, State]]:
-        """All containers that run, are paused or are stopping."""
+    def containers(self) -> list[tuple[Config, State, Networks]]:
+        """All containers, running or not."""
         query = (
             "SELECT ContainerConfig.JSON, ContainerState.JSON FROM ContainerConfig"
             " JOIN ContainerState USING (ID)"
         )
-        rows = self._query(query)
+        rows = [(config, state, _sqlite_networks(config)) for config, state in self._query(query)]
         for file in self._files(_BOLT):
-            rows += bolt.read_buckets(file, b"ctr", (b"config", b"state"), _TIMEOUT)
-        states = ((config, msgspec.json.decode(state, type=State)) for config, state in rows)
+            buckets = bolt.read_buckets(file, b"ctr", (b"config", b"state"), b"networks", _TIMEOUT)
+            rows += [(config, state, _bolt_networks(items)) for (config, state), items in buckets]
         return [
-            (msgspec.json.decode(config, type=Config), state)
-            for config, state in states
-            if state.state in (RUNNING, PAUSED, STOPPING)
+            (msgspec.json.decode(config, type=Config), msgspec.json.decode(state, type=State), networks)
+            for config, state, networks in rows
         ]
-
-    def network_names(self) -> set[str]:
-        """The networks of all containers, running or not."""
-        names = set[str]()
-        for (text,) in self._query("SELECT JSON FROM ContainerConfig"):
-            names |= msgspec.json.decode(text, type=_Networks).names()
-        for file in self._files(_BOLT):
-            names.update(key.decode() for key in bolt.read_keys(file, b"ctr", b"networks", _TIMEOUT))
-        return names
 
     def image_labels(self, image_id: str) -> list[tuple[str, str]]:
         """All keys with a text in the configuration of an image, whose author chooses its form. Podman also
@@ -220,6 +215,20 @@ class Database:
             bolt.read_value(file, (bucket, key.encode(), field), _TIMEOUT) for file in self._files(_BOLT)
         )
         return next(filter(None, values), None)
+
+
+def _sqlite_networks(config: bytes) -> Networks:
+    stored = msgspec.json.decode(config, type=_Networks)
+    by_name = {options.name: options for options in stored.ordered_networks or ()} or stored.new_networks
+    return {name: options.aliases or [] for name, options in (by_name or {}).items()}
+
+
+def _bolt_networks(items: dict[bytes, bytes]) -> Networks:
+    networks = {}
+    for name, value in items.items():
+        options = value if value.startswith(b"{") else b"{}"  # Podman 3 stores the container's id instead
+        networks[name.decode()] = msgspec.json.decode(options, type=_NetworkOptions).aliases or []
+    return networks
 
 
 def health_status(config: Config, state: State) -> str:

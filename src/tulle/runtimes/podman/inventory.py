@@ -3,7 +3,7 @@
 A container is read before it is connected, so it is never reachable without its network policy. Podman
 reports nothing afterwards, so its database and its health logs are polled while it has containers. A pod is
 one entry, under the id of its infra container: it has the pod's labels, and is ready if all its containers
-are.
+are. A Compose container stays for as long as Podman has it, because its project reserves its DNS names.
 """
 
 import asyncio
@@ -21,10 +21,11 @@ from tulle.core.containers import Containers
 from tulle.core.containers.attachments import Attachment
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.host.concurrency.checks import Check
+from tulle.names.short_names import short_id
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
 from tulle.problems import Code, Problem
-from tulle.resources.labels import Labels, is_declaration
+from tulle.resources.labels import PROJECT, Labels, is_declaration
 from tulle.runtimes.podman import storage
 from tulle.runtimes.podman.database import (
     PAUSED,
@@ -32,6 +33,7 @@ from tulle.runtimes.podman.database import (
     STOPPING,
     Config,
     Database,
+    Networks,
     State,
     health_status,
 )
@@ -49,6 +51,8 @@ class _Snapshot(NamedTuple):
     """One read of a database."""
 
     version: Sequence[object]
+    containers: Sequence[tuple[Config, State, Networks]]
+    """Those that run or have Compose labels."""
     running: Running
     network_names: set[str]
 
@@ -82,7 +86,7 @@ class PodmanInventory:
             await self._enter(container_id, record.container.id, record.kind, record.names)
         for container in self._inventory:
             if container.runtime is Runtime.PODMAN and container.id not in records:
-                self._inventory.remove(container.id)
+                self._disconnected(container)
 
     @asynccontextmanager
     async def connecting(
@@ -126,14 +130,16 @@ class PodmanInventory:
         for database in map(Database, self._storages(container_id, engine)):
             if (config := database.config(container_id)) is not None:
                 healthy = _is_healthy(config, State())
-                return database, structs.replace(_describe(database, config), healthy=healthy)
+                container = structs.replace(_describe(database, config), healthy=healthy)
+                return database, _with_networks(container, config, database.networks_of(container_id) or {})
         return None
 
     def read_networks(self, record: Attachment) -> tuple[State, set[str] | None]:
         """A container's current state, and its networks if they are known. Blocking. Raises READ_ERRORS."""
         for database in map(Database, self._storages(record.runtime_id, record.kind)):
             if (state := database.state(record.runtime_id)) is not None:
-                return state, database.networks_of(record.runtime_id)
+                networks = database.networks_of(record.runtime_id)
+                return state, None if networks is None else set(networks)
         return State(), None
 
     def _storages(self, container_id: str, engine: Engine) -> Iterator[storage.Storage]:
@@ -156,8 +162,15 @@ class PodmanInventory:
         if container is None or container.runtime is not Runtime.PODMAN or container_id in self._connecting:
             return
         if not self._inventory.endpoints_of(container):
-            self._databases.pop(container_id, None)
-            self._inventory.remove(container_id)
+            self._disconnected(container)
+
+    def _disconnected(self, container: ContainerInfo) -> None:
+        """The next poll finds out whether a Compose container still runs, or was removed."""
+        self._databases.pop(container.id, None)
+        if container.labels.project:
+            self._inventory.put(structs.replace(container, state=RunState.STOPPED, namespace=""))
+        else:
+            self._inventory.remove(container.id)
 
     async def _poll(self) -> float:
         """Follow health and run state, and list the containers that tulle has not connected, if they have
@@ -178,8 +191,8 @@ class PodmanInventory:
                 continue
             if container is not None and container != known:
                 self._inventory.put(container)
-            elif container is None and known is not None and not known.namespace:
-                self.remove_if_disconnected(container_id)
+            elif container is None and known and known.runtime is Runtime.PODMAN and not known.namespace:
+                self._inventory.remove(container_id)
         if Runtime.PODMAN in self._inventory.unlisted:
             self._inventory.unlisted.remove(Runtime.PODMAN)
             for container in filter(None, map(self._inventory.get, found)):
@@ -218,37 +231,61 @@ class PodmanInventory:
     def _scan(
         self, storages: Iterable[storage.Storage], known: dict[str, ContainerInfo]
     ) -> dict[str, ContainerInfo]:
-        """The running containers that belong into the inventory. Blocking. Raises READ_ERRORS."""
+        """The containers that belong in the inventory. Blocking. Raises READ_ERRORS."""
         found = {}
         for database in map(Database, storages):
-            running = self._running_in(database)
+            snapshot = self._snapshot(database)
             in_pod: dict[str, list[tuple[Config, State]]] = {}
-            for config, state in running:
+            for config, state in snapshot.running:
                 in_pod.setdefault(config.pod, []).append((config, state))
-            for config, state in running:
+            for config, state, networks in snapshot.containers:
                 container = known.get(config.id)
-                is_guest = config.network_of in known
-                if container is None and (is_guest or any(map(is_declaration, config.labels or {}))):
+                if container is None and (config.network_of in known or _has_labels(config)):
                     container = _describe(database, config)
                 if container is None:
                     continue
-                if container.labels.error:  # try again
-                    container = structs.replace(container, labels=_describe(database, config).labels)
-                members = in_pod[config.pod] if config.is_infra else [(config, state)]
-                found[config.id] = structs.replace(
-                    container,
-                    state=_run_state(members),
-                    healthy=all(_is_healthy(*member) for member in members),
-                )
+                if not container.namespace:  # a connected container may be starting
+                    container = structs.replace(container, name=config.name, state=RunState.STOPPED)
+                if state.runs:
+                    if container.labels.error:  # try again
+                        container = structs.replace(container, labels=_describe(database, config).labels)
+                    members = in_pod[config.pod] if config.is_infra else [(config, state)]
+                    container = _with_state(container, members)
+                found[config.id] = _with_networks(container, config, networks)
         return found
 
-    def _running_in(self, database: Database) -> Running:
+    def _snapshot(self, database: Database) -> _Snapshot:
         version = database.version()
         if database.storage not in self._snapshots or self._snapshots[database.storage].version != version:
+            stored = database.containers()
             self._snapshots[database.storage] = _Snapshot(
-                version, database.running(), database.network_names()
+                version,
+                containers=[
+                    (config, state, networks)
+                    for config, state, networks in stored
+                    if state.runs or PROJECT in (config.labels or ())
+                ],
+                running=[(config, state) for config, state, _ in stored if state.runs],
+                network_names={name for _, _, networks in stored for name in networks},
             )
-        return self._snapshots[database.storage].running
+        return self._snapshots[database.storage]
+
+
+def _has_labels(config: Config) -> bool:
+    return any(key == PROJECT or is_declaration(key) for key in config.labels or ())
+
+
+def _with_networks(container: ContainerInfo, config: Config, networks: Networks) -> ContainerInfo:
+    aliases = {alias for on_network in networks.values() for alias in on_network}
+    aliases -= {config.name, container.labels.service, short_id(config.id)}
+    return structs.replace(container, networks=tuple(sorted(networks)), aliases=tuple(sorted(aliases)))
+
+
+def _with_state(container: ContainerInfo, members: Running) -> ContainerInfo:
+    """Blocking. Reads no health log for a container that is only listed for its names."""
+    needs_health = container.namespace or container.network_of or container.labels.own
+    healthy = not needs_health or all(_is_healthy(*member) for member in members)
+    return structs.replace(container, state=_run_state(members), healthy=healthy)
 
 
 def _describe(database: Database, config: Config) -> ContainerInfo:

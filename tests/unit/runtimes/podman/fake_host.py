@@ -15,6 +15,7 @@ from tulle.core.containers.attachments import Attachment
 from tulle.host.containers.veth import Wiring
 from tulle.networks.endpoints import PODMAN
 from tulle.runtimes.connecting import Connecting
+from tulle.runtimes.podman.database import RUNNING
 
 ID, NAMESPACE, ADDRESS = "ab" * 32, "netns:box", "10.40.0.1/16"
 
@@ -34,10 +35,10 @@ class FakeHost:
         self.database = root / "var/lib/containers/storage/db.sql"
         self.database.parent.mkdir(parents=True)
 
-    def store(self, config: dict[str, object], address: str = "") -> None:
+    def store(self, config: dict[str, object], address: str = "", state: int = RUNNING) -> None:
         """``address``: from the plugin's response."""
         status = {"any": {"interfaces": {"eth0": {"subnets": [{"ipnet": address}]}}}} if address else None
-        tables = {"Config": {"id": ID, **config}, "State": {"state": 3, "networkStatus": status}}
+        tables = {"Config": {"id": ID, **config}, "State": {"state": state, "networkStatus": status}}
         self.database.unlink(missing_ok=True)
         with closing(sqlite3.connect(self.database)) as database, database:
             for table, value in tables.items():
