@@ -254,7 +254,8 @@ def test_podman_gets_networks_if_it_calls_plugins(tmp_path: Path, version: str, 
     assert made.removed_by_user() == [], "Podman was reset"
     for path in places.glob("*.away"):
         path.rename(path.with_suffix(".json"))
-    (places / "shop.json").unlink(missing_ok=True)
+    for unused in ("shop.json", "tulle.json"):  # as `podman network prune` does
+        (places / unused).unlink(missing_ok=True)
     assert made.removed_by_user() == ([SHOP] if installed else [])
     made.update([])
     assert made.removed_by_user() == []

@@ -99,9 +99,9 @@ class PodmanFiles:
 
     def removed_by_user(self) -> list[Network]:
         """The isolated networks that a user has removed since the last update."""
-        if not self._files.exists(f"{NETWORKS}/{self._shared}.json"):
-            return []  # all were removed, as by `podman system reset`
         removed = [name for name in self.offered if not self._files.exists(f"{NETWORKS}/{name}.json")]
+        if len(removed) == len(self.offered) and not self._files.exists(f"{NETWORKS}/{self._shared}.json"):
+            return []  # all were removed, as by `podman system reset`
         return [self.offered.pop(name) for name in removed]
 
     def update(self, networks: Iterable[Network]) -> None:
@@ -118,7 +118,7 @@ class PodmanFiles:
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
             self._files.change(directory / f"{name}.json", None)
-        written = self.offered if self._shared in there else {}  # all return after `podman system reset`
+        written = self.offered if ours else {}  # all return after `podman system reset`
         for name, network in {self._shared: SHARED, **wanted}.items():
             path = directory / f"{name}.json"
             is_just_removed = name in written and not path.exists()  # left for ``removed_by_user``
