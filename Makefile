@@ -66,7 +66,7 @@ test-slow: ## all other end-to-end and Docker tests, the property tests, and the
 
 coverage: ## branch coverage of each package in make test and test-slow, with their daemons; TESTS=tests/e2e (as root)
 	@scripts/setup test
-	@scripts/coverage $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "not long" --timeout=5000 $(TESTS)
+	@$(VENV_PYTHON) scripts/coverage $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "not long" --timeout=5000 $(TESTS)
 
 test-long: ## the end-to-end cases that take long or need large downloads (as root)
 	@scripts/setup systems

@@ -18,9 +18,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
-MEASURES_COVERAGE = "COVERAGE_PROCESS_START" in os.environ
-SAVE_AND_DIE = signal.SIGRTMAX
-
 _MAX_REQUEST = 1 << 18
 _DAEMON = "tulle.daemon"
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -38,20 +35,6 @@ def _import_tulle() -> None:
     for name in (f"{_DAEMON}.main", f"{_DAEMON}.startup", *(module.name for module in commands)):
         importlib.import_module(name)
     gc.freeze()
-
-
-def _measure_children() -> None:
-    """Labs kill their daemons, which would lose the coverage data. ``SAVE_AND_DIE`` replaces SIGKILL."""
-    import coverage
-
-    measurement = coverage.Coverage.current()
-    measurement.save()  # or each child would write what the imports ran
-
-    def save_and_die(number: int, frame: object) -> None:
-        measurement.save()
-        signal.raise_signal(signal.SIGKILL)
-
-    signal.signal(SAVE_AND_DIE, save_and_die)
 
 
 def _serve() -> tuple[dict[str, Any], list[int]]:
@@ -112,8 +95,6 @@ def _run_tulle() -> None:
 
 def main() -> None:
     _import_tulle()
-    if MEASURES_COVERAGE:
-        _measure_children()
     request, (output, errors, replies) = _serve()
     if child := os.fork():
         _report(child, replies)

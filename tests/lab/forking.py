@@ -21,7 +21,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from lab.fork_server import MEASURES_COVERAGE, SAVE_AND_DIE
 from lab.wait import SLOWNESS
 
 _SERVERS = 2
@@ -30,8 +29,6 @@ _SERVER_ENVIRONMENT = dict(os.environ)
 _INTERPRETER_VARIABLES = ("PYTHON", "LD_", "LC_", "LANG", "TZ")
 _NAMESPACE_OPTIONS = ("--net=", "--mount=", "--uts=")
 _MAX_REPLY = 32
-_SAVE_TIMEOUT = 10
-"""Seconds. A frozen daemon never saves its coverage data."""
 
 
 class ForkedProcess:
@@ -59,9 +56,6 @@ class ForkedProcess:
         return status
 
     def send_signal(self, number: int) -> None:
-        if MEASURES_COVERAGE and number == signal.SIGKILL:
-            self.send_signal(SAVE_AND_DIE)
-            self.poll(_SAVE_TIMEOUT)
         if self.poll() is None:
             with suppress(ProcessLookupError):  # it has just exited
                 os.kill(self.pid, number)
