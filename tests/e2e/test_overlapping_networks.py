@@ -100,6 +100,11 @@ def test_each_container_keeps_its_dns_and_egress(cluster: Cluster) -> None:
         assert container.resolve("web") == [IPv4Address(TWICE)]
 
 
+def test_a_container_cannot_join_two_overlapping_networks(cluster: Cluster) -> None:
+    attach = "container", "attach", "--network", "blog", cluster.shop.reference
+    assert f"is on {SUBNET} already" in cluster.hosts[0].refuses(*attach).stderr
+
+
 def test_an_internal_network_on_the_same_host_stays_apart(cluster: Cluster) -> None:
     first = cluster.hosts[0]
     safe = start(first, "safe", "vault", "10.70.0.3")

@@ -57,6 +57,8 @@ class Containers(AttachmentReconciler):
             if before is not None and request.engine.routed:
                 there = request.network or "tulle"
                 raise UserError(f"the container is on the network {there} already", 409, Kind.EXISTS)
+            if before is None and network.isolated:
+                self._refuse_overlap(ref.id, network)
             wanted = self._want(request, container, network, specs, before)
             addresses = await while_alive(ref.reference, wanted)
             await self.attachments.saved()
@@ -64,6 +66,16 @@ class Containers(AttachmentReconciler):
             if request.engine == NAMESPACE:  # runtimes write the files of their own containers
                 self.files.write(request, addresses)
         return addresses
+
+    def _refuse_overlap(self, container_id: str, network: Network) -> None:
+        """With two routes to one address, the container would reach containers of the wrong network."""
+        for other in (endpoint.network for endpoint in self.endpoints.of(container_id)):
+            if other.isolated and other.name != network.name and other.range.overlaps(network.range):
+                raise UserError(
+                    f"the container is on {other.subnet} already, which overlaps the network {network.name};"
+                    f" disconnect it from {other.name}, or create one of them with another --subnet",
+                    409,
+                )
 
     def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
         """Add the id and the names that Podman or CNI gave the container. Its rules belong to that id."""
