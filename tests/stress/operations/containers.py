@@ -1,5 +1,6 @@
 """Containers as ``docker inspect`` describes them. All expectations come from here."""
 
+import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -85,11 +86,15 @@ def parse_container(host: str, inspection: Any, is_podman: bool) -> Container:
     if "podman" in networks:
         networks["bridge"] = networks.pop("podman")
     health = (state.get("Health") or {}).get("Status", "")
-    if is_podman and health == "starting":  # without systemd, it runs no check by itself
+    if is_podman and health in ("starting", "reset"):  # without systemd, it runs no check by itself
         health = "healthy"
     bindings = (settings.get("Ports") or {}).get("80/tcp")
     variables = dict(entry.split("=", 1) for entry in inspection["Config"]["Env"] or ())
     has_restart_policy = inspection["HostConfig"]["RestartPolicy"]["Name"] not in ("", "no")
+    # Podman remembers that it has refused to start a paused or running container, also after a later stop.
+    has_failed = state["Status"] == "exited" and not re.search(
+        "state improper|already running", state["Error"]
+    )
     rules = labels.get("tulle.allow", "").split(",")
     return Container(
         host=host,
@@ -99,7 +104,7 @@ def parse_container(host: str, inspection: Any, is_podman: bool) -> Container:
         is_paused=state["Paused"],
         is_restarting=state["Restarting"],
         health=health,
-        restart_error=state["Error"] if has_restart_policy and state["Status"] == "exited" else "",
+        restart_error=state["Error"] if has_restart_policy and has_failed else "",
         project=labels.get("com.docker.compose.project", ""),
         service=labels.get("com.docker.compose.service", ""),
         network_revision=variables.get("VERSION", "").partition(".")[0],

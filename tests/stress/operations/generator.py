@@ -102,12 +102,14 @@ class Generator:
     def _change_network(self, project: str) -> Iterator[str]:
         """The manual's "Change a network", one host after the other or on all at once."""
         users = [user for user in self._model.containers if f"{project}_default" in user.configured_networks]
-        if not users or any(user.project != project or user.is_paused for user in users):
+        members = [container for container in self._model.containers if container.project == project]
+        if not users or any(user.project != project or user.is_paused for user in (*users, *members)):
             return
         if all(self._cluster.has_podman(user.host) for user in users):
             return  # only a Docker host can begin a change: see docs/podman.md
         self._network_revisions[project] += 1
-        members = [container for container in self._model.containers if container.project == project]
+        for sidecar in (member for member in members if member.is_podman and member.network_owner):
+            yield f"{sidecar.host} docker rm -f {sidecar.name}"  # or Podman refuses to remove its owner
         updates, on_podman = [], []
         for host in self._rng.sample(HOSTS, len(HOSTS)):
             # Compose fails if it removes a replica while it changes the network.

@@ -1,7 +1,7 @@
 """What Docker has reported so far, and what the operators have removed. Nothing here comes from tulle."""
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 
 from stress.operations.cluster import Cluster
 from stress.operations.containers import Container, Endpoint, Network, split_networks
@@ -52,6 +52,10 @@ class Model:
                 self.interrupted_starts.add(container.pid)
             if self._has_lost_first_network(container) or self._has_lost_unjoined_network(container):
                 self.orphans.add(container.id)
+        for _, network in self.removed_networks:  # the removal may reach a host after its container stops
+            self._note_orphans(
+                {network}, [host for host in HOSTS if network not in self.cluster.networks(host)]
+            )
         owners = {"", *(container.id for container in self.containers)}
         self.orphans.update(found.id for found in self.containers if found.network_owner not in owners)
         self._stopped_daemons.clear()
@@ -98,6 +102,11 @@ class Model:
             case [host, "docker", "network", "connect", *options, name]:
                 ids = self._ids_of(host, name)
                 self._failed_connects.update((container_id, options[-1]) for container_id in ids)
+            case [host, "docker", "start", name]:  # of a sidecar, after `compose stop`
+                stopped = {container.id for container in self.containers if not container.pid}
+                sidecars = {found.id for found in self.containers if found.network_owner in stopped}
+                self.orphans |= sidecars & self._ids_of(host, name)
+                return
             case [host, "docker", "run", _, "--name", name, "--network", network, *_]:
                 ids = self._ids_of(host, name)
                 if network not in self.cluster.networks(host):  # its creation was refused
@@ -110,7 +119,7 @@ class Model:
     def _ids_of(self, host: str, name: str) -> set[str]:
         return {found.id for found in self.cluster.containers() if (found.host, found.name) == (host, name)}
 
-    def _note_orphans(self, networks: set[str], hosts: tuple[str, ...]) -> None:
+    def _note_orphans(self, networks: set[str], hosts: Collection[str]) -> None:
         for container in self.containers:
             if (
                 not container.pid
