@@ -46,8 +46,8 @@ class ProjectRecords:
         if not container.runs or not container.labels.project or not self._names.domain:
             return
         self.follow_settings()
-        aliases = [alias for interface in container.interfaces for alias in interface.aliases]
-        has_port = any(name.lower() in self._published for name in (container.labels.service, *aliases))
+        own_names = container.name, container.labels.service, *container.aliases
+        has_port = any(name.lower() in self._published for name in own_names)
         is_backend = has_port or bool(container.labels.own.get(LABEL) and not container.labels.one_off)
         for endpoint in self._inventory.endpoints_of(container):
             if not (holder := self._containers.name_holder(endpoint)):
