@@ -26,6 +26,7 @@ asyncio.run(serve())
 ADDRESS = "127.0.0.1", 53
 
 
+@pytest.mark.slow
 def test_the_port_of_a_killed_daemon_closes_before_its_connections(lab: Lab) -> None:
     """The rules in a container hide a refusal, so the second attempt waits for the next daemon."""
     host = lab.container("server")

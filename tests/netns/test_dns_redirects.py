@@ -46,6 +46,8 @@ from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
 from tulle.networks.network import Network
 from tulle.problems import Code
 
+pytestmark = pytest.mark.slow
+
 ENGINES = "127.0.0.11"
 """Where Docker's own resolver is, in its containers."""
 

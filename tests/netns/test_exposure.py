@@ -21,6 +21,8 @@ from tulle.host.firewall.ruleset import Exposed, FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 
+pytestmark = pytest.mark.slow
+
 HERE, ALSO, OTHER = (IPv4Interface(text) for text in ("10.32.0.9/12", "10.32.0.10/12", "10.99.0.9/24"))
 INSIDE = IPv4Interface("10.32.0.1/12")
 OUTSIDE = "192.168.7.2"

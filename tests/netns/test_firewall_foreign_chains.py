@@ -23,6 +23,8 @@ from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.reconcile.reconciler import Reconciler
 
+pytestmark = pytest.mark.slow
+
 CONFIG = FirewallConfig("tulle", resolver=DEFAULT_RESOLVER)
 HERE = IPv4Interface("10.32.0.9/12")
 DOCKER_LIKE = """
@@ -72,7 +74,6 @@ def test_containers_reach_each_other_where_the_ip_layer_sees_the_bridge(
     assert pair[0].pings("10.32.0.2")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
 def test_rules_for_a_network_with_the_same_addresses_drop_nothing_on_the_bridge(
     host: Namespace, run: Run, bridge: Bridge, pair: list[Space], program: str
@@ -156,7 +157,6 @@ def test_accepts_are_made_once_and_follow_what_is_exposed(host: Namespace, run: 
     assert "out of tulle" not in forward_chain(host)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
 @pytest.mark.parametrize(
     "rules",
@@ -185,7 +185,6 @@ def test_rules_stay_the_same_when_others_save_and_load_them(
     assert host.run(program, "-S").stdout == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
 @pytest.mark.parametrize(
     ("place", "rules", "blocks"),

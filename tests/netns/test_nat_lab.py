@@ -11,6 +11,8 @@ from lab import Host, Lab, wait_until
 from lab.container import PATIENCE as LONG
 from lab.nat import MESH_PORT, Kind, Nat, move
 
+pytestmark = pytest.mark.slow
+
 Endpoint = tuple[str, int]
 BRIEF = 0.3
 """Seconds to wait for what must not arrive."""
@@ -201,7 +203,6 @@ def test_a_mapping_that_expires(world: World, sockets: dict[str, socket.socket])
     assert seen_by(inside, sockets["near"], address_of(world.near)) != outside
 
 
-@pytest.mark.slow
 def test_a_host_that_roams(world: World, sockets: dict[str, socket.socket]) -> None:
     here, there = (Nat(world.lab, f"place{n}", 16 + n, Kind.PORT_RESTRICTED) for n in (1, 2))
     host = here.host("roamer")

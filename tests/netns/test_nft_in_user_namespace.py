@@ -29,6 +29,7 @@ def change_a_table() -> None:
     assert sum(table.comments().values()) == 3
 
 
+@pytest.mark.slow
 def test_large_transactions_fail_safely() -> None:
     subprocess.run(["unshare", "--map-root-user", "--net", sys.executable, __file__], check=True)
 

@@ -1,5 +1,7 @@
 """A quarantined container reaches exactly the allowed hosts, on any path."""
 
+import pytest
+
 from lab import Lab
 from netns.test_vxlan_device import CHAIN, meet, pings
 from netns.vxlan_lab import Postman, connect, make_nodes
@@ -7,6 +9,7 @@ from netns.vxlan_lab import Postman, connect, make_nodes
 GUEST = bytes.fromhex("020000000001")
 
 
+@pytest.mark.slow
 def test_only_allowed_hosts_are_reached_even_if_their_mac_addresses_are_forgotten(lab: Lab) -> None:
     """The host that is not allowed relays to the allowed host, over the sleeve."""
     home, stale, allowed = nodes = make_nodes(lab, 3)

@@ -32,6 +32,7 @@ def insist(box: Container, address: str) -> None:
     wait_until(lambda: not box.pings(address, size=1376 - HEADERS, whole=True) and learned_mtu(box, address))
 
 
+@pytest.mark.slow
 def test_a_relay_with_a_narrow_interface_says_so(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)])

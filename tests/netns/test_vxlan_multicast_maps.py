@@ -17,6 +17,8 @@ from tulle.datapath.tables import ShortId
 from tulle.host.bpf.layout import Counter
 from tulle.host.maps.multicast import GroupMaps
 
+pytestmark = pytest.mark.slow
+
 HERE, THERE = ShortId(1), ShortId(2)
 BRANCH = Branch(0xFEDCBA9876543210)
 LISTENING = GroupTables(

@@ -90,6 +90,7 @@ def test_an_object_the_kernel_refuses_is_explained() -> None:
         opened.load({})
 
 
+@pytest.mark.slow
 def test_the_programs_load_with_static_functions(monkeypatch: pytest.MonkeyPatch) -> None:
     """The verifier has more to check then. ``make test-kernels`` uses a kernel that really has no BTF."""
     monkeypatch.setattr(btf, "is_in_kernel", lambda: False)

@@ -42,6 +42,7 @@ def own_addresses(cluster: Cluster) -> list[int]:
     return [len(list(SHARES.of_owner(ipam.ring.owned_ranges(name)))) for name, ipam in cluster.running()]
 
 
+@pytest.mark.slow
 def test_shares_recover_when_the_largest_owner_is_back_and_then_stay() -> None:
     cluster = uneven_cluster()
     assert own_addresses(cluster)[1:] == [0, 0, 0, 0]
