@@ -49,6 +49,7 @@ class Container:
     first_network: str
     """Of ``docker run``. Docker needs it to exist, even after the container has left it."""
     configured_networks: list[str]
+    configured_aliases: set[str]
     endpoints: dict[Network, Endpoint]
     """On tulle networks, while it runs."""
     network_owner: str
@@ -120,6 +121,9 @@ def parse_container(host: str, inspection: Any, is_podman: bool) -> Container:
         network_owner=network_owner,
         is_podman=is_podman,
         configured_networks=sorted(networks),
+        configured_aliases={
+            alias for settings in networks.values() for alias in settings.get("Aliases") or ()
+        },
         endpoints=dict(
             _parse_endpoint(name, network, settings)
             for network, settings in networks.items()

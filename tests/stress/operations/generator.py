@@ -182,8 +182,7 @@ class Generator:
         """Each host has its own, as the manual asks."""
         first = 20 + 20 * HOSTS.index(host)
         taken = {address for other in self._model.containers for address in other.fixed_addresses.values()}
-        if self._cluster.has_podman(host):  # its API does not report fixed addresses
-            taken.update(endpoint.address for _, endpoint in self._model.past_endpoints)
+        taken |= self._model.requested_addresses
         return min({f"{workloads.FIXED_PREFIX}.{number}" for number in range(first, first + 20)} - taken)
 
     def _run(self, host: str, network: str) -> str:

@@ -23,8 +23,10 @@ class Model:
         self.removed_networks: set[tuple[str, str]] = set()
         """Hosts, and the networks that ``network rm`` has taken from them."""
         self.orphans: set[str] = set()
-        """The IDs of containers that cannot start, because an operator has removed their network, or stopped
-        the container whose network they use."""
+        """The IDs of containers that cannot start, because an operator has removed their network, stopped
+        the container whose network they use, or connected them to one subnet twice."""
+        self.requested_addresses: set[str] = set()
+        """Each ``--ip`` of a Podman host, whose API does not report fixed addresses."""
         self.interrupted_starts: set[int] = set()
         """The PIDs of containers that started in a step that also stopped or killed their host's daemon.
 
@@ -51,6 +53,8 @@ class Model:
             if container.host in self._stopped_daemons and all(container.pid != old.pid for old in before):
                 self.interrupted_starts.add(container.pid)
             if self._has_lost_first_network(container) or self._has_lost_unjoined_network(container):
+                self.orphans.add(container.id)
+            if not container.pid and {FIXED_NETWORK, TWIN_NETWORK} <= set(container.configured_networks):
                 self.orphans.add(container.id)
         for _, network in self.removed_networks:  # the removal may reach a host after its container stops
             self._note_orphans(
@@ -84,6 +88,8 @@ class Model:
             case [host, "docker", "stop" | "kill", name]:
                 owners = {found.id for found in self.containers if (found.host, found.name) == (host, name)}
                 self.orphans.update(found.id for found in self.containers if found.network_owner in owners)
+            case [host, "docker", "run", *_, "--ip", address, _] if self.cluster.has_podman(host):
+                self.requested_addresses.add(address)
             case [host, "daemon", "stop" | "kill"]:
                 self._stopped_daemons.add(host)
             case [host, "compose", project, _, "down"]:

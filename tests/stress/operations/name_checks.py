@@ -59,8 +59,11 @@ def _may_be_outdated(model: Model, client: Container, query: str, addresses: set
 def _expected_answers(model: Model, client: Container, query: str) -> list[set[str]]:
     name = query.removeprefix("tasks.")
     members = [other for other in model.by_id.values() if client.project and other.project == client.project]
-    is_own_alias = name != client.service and _has_name(client, name)
-    if is_own_alias or not any(name in model.past_names[member.id] for member in members):
+    is_own_alias = name != client.service and (name in client.configured_aliases or _has_name(client, name))
+    project_names = set().union(
+        *(model.past_names[member.id] | member.configured_aliases for member in members)
+    )
+    if is_own_alias or name not in project_names:
         return _answers(model, client, query, is_reserved=False)
     answers = _answers(model, client, query, is_reserved=True)
     is_defined = any(member in model.containers and _has_name(member, name) for member in members)

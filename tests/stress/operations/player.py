@@ -117,8 +117,8 @@ class Player:
             return missing[1] not in self.cluster.networks(host)
         if missing and self.model.has_orphan(host, missing[1]):  # Compose starts all containers of a project
             return missing[1] not in self.cluster.networks(host)
-        if "has just been removed" in error:  # the engine keeps its copy for a moment
-            return self.model.uses_removed_network(command)
+        if re.search(r"has just been removed|there is no network|the network \S+ was removed", error):
+            return self.model.uses_removed_network(command)  # the engine keeps its copy for a moment
         if re.search(rf"(has the subnet|is on) {FIXED_PREFIX}.0/24 already", error):
             return True  # a second bridge with that subnet is refused too
         if "Pool overlaps with other one" in error:
