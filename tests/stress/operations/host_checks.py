@@ -30,6 +30,8 @@ async def _check_splits(model: Model) -> str:
 async def _check_container(container: Container) -> str:
     if container.is_podman and any(error in container.restart_error for error in _NO_DAEMON):
         return ""  # Podman never repeats a failed start: see docs/podman.md
+    if container.is_podman and container.restart_error.startswith("starting some containers:"):
+        return ""  # a sidecar whose owner has failed to start; the owner has its own check
     if container.is_restarting or container.restart_error:
         return f"has a restart policy, but stays down: {container.restart_error}"
     if not container.pid:
