@@ -145,8 +145,7 @@ class ContainerRepair:
                 for name, place in connections.items():
                     if place.endpoint and self._is_lost(veth_of(place.endpoint), lost):
                         self._rechecks.request(self._reconnect, summary.id, name, place.endpoint)
-                if self._is_first:  # the previous daemon may have started only this container
-                    self._revive_sidecars(summary.id)
+                self._revive_sidecars(summary.id)  # Docker may have tried them before their owner ran
             elif summary.state == "restarting":
                 is_unfinished |= bool(replaced)
             elif (summary.state == "exited" and has_our_network) or (summary.state == "created" and replaced):

@@ -163,6 +163,7 @@ async def test_only_containers_that_failed_without_tulle_are_started(
 @pytest.mark.parametrize("owner_state", ["exited", "running"])
 async def test_sidecars_follow_their_owner(engine: FakeEngine, owner_state: str) -> None:
     error = "cannot join network of a non running container"
+    await engine.survey()  # Docker may restart while the daemon keeps running
     engine.add("web", owner_state)
     engine.add("sidecar", error=error, owner="web")
     engine.add("nested", error=error, owner="sidecar")
