@@ -2,7 +2,6 @@
 
 import shutil
 import socket
-import sqlite3
 import subprocess
 import sys
 from base64 import b64encode
@@ -21,7 +20,6 @@ from lab.vpn_client import GatewayHost, VpnClient
 from testlib.advice import enter, followed
 from tulle.daemon.state.identity import machine_record
 from tulle.host.state.store import STATE_FILE, Store
-from tulle.host_keys.records import PASSWORD_KEY
 from tulle.problems import Code
 
 OFFICE, PRINTER = "192.168.8.0/24", "192.168.8.7"
@@ -31,11 +29,6 @@ def attached(host: Host, name: str, *options: str) -> Container:
     container = host.container(name)
     host.attach(container, *options)
     return container
-
-
-def has_received_password(host: Host) -> bool:
-    with closing(sqlite3.connect(host.state / STATE_FILE)) as state:
-        return bool(state.execute("SELECT 1 FROM records WHERE kind = ?", [PASSWORD_KEY]).fetchall())
 
 
 def assert_traffic_flows(one: Host, two: Host, name: str = "new") -> None:
@@ -107,8 +100,6 @@ def test_bootstrap_lost_state_and_leaving(lab: Lab) -> None:
     assert web.pings(address)
 
     wait_until(lambda: "shares" in one.run("ip", "link", "show", "tulle").stdout, what="the bridge is marked")
-    # Each host has published the password. The host whose copy loses must fetch the other copy first.
-    wait_until(lambda: any(map(has_received_password, hosts)), what="both hosts know the password")
     lab.cut(one, two)
     one.kill()
     one.forget_state()

@@ -242,10 +242,11 @@ class Gatekeeper:
         if self.own.public in self.view.present:
             # With the confirmed revocations, which are still in force for a member that has been off.
             after, knew = marks(sets.revoked), revocation_ids(sets.standing)
+            share = b"" if self.is_revoked(key) else self._passwords.share_for(key)
         else:
             # This host may accept an old password, so the admission must stay void if it is a member again.
-            after, knew = b"", b""
-        admission = Admission(int(name), after, invitation, knew, wall, removed, inviter)
+            after = knew = share = b""
+        admission = Admission(int(name), after, invitation, knew, wall, removed, inviter, share)
         store.make_statement(ADMISSION, key, write(admission), version=wall)
 
     def evidence(self, key: bytes) -> bytes:

@@ -8,7 +8,8 @@ from random import Random
 from tulle.host_keys import password_requests as requests
 from tulle.host_keys.password_encryption import Passwords
 from tulle.host_keys.records import password_key_record, restored_password_keys
-from tulle.host_keys.statement import MAX_VERSION, PASSWORD, Slot
+from tulle.host_keys.statement import ADMISSION, MAX_VERSION, PASSWORD, Slot
+from tulle.host_keys.statement_contents import Admission, Password, read
 from tulle.host_keys.statement_store import StatementStore
 from tulle.instant import Instant
 from tulle.mesh.channel import Unicast
@@ -87,11 +88,18 @@ class PasswordManager:
         made = self._passwords.make(password, min(generation, MAX_VERSION), view.present, view.sets)
         self._store.broadcast(made)
 
+    def share_for(self, member: bytes) -> bytes:
+        """The key of the current password, encrypted for a new member; b"" if this host has none."""
+        password = self._store.view.password
+        if password is None or self.changed is None:
+            return b""
+        return self._passwords.share(password[1].ident, member) or b""
+
     def update(self, now: Instant) -> None:
         """After a change, plan to request or replace the password if necessary."""
         store, view = self._store, self._store.view
         member = store.is_member
-        lacks = member and view.password is not None and self._passwords.read(view.password[1]) is None
+        lacks = member and view.password is not None and not self._find_key(view.password[1])
         self._ask_at = min(self._ask_at, now.mono + ASK_AFTER) if lacks else math.inf
         if not member or view.password is not None or not view.sets.revoked:
             self._replace_at = math.inf
@@ -124,12 +132,23 @@ class PasswordManager:
                 self._store.outbox.append(Unicast(src, response))
         elif isinstance(message, requests.Reply) and view.password is not None:
             _, content = view.password
-            key = (
-                self._passwords.store_key(content, message.share) if content.ident == message.ident else None
-            )
-            if key is not None:
-                self._store.events.append(password_key_record(content.ident, key))
+            if content.ident == message.ident and self._store_key(content, message.share):
                 self._store.changed()
+
+    def _find_key(self, content: Password) -> bool:
+        """Whether this host can read the password, if necessary with a key from its admissions."""
+        if self._passwords.read(content) is not None:
+            return True
+        own = self._store.own.public
+        admissions = (read(signed, Admission) for signed in self._store.of(ADMISSION) if signed.slot == own)
+        shares = (admission.password_share for admission in admissions if admission is not None)
+        return any(self._store_key(content, share) for share in shares if share)
+
+    def _store_key(self, content: Password, share: bytes) -> bool:
+        key = self._passwords.store_key(content, share)
+        if key is not None:
+            self._store.events.append(password_key_record(content.ident, key))
+        return key is not None
 
     def _ask(self) -> None:
         view = self._store.view

@@ -52,7 +52,8 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     ``after``: marks of the hosts that were revoked before, for version 0.3.3 and earlier. ``invitation``: the
     public key of the join token, if one was used. ``knew``: the ids of the valid revocations that the signer
     knew (``revocations``). ``at``: Unix time in seconds. ``removals``: how often the host was removed.
-    ``inviter``: the key of the host that created the join token.
+    ``inviter``: the key of the host that created the join token. ``password_share``: the key of the signer's
+    current ``Password``, encrypted for the admitted host, which may lose the signer before it can ask.
     """
 
     name: int
@@ -62,6 +63,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     at: int = 0
     removals: int = 0
     inviter: bytes = b""
+    password_share: bytes = b""
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
