@@ -38,6 +38,8 @@ def upgrade(
     Raises UserError if the host does not come back.
     """
     if host.report is None:
+        if host.has_daemon:
+            raise UserError("the daemon runs in a container there; run it again with the new image")
         raise UserError("no daemon runs there; `tulle host add` installs and starts one")
     package = package.for_host(host.machine, host.format)
     check(host, package)

@@ -1,0 +1,47 @@
+"""A failed ``host upgrade`` says what to run next."""
+
+import json
+from dataclasses import replace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from deploy.test_survey import GOOD, PACKAGE
+from tulle.deploy import upgrading
+from tulle.deploy.ssh import Shell
+from tulle.errors import UserError
+
+KEPT = "/var/lib/tulle/tulle_0.4_amd64.deb"
+
+
+def report(pid: int, *reachable: str) -> dict[str, Any]:
+    routes = [{"Dest": name} for name in reachable]
+    return {"Pid": pid, "Ready": True, "Router": {"Name": "h1", "UnicastRoutes": routes}}
+
+
+@pytest.mark.parametrize(("has_daemon", "advice"), [(False, "`tulle host add`"), (True, "in a container")])
+def test_a_host_without_an_installed_daemon_is_left_alone(has_daemon: bool, advice: str) -> None:
+    shell = Mock(Shell)
+    with pytest.raises(UserError, match=advice):
+        upgrading.upgrade(shell, PACKAGE, replace(GOOD, has_daemon=has_daemon), print)
+    assert not shell.mock_calls
+
+
+@pytest.mark.parametrize(
+    ("pid", "kept", "advice"),
+    [
+        (1, KEPT, "run `tulle daemon stop` and `tulle up` there"),
+        (2, KEPT, f"not connected to other hosts. To return to 0.4 there: `tulle host upgrade {KEPT}`"),
+        (2, "", "To return to 0.4 there: install its package again"),
+    ],
+)
+def test_a_host_that_does_not_return(
+    pid: int, kept: str, advice: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upgrading, "RECONNECT_TIMEOUT", -1)
+    monkeypatch.setattr(type(PACKAGE), "file", lambda package: package.path)
+    shell = Mock(Shell)
+    shell.run.side_effect = lambda script: json.dumps(report(pid)) if script == "tulle report" else kept
+    with pytest.raises(UserError, match=advice):
+        upgrading.upgrade(shell, PACKAGE, replace(GOOD, version="0.4", report=report(1, "h2")), print)
