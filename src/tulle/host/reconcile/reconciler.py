@@ -66,7 +66,10 @@ _KINDS = {16: "link", 20: "address", 32: "rule", 36: "program", 44: "program"}
 _GENERATION = 10 << 8 | 15
 _PROCESS_NAME = 3
 _REMEDIES = {
-    "NetworkManager": "`nmcli device set DEVICE managed no` has it leave a device alone",
+    "NetworkManager": (
+        "run `nmcli device set DEVICE managed no`. To keep that after a reboot, add"
+        " unmanaged-devices=interface-name:tulle* under [keyfile] in NetworkManager.conf"
+    ),
     "systemd-network": "add a .network file with Name=tulle* and Unmanaged=yes that sorts before the others",
 }
 
