@@ -45,3 +45,24 @@ def test_the_printed_docker_commands(lab: Lab) -> None:
         # The warning lasts as long as the local network.
         engine.docker("rm", "--force", "db")
         engine.docker("network", "rm", "shop")
+
+
+@pytest.mark.long
+def test_a_container_that_docker_refuses_to_start(lab: Lab) -> None:
+    (engine,) = engines(lab, 1)
+    host = engine.host
+    host.launch()
+    engine.wait_network()
+    (volume := host.directory / "volume").mkdir()
+    mount = f"type=bind,source={volume},target=/data"
+    engine.run("db", options=["--network", "tulle", "--restart", "always", "--mount", mount])
+    engine.docker("stop", "db")
+    host.stop()
+    assert engine.docker("start", "db", check=False).returncode
+    volume.rmdir()
+    host.relaunch()
+    with followed(Code.DOCKER_NETWORK_REFUSED, host.report, "db cannot be started") as advice:
+        volume.mkdir()
+        advice.run(engine, "docker start")
+    host.attach(web := host.container("web"))
+    wait_until(lambda: web.pings("db"))

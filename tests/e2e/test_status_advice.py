@@ -156,8 +156,8 @@ def test_separate_clusters(lab: Lab) -> None:
     assert db.pings(web.addresses()[0].ip)
 
 
-@pytest.mark.long
-def test_a_clone(lab: Lab) -> None:
+def cloned(lab: Lab) -> tuple[Host, Host, Host]:
+    """Two connected hosts, and a copy of the second that has not started yet."""
     one, original = lab.cluster(2)
     wait_for_address_space([one, original])
     clone = lab.host()
@@ -167,6 +167,26 @@ def test_a_clone(lab: Lab) -> None:
         store.commit([machine_record(b"the machine of the image")])
     original.relaunch()
     lab.wait_connected([one, original])
+    return one, original, clone
+
+
+@pytest.mark.long
+def test_a_clone_that_dials_its_original(lab: Lab) -> None:
+    one, original, clone = cloned(lab)
+    lab.cut(one, clone)
+    clone.launch("--nickname", socket.gethostname(), original)
+    with followed(Code.CONNECTION_REFUSED, clone.report, "cluster leave") as advice:
+        advice.run(clone, "tulle down")
+        advice.run(clone, "tulle cluster leave")
+        lab.heal()
+        enter(clone, advice.run(one, "tulle host invite"))
+    assert_traffic_flows(clone, original)
+    assert_traffic_flows(one, original, "unharmed")
+
+
+@pytest.mark.long
+def test_a_clone(lab: Lab) -> None:
+    one, original, clone = cloned(lab)
     clone.launch("--nickname", socket.gethostname(), one)  # the name that `join` will use
     with (
         followed(Code.STATE_DAMAGED, clone.report) as on_clone,
@@ -208,14 +228,12 @@ def test_a_vpn_client_without_its_endpoint(lab: Lab) -> None:
     assert client.pings(address)
 
 
-class EarlyWarningHost(Host):
-    """Warns of a two-hour join token after a second, instead of a week before its end."""
+class PatchedHost(Host):
+    patch = ""
+    """Python code that runs in the daemon before it starts."""
 
     def start(self, *argv: str | Path, **options: Any) -> "subprocess.Popen[str]":
-        daemon = (
-            "from tulle.features.membership import invitations; invitations.EXPIRY_WARNING = 7199;"
-            "from tulle.daemon.main import main; main()"
-        )
+        daemon = f"{self.patch}\nfrom tulle.daemon.main import main; main()"
         script = (  # `launch` replaces its process by the daemon
             "import sys; from tulle.cli import daemon_process, main;"
             f"daemon_process.arguments = lambda socket: [sys.executable, '-c', {daemon!r}, socket];"
@@ -229,7 +247,9 @@ class EarlyWarningHost(Host):
 
 @pytest.mark.long
 def test_an_expiring_token(lab: Lab) -> None:
-    one = lab.host(kind=EarlyWarningHost)
+    """The host warns of a two-hour join token after a second, instead of a week before its end."""
+    one = lab.host(kind=PatchedHost)
+    one.patch = "from tulle.features.membership import invitations; invitations.EXPIRY_WARNING = 7199"
     one.launch()
     enter(lab.host(), one.tulle("host", "invite", "--reusable", "--hours", "2"))
     with followed(Code.TOKEN_EXPIRING, one.report) as advice:
@@ -239,6 +259,36 @@ def test_an_expiring_token(lab: Lab) -> None:
     for host in new:
         enter(host, join)
     assert_traffic_flows(*new)
+
+
+EXPOSE_AND_ITS_ROLLBACK_FAIL = """
+from tulle.errors import UserError
+from tulle.host.containers import expose
+add, remove = expose._add, expose._remove
+
+def fail_after_adding(*arguments):
+    add(*arguments)
+    expose._add, expose._remove = add, fail_to_remove
+    raise UserError("out of memory")
+
+def fail_to_remove(*arguments):
+    expose._remove = remove
+    raise UserError("out of memory")
+
+expose._add = fail_after_adding
+"""
+
+
+@pytest.mark.long
+def test_an_address_that_a_failed_expose_has_left(lab: Lab) -> None:
+    host = lab.host(kind=PatchedHost)
+    host.patch = EXPOSE_AND_ITS_ROLLBACK_FAIL
+    host.launch()
+    host.refuses("daemon", "expose", "10.32.0.7/12")
+    with followed(Code.REPAIR_FAILED, host.report, "remains an address") as advice:
+        advice.run(host, "tulle daemon hide")
+    attached(host, "heir", "10.32.0.7/12")
+    assert attached(host, "client").pings("10.32.0.7")
 
 
 @pytest.mark.long

@@ -106,6 +106,11 @@ class Debian:
             ready = "systemctl is-system-running | grep -qE 'running|degraded'"
             wait_until(lambda: self.sh(ready, check=False).returncode == 0, 120, f"{suite} has started")
 
+    @property
+    def root(self) -> Path:
+        """Its files, as seen from the test."""
+        return Path(f"/proc/{self._first}/root")
+
     def sh(self, script: str, check: bool = True, timeout: float = 300) -> "subprocess.CompletedProcess[str]":
         """Run a shell script as root on this machine."""
         return run(self.words("/bin/sh", "-ec", script), check=check, timeout=timeout)

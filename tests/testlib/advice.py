@@ -74,7 +74,7 @@ def followed(
         assert not remaining, remaining
         return True
 
-    printed = wait_until(message, timeout, f"{code} is reported")
+    printed = wait_until(message, timeout, f"{code} is reported", interval=0.25)
     advice = Advice(code.remedy if from_manual else printed)
     yield advice
     assert advice.was_followed, advice.text

@@ -11,9 +11,11 @@ from collections.abc import Iterator
 import pytest
 from scene import HOST_PORT, NODE_PORT, PORT, Scene, named
 
-from lab import wait_until
+from lab import flannel, wait_until
 from lab.echo import TCP, answered, is_open, serve
 from lab.kubernetes import Node, Pod
+from testlib.advice import followed
+from tulle.problems import Code
 
 REGISTRY = "/api/v1/namespaces/kube-system/configmaps/tulle"
 
@@ -122,6 +124,26 @@ def test_what_tulle_cannot_repair_is_reported(scene: Scene) -> None:
             wait_until(lambda: "kube-proxy uses IPVS" in warnings(node))
     finally:
         node.ip("link delete kube-ipvs0")
+
+
+def test_the_printed_labels_remove_what_flannel_has_left(scene: Scene) -> None:
+    cluster, node = scene.cluster, scene.c.node
+    subnets = {node: "10.47.7.0/24"}
+    flannel.install(subnets)
+    node.ip("link add cni0 up type bridge", "address add 10.47.7.1/24 dev cni0")
+    with followed(Code.KUBE_LEFTOVERS, node.report, "flannel has left") as advice:
+        advice.run(cluster.shell, "kubectl label")
+    with followed(Code.KUBE_MIGRATING, node.report, "flannel is gone") as advice:
+        advice.run(cluster.shell, "kubectl label")
+
+    cluster.kubectl("label", "nodes", "--all", "tulle/migration=tulle")
+    flannel.install(subnets)
+    with followed(Code.KUBE_MIGRATING, node.report, "no pod uses flannel") as advice:
+        advice.run(cluster.shell, "kubectl label")
+        with followed(Code.KUBE_MIGRATING, node.report, "flannel is gone") as last_step:
+            last_step.run(cluster.shell, "kubectl label")
+    wait_until(lambda: not flannel.traces(node), 60, interval=1)
+    wait_until(lambda: is_open(scene.a, scene.c.addresses[4], PORT))
 
 
 @pytest.fixture(scope="module")

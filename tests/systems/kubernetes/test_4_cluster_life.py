@@ -15,6 +15,10 @@ from scene import PORT, Scene, named
 from lab import Host, Mode, wait_until
 from lab.echo import ask, is_open, serve
 from lab.kubernetes import DAEMONSET, ROOT, Node, Pod
+from testlib.advice import followed
+from tulle.features.kubernetes.registry import claim_entry, peer_entry
+from tulle.mesh.peername import parse_name
+from tulle.problems import Code
 
 pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)  # as in the manifest
 
@@ -175,6 +179,24 @@ def test_only_the_addresses_of_deleted_nodes_are_reclaimed(scene: Scene) -> None
         90,
         interval=1,
     )
+
+
+def test_deleting_a_lost_claimant_resumes_the_reclaim(scene: Scene) -> None:
+    """A host stands for a deleted node, and a Node without a machine for the node that began to reclaim."""
+    cluster, former = scene.cluster, outside_host(scene, "former")
+    former.attach(former.container("web"))
+    peer = parse_name(former.report()["Router"]["Name"])
+    wait_until(lambda: "former" in cluster.first.owners())
+    former.kill()
+    cluster.api("POST", "/api/v1/nodes", {"metadata": {"name": "claimant"}})
+    claim = {peer_entry(peer): "former", claim_entry(peer): "claimant"}
+    cluster.api("PATCH", f"{CONFIG_MAPS}/tulle", {"data": claim})
+    with followed(Code.KUBE_RECLAIM_STALLED, cluster.first.report, timeout=120) as advice:
+        advice.run(cluster.shell, "kubectl delete node")
+    wait_until(lambda: "former" not in cluster.first.owners(), 90, interval=1)
+    wait_until(lambda: is_open(scene.a, scene.c.addresses[4], PORT))
+    # The next tests wait for all pods of the DaemonSet.
+    cluster.kubectl("delete", "pods", "-A", "--force", "--field-selector=spec.nodeName=claimant")
 
 
 def test_replacing_all_nodes_at_once_does_not_split_the_address_space(scene: Scene) -> None:

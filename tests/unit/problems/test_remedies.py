@@ -29,27 +29,12 @@ FOLLOWED_WITHOUT_HELPER = {
 }
 
 UNTESTED = {
-    Code.DAEMON_UNREACHABLE: "an installed host, for `tulle up`",
-    Code.DAEMON_HUNG: "an installed host, for `systemctl`",
-    Code.DOCKER_HUNG: "an installed host, for `systemctl`",
-    Code.SAFEGUARD_UNWRITABLE: "an installed host, for `systemctl`",
-    Code.OPTIONS_DIFFER: "an installed host, for `tulle set`",
-    Code.LIMIT_REACHED: "an installed host, for `tulle set`",
-    Code.MTU_TOO_LARGE: "a host with both systemd and the kernel's WireGuard",
-    Code.HOST_TOO_OLD: "an installed package of an old version, behind SSH",
-    Code.REPAIR_PAUSED: "NetworkManager, for `nmcli`",
-    Code.KUBE_POD_UNKNOWN: "`crictl`, which the lab does not install",
-    Code.KUBE_LEFTOVERS: "flannel's leftovers in a real Kubernetes cluster",
-    Code.KUBE_MIGRATING: "the printed `kubectl label`; test_8_flannel.py takes it from the guide",
-    Code.KUBE_RECLAIM_STALLED: "two lost nodes in a real Kubernetes cluster",
-    Code.CONNECTION_REFUSED: "a clone that dials its original",
-    Code.REPAIR_FAILED: "two kernel errors in one `tulle daemon expose`",
-    Code.DOCKER_SERVICE_FAILED: "a passing error of the kernel or of Docker, under systemd",
-    Code.DOCKER_NETWORK_REFUSED: "a real engine that refuses to start or reconnect a container for tulle",
+    Code.MTU_TOO_LARGE: "systemd with the kernel's WireGuard; test_wireguard.py restarts with that MTU",
+    Code.KUBE_POD_UNKNOWN: "`crictl`, which neither Debian nor conda-forge has as cri-tools",
 }
 """Gaps in the tests, with what each needs. None is impossible to close."""
 
-UNTESTED_IN_TRACE = {"tulle up": "an installed host", "weave launch": "a host with Weave Net"}
+UNTESTED_IN_TRACE = {"weave launch": "a host with Weave Net"}
 
 
 def commands_in(text: str) -> set[str]:

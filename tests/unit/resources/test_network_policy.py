@@ -167,7 +167,11 @@ def test_a_sandbox_without_a_pod_is_isolated_and_reported() -> None:
     compiler = PolicyCompiler("n1")
     compiler.set_sandboxes({int(WEB): Sandbox("x/web")})
     assert not accepts_client(compiler.ruleset())
-    assert "x/web" in provoked(Code.KUBE_POD_UNKNOWN, compiler.problems())
+    problem = provoked(Code.KUBE_POD_UNKNOWN, compiler.problems())
+    assert "x/web" in problem
+    assert "`crictl rmp --force ID`; `crictl pods` lists the IDs" in problem
+    compiler.set_sandboxes({})
+    assert not compiler.problems()
 
 
 @pytest.mark.parametrize(
