@@ -230,6 +230,11 @@ class NetworkChannel:
         """The versions of the existing networks, by ID."""
         return {ident: entry.version for ident, entry in self._entries.items()}
 
+    def version(self, ident: str) -> int:
+        """The version of a network or its tombstone; 0 if it is unknown."""
+        entry = self._latest(ident)
+        return entry.version if entry is not None else 0
+
     def has_seen(self, versions: Mapping[str, int]) -> bool:
         """Whether these ``versions`` of another host, or later versions, have arrived here."""
         entries = ((self._latest(ident), version) for ident, version in versions.items())
@@ -256,6 +261,10 @@ class NetworkChannel:
     def live_or_pruned(self, ident: str) -> Network | None:
         entry = self._latest(ident)
         return parse_body(entry.body) if entry is not None and (entry.pruned or not entry.removed) else None
+
+    def live_or_removed(self, ident: str) -> Network | None:
+        entry = self._latest(ident)
+        return parse_body(entry.body) if entry is not None else None
 
     def owns_name(self, network: Network) -> bool:
         """Whether all hosts find this network by its name, which several networks can have."""

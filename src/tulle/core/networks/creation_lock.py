@@ -71,7 +71,7 @@ class CreationLock:
         """
         self._clock = min(self._clock + 1, MAX_CLOCK)
         attempt = self._attempts[creation_id] = _Attempt(Request(self._clock, self._hosts.me, self._digest()))
-        grants = await asyncio.gather(*(self._ask(host, attempt.request) for host in self._others()))
+        grants = await asyncio.gather(*(self._ask(host, attempt.request) for host in self.others()))
         attempt.is_granted = all(grants)
 
     def is_held(self, creation_id: str) -> bool:
@@ -82,11 +82,8 @@ class CreationLock:
         if (attempt := self._attempts.pop(creation_id, None)) is not None:
             attempt.released.set()
 
-    def misses_a_host(self) -> bool:
-        """Whether a host that must grant the lock is known to be unreachable."""
-        return not all(host.connected for host in self._others())
-
-    def _others(self) -> list[Host]:
+    def others(self) -> list[Host]:
+        """The hosts that are asked for the lock."""
         return [host for host in self._hosts.all() if host.id != self._hosts.me and self._takes_part(host)]
 
     def _takes_part(self, host: Host) -> bool:

@@ -21,8 +21,10 @@ from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import NetworkReport, NetworkRequest
 from tulle.errors import UserError
+from tulle.events import Save
 from tulle.host.containers.veth import random_mac
 from tulle.host.netlink import route_conflicts
+from tulle.host.state.store import Record
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import format_name
@@ -72,6 +74,7 @@ class IsolatedNetworks:
         bridge: str,
         endpoints: Endpoints,
         ipv6_by_default: bool = True,
+        records: Iterable[Record] = (),
     ) -> None:
         """``path`` returns the current data path, ``endpoints`` are the containers of this host."""
         self.ipv6_by_default = ipv6_by_default
@@ -87,11 +90,11 @@ class IsolatedNetworks:
         """Called when networks were created or removed, and when one is no longer ``used``."""
         self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.mesh.label)
         self.creation_lock = CreationLock(runner.node.hosts, lambda: self.channel, rpc)
-        live = self.channel.live if runner.node.networks is not None else {}
-        self.unseen_removals = UnseenRemovals(live, self.creation_lock.misses_a_host)
+        channel = runner.node.networks or NetworkChannel(runner.node.mesh.self_name)
+        self.unseen_removals = UnseenRemovals(channel, self.creation_lock.others, rpc, records, self._save)
         self.guard = AntiSpoofing(path, endpoints)
         runner.subscribe(NetworksChanged, lambda _: self._changed())
-        runner.subscribe(HostsChanged, lambda _: self.unseen_removals.forget_if_seen())
+        runner.subscribe(HostsChanged, lambda _: self.unseen_removals.confirm_soon())
         runner.subscribe(AddressesGiven, lambda event: self.guard.set_owned(event.blocks))
 
     @property
@@ -229,10 +232,15 @@ class IsolatedNetworks:
         if not wanted.from_engine:
             return self.create(network)
         automatic_lengths = () if wanted.subnet else range(PREFIX + 1)
-        return self.bring_back(network, automatic_lengths) or self.create(self._as_in_docker(network))
+        former = self.bring_back(network, automatic_lengths, creation_id=wanted.name)
+        return former or self.create(self._as_in_docker(network))
 
-    def bring_back(self, wanted: Network, automatic_lengths: Container[int]) -> Network | None:
+    def bring_back(
+        self, wanted: Network, automatic_lengths: Container[int], creation_id: str
+    ) -> Network | None:
         """Create an equal network again that an unreachable host may still have: see ``is_same_command``."""
+        if self.creation_lock.is_held(creation_id):  # all hosts are reachable
+            return None
         for former in self.unseen_removals.named(wanted.name):
             is_equal = is_same_file(wanted, former) or is_same_command(wanted, former, automatic_lengths)
             if is_equal and not any(map(former.range.overlaps, self.channel.taken())):
@@ -278,13 +286,14 @@ class IsolatedNetworks:
     def network_behind(self, ident: str, mac: str, addresses: Sequence[IPv4Interface]) -> Network:
         """The network of a container that a previous daemon connected; see ``alias.FindNetwork``.
 
-        Its MAC address may have a number that the network had before: see ``outdated_mac``.
+        Its MAC address may have a number that the network had before: see ``outdated_mac``. A removal may
+        have arrived since this daemon started: advertising the container then creates the network again.
         """
         channel, number = self._runner.node.networks, network_of(mac)
         if channel is None or number == SHARED_NUMBER:
             return SHARED
-        if ident in channel.live:
-            return channel.live[ident]
+        if (known := channel.live_or_removed(ident)) is not None:
+            return known
         networks = [
             network for network in channel.live.values() if number in channel.numbers_until_now(network)
         ]
@@ -348,7 +357,7 @@ class IsolatedNetworks:
 
     def _changed(self) -> None:
         self.addresses.networks_changed()
-        self.unseen_removals.networks_changed(self.channel.live)
+        self.unseen_removals.networks_changed()
         path = self._path()
         if isinstance(path, KernelPath):
             sharing = (network for network in self.channel.live.values() if network.shared)
@@ -356,6 +365,10 @@ class IsolatedNetworks:
                 {self.channel.number(network): network.shared_addresses for network in sharing}
             )
         self._tell_listeners()
+
+    def _save(self, record: Save) -> None:
+        self._runner.node.keep(record)
+        self._runner.pump_soon()
 
     def _tell_listeners(self) -> None:
         for listener in self.listeners:

@@ -1,32 +1,97 @@
-"""Remembers the networks that were removed while a host was unreachable, until all hosts are back.
+"""Stores which networks were removed, until all permanent hosts confirm that they have removed them too.
 
-That host still has them, and may start containers on them. So ``compose down`` and ``up`` during a partition
-must bring the same network back, and not make a second network with its name.
+An unreachable host still has them, and may start containers on them. So ``compose down`` and ``up`` during a
+partition must bring the same network back, and not make a second network with its name. A host that looks
+connected may be unreachable already, so only its response is proof.
+
+Older tombstones must not return: the other side may lack them, or may have given their subnets to bridges.
 """
 
-from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 
+import msgspec
+
+from tulle.core.node.rpc import Rpc
+from tulle.errors import Kind, UserError
+from tulle.events import Save
+from tulle.host.concurrency.checks import RETRY_DELAY, Check
+from tulle.host.concurrency.waiting import wait_until
+from tulle.host.state.store import Record
+from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import TRANSIENT, Network
+from tulle.node.hosts import Host, Role
+from tulle.node.versions import Capability
+
+KIND, SUBJECT = "unseen-removal", "networks-removed"
 
 MAX_REMEMBERED = 256
+PACE = 0.5
+"""Minimum seconds between two requests to a host, which has a rate limit."""
+GOSSIP_TIMEOUT, _PAUSE = 1.0, 0.02
+"""Seconds for which a response waits for removals, because a request can overtake the gossip."""
 
 
 class UnseenRemovals:
-    def __init__(self, live: Mapping[str, Network], misses_a_host: Callable[[], bool]) -> None:
-        self._live, self._misses_a_host = live, misses_a_host
-        self._removed = deque[Network](maxlen=MAX_REMEMBERED)
+    """``others`` returns the hosts that may have networks. ``save`` stores a record."""
 
-    def networks_changed(self, live: Mapping[str, Network]) -> None:
-        removed = (network for ident, network in self._live.items() if ident not in live)
-        self._removed.extend(network for network in removed if TRANSIENT not in network.labels)
-        self._live = live
-        self.forget_if_seen()
+    def __init__(
+        self,
+        channel: NetworkChannel,
+        others: Callable[[], list[Host]],
+        rpc: Rpc,
+        records: Iterable[Record],
+        save: Callable[[Save], None],
+    ) -> None:
+        self._channel, self._others, self._rpc, self._save = channel, others, rpc, save
+        self._live = channel.live
+        self._removed = {record.key for record in records if record.kind == KIND}
+        self.check = Check("the list of removed networks", self.forget_confirmed, pace=PACE)
+        rpc.serve(SUBJECT, self._respond)
 
-    def forget_if_seen(self) -> None:
-        if self._removed and not self._misses_a_host():
-            self._removed.clear()
+    def networks_changed(self) -> None:
+        before, self._live = self._live, self._channel.live
+        if before is self._live:
+            return
+        removed = {ident for ident in before.keys() - self._live if TRANSIENT not in before[ident].labels}
+        self._replace(self._oldest_first((self._removed | removed) - self._live.keys())[-MAX_REMEMBERED:])
+        self.confirm_soon()
+
+    def confirm_soon(self) -> None:
+        if self._removed:
+            self.check.request()
 
     def named(self, name: str) -> list[Network]:
-        """The earliest removal is first, because an unreachable host most likely has that network."""
-        return [network for network in self._removed if network.name == name]
+        """The oldest network is first, because an unreachable host most likely has that network."""
+        networks = map(self._channel.live_or_removed, self._oldest_first(self._removed))
+        return [network for network in networks if network is not None and network.name == name]
+
+    async def forget_confirmed(self) -> float | None:
+        """Returns the seconds until the next attempt. Sends nothing while a host is known to be missing."""
+        hosts = [host for host in self._others() if host.role is not Role.EPHEMERAL]
+        if not self._removed or not all(host.connected for host in hosts):
+            return None
+        asked = {ident: self._channel.version(ident) for ident in self._removed}
+        peers = (host.id for host in hosts if not host.version or host.supports(Capability.RPC))
+        responses = await self._rpc.call_each(peers, SUBJECT, sorted(asked), bool)
+        if not all(map(_is_confirmation, responses.values())):
+            return RETRY_DELAY
+        # A network may have been created and removed again meanwhile.
+        self._replace(ident for ident in self._removed if asked.get(ident) != self._channel.version(ident))
+        return None
+
+    async def _respond(self, body: object) -> bool:
+        idents = msgspec.convert(body, set[str])
+        return await wait_until(lambda: idents.isdisjoint(self._channel.live), GOSSIP_TIMEOUT, _PAUSE)
+
+    def _oldest_first(self, idents: Iterable[str]) -> list[str]:
+        return sorted(idents, key=lambda ident: (self._channel.version(ident), ident))
+
+    def _replace(self, idents: Iterable[str]) -> None:
+        before, self._removed = self._removed, set(idents)
+        for ident in sorted(before ^ self._removed):
+            self._save(Save(KIND, ident, b"removed" if ident in self._removed else None))
+
+
+def _is_confirmation(response: bool | UserError) -> bool:
+    """Version 0.11 refuses the request, which at least proves that gossip reaches that host."""
+    return response.kind is Kind.REFUSED if isinstance(response, UserError) else response

@@ -9,7 +9,6 @@ import pytest
 
 from tulle.core.networks import creation_lock
 from tulle.core.networks.creation_lock import CreationLock
-from tulle.core.networks.unseen_removals import UnseenRemovals
 from tulle.core.node.runner import now
 from tulle.errors import UserError
 from tulle.mesh.peername import PeerName
@@ -97,13 +96,3 @@ async def test_all_permanent_hosts_must_respond(
     vars(cluster[2]).update(silent_host, responds=False)
     await cluster[0].lock.request("new")
     assert cluster[0].lock.is_held("new") == is_held
-
-
-def test_a_removal_is_remembered_while_a_host_is_missing() -> None:
-    missing = ["h2"]
-    removals = UnseenRemovals({SHOP.id: SHOP}, lambda: bool(missing))
-    removals.networks_changed({})
-    assert removals.named("shop") == [SHOP]
-    missing.clear()
-    removals.forget_if_seen()
-    assert removals.named("shop") == []

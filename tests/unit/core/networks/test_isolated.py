@@ -246,3 +246,14 @@ async def test_a_starting_container_restores_only_a_pruned_network(
     networks.remove(small)
     with pytest.raises(UserError, match="has just been removed"):
         networks.behind_copy(small.id)
+
+
+async def test_a_running_container_restores_a_network_that_was_removed_before_its_takeover(
+    networks: IsolatedNetworks, small: Network
+) -> None:
+    mac, addresses = networks.mac(small, SMALL[5]), (IPv4Interface((SMALL[5], SMALL.prefixlen)),)
+    networks.remove(small)
+    found = networks.network_behind(small.id, mac, addresses)
+    endpoint = Endpoint(Container("web", "ns", "web"), found, addresses, mac, "tulle0", "tl1", 5)
+    Advertiser(networks._runner, Mock(), networks.addresses).changed(networks._endpoints.put(endpoint))
+    assert networks.all() == [small]

@@ -86,7 +86,7 @@ class NetworkPublisher:
         wanted, existing = self._definition(listed, record), self._networks.channel.find(listed.name)
         if existing is None:
             automatic_lengths = () if requested.ipv4 else (wanted.range.prefixlen, PREFIX)
-            former = self._networks.bring_back(wanted, automatic_lengths)
+            former = self._networks.bring_back(wanted, automatic_lengths, listed.id)
             network = former or self._create(listed, requested, generation=0)
         elif self._is_given_up(existing) and not is_same_file(wanted, existing):
             network = self._create(listed, requested, existing.generation + 1)

@@ -64,7 +64,7 @@ class Here:
         self.reusable: set[IPv4Network] = set()
         self.allow_reuse, self.end_reuse = self.reusable.add, self.reusable.discard
         self.creation_lock = Mock(CreationLock)
-        self.unseen_removals = UnseenRemovals({}, lambda: True)
+        self.unseen_removals = UnseenRemovals(self.channel, list, Mock(), (), Mock())
         self.is_ephemeral = False
 
     def would_be_transient(self, wanted: Network) -> bool:
@@ -775,8 +775,9 @@ async def test_an_equal_network_returns_if_a_host_has_missed_its_removal(
     engine: FakeEngine, changes: dict[str, Any]
 ) -> None:
     former = msgspec.structs.replace(BLOG, **changes)
-    for live in ({former.id: former}, {}):
-        engine.ours.networks.unseen_removals.networks_changed(live)
+    for change in (engine.ours.networks.create, engine.ours.networks.remove):
+        change(former)
+        engine.ours.networks.unseen_removals.networks_changed()
     assert (await create_unconfirmed(engine, "blog", "172.19.0.0/16") == former) != bool(changes)
 
 

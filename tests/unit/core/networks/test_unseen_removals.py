@@ -1,0 +1,130 @@
+"""A host creates a network again, and another host may have missed its removal."""
+
+from collections.abc import AsyncIterator
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from core.node.test_runner import Rig
+from tulle.core.networks import unseen_removals
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.core.node.rpc import Rpc
+from tulle.core.requests import NetworkRequest
+from tulle.errors import Kind, UserError
+from tulle.events import Save
+from tulle.host.state.store import Record
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.endpoints import Endpoints
+from tulle.networks.network import Network
+from tulle.node.hosts import Role
+
+SHOP = Network(name="shop", subnet="172.18.0.0/16", engine="02:00:00:00:00:02")
+
+
+class Host:
+    """``other`` is the second host of its cluster, and ``call`` gives that host's response."""
+
+    def __init__(self) -> None:
+        self.rig, self.records = Rig(), dict[str, Record]()
+        self.other, self.call = Mock(role=Role.PERMANENT, connected=True), AsyncMock(return_value=True)
+        node: Any = self.rig.member.node
+        node.networks, node.keep = NetworkChannel(node.mesh.self_name), self._keep
+        node.hosts.all = lambda: [self.other]
+        self.start()
+
+    def _keep(self, save: Save) -> None:
+        if save.value is None:
+            del self.records[save.key]
+        else:
+            self.records[save.key] = Record(save.kind, save.key, save.value)
+
+    def start(self) -> None:
+        runner = Mock(node=self.rig.member.node)
+        self.rpc: Any = Rpc(runner)
+        self.rpc.call_for = self.call
+        self.networks = IsolatedNetworks(
+            runner, self.rpc, self.rig.addresses, Mock(), "tulle", Endpoints(), records=self.records.values()
+        )
+        runner.pump = self.networks._changed
+
+    def create_and_remove(self, *_: object) -> bool:
+        self.networks.remove(self.networks.create(SHOP))
+        return True
+
+    async def create_again(self) -> Network:
+        return await self.networks.make(NetworkRequest("shop", from_engine=True))
+
+
+@pytest.fixture
+async def host() -> AsyncIterator[Host]:
+    made = Host()
+    yield made
+    await made.rig.runner.close()
+
+
+async def test_a_removal_in_a_partition_outlasts_the_daemon(host: Host) -> None:
+    host.other.connected = False
+    host.create_and_remove()
+    host.start()
+    assert await host.create_again() == SHOP
+    assert not host.records
+
+
+async def test_a_removal_just_before_a_partition_is_noticed(host: Host) -> None:
+    host.create_and_remove()
+    host.other.connected = False
+    assert await host.create_again() == SHOP
+
+
+@pytest.mark.parametrize(
+    ("response", "is_confirmed"),
+    [
+        (True, True),
+        (False, False),
+        (UserError("timed out", 503, Kind.SILENT), False),
+        (UserError("unknown to version 0.11", 503, Kind.REFUSED), True),
+    ],
+)
+async def test_a_confirmed_removal_is_final(host: Host, response: object, is_confirmed: bool) -> None:
+    host.create_and_remove()
+    host.call.side_effect = [response]
+    retry_delay = await host.networks.unseen_removals.forget_confirmed()
+    assert (retry_delay is None) == (not host.records) == is_confirmed
+    assert (await host.create_again() != SHOP) == is_confirmed
+
+
+async def test_nothing_is_sent_or_forgotten_during_a_partition(host: Host) -> None:
+    host.other.connected = False
+    host.create_and_remove()
+    assert await host.networks.unseen_removals.forget_confirmed() is None
+    host.call.assert_not_called()
+    assert host.records
+
+
+async def test_a_confirmation_does_not_cover_a_later_removal(host: Host) -> None:
+    host.create_and_remove()
+    host.call.side_effect = host.create_and_remove
+    await host.networks.unseen_removals.forget_confirmed()
+    assert await host.create_again() == SHOP
+
+
+async def test_the_holder_of_the_lock_creates_a_new_network(host: Host) -> None:
+    host.create_and_remove()
+    host.call.return_value = Mock(is_granted=True, versions={})
+    await host.networks.creation_lock.request("shop")
+    assert await host.create_again() != SHOP
+
+
+async def test_a_reused_subnet_does_not_return(host: Host) -> None:
+    host.create_and_remove()
+    host.networks.create(Network(name="blog", subnet=SHOP.subnet))
+    assert (await host.create_again()).subnet != SHOP.subnet
+
+
+async def test_a_host_confirms_if_it_lacks_the_network(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unseen_removals, "GOSSIP_TIMEOUT", 0)
+    request = host.rig.member.node.hosts.me, unseen_removals.SUBJECT, [SHOP.id]
+    assert await host.rpc.call(*request)
+    host.networks.create(SHOP)
+    assert not await host.rpc.call(*request)
