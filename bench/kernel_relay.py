@@ -1,24 +1,21 @@
 """Traffic through a kernel relay, against Nebula's relay, the relayed ``sleeve`` and a direct path.
 
-If the kernel has no WireGuard, this runs in the emulated guest of ``bench.wireguard``. Its CPU has no AES
+If the kernel has no WireGuard, this runs in the emulated guest of ``bench.guest``. Its CPU has no AES
 instructions, so Nebula uses WireGuard's cipher there.
 """
 
-import json
-import platform
-import sys
 import tempfile
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from bench import paths
+from bench import guest, paths
 from bench.effort import effort
-from bench.load import Ends, Load, compile_load
+from bench.load import Ends, VerboseLoad, compile_load
 from bench.relay import rivals, through_nebula
 from bench.rivals import use_newest_nebula
 from bench.wire import segment_packets
-from bench.wireguard import is_timed, measure_in_guest
+from bench.wireguard import is_timed
 from lab.host import Host
 from lab.lab import Lab
 from lab.mode import Mode
@@ -37,17 +34,21 @@ def run() -> dict[str, Any]:
         program = compile_load(Path(directory))
         if is_available():
             return _measure(program, "aes") | {"emulated": False}
-        return measure_in_guest("bench.kernel_relay", program) | {"emulated": True}
+        return guest.measure_in_guest("bench.kernel_relay", program) | {"emulated": True}
 
 
 def _measure(program: Path, cipher: str) -> dict[str, Any]:
     with Lab(mode=Mode.README) as lab:
         relay, near, far, sleeve_only = lab.make_hosts(4)
         lab.partition([near], [far], [sleeve_only])
-        relay.launch()
-        near.launch(relay)
-        far.launch(relay)
-        sleeve_only.launch("--no-discovery", relay)  # which turns kernel relays off
+        for host, arguments in (
+            (relay, ()),
+            (near, (relay,)),
+            (far, (relay,)),
+            (sleeve_only, ("--no-discovery", relay)),  # which turns kernel relays off
+        ):
+            host.launch(*arguments)
+            print(f"the daemon of {host.short} is ready")
         compared = {
             "tulle": paths.through_tulle(near, far, "kernel"),
             "sleeve": paths.through_tulle(near, sleeve_only, "sleeve"),
@@ -55,10 +56,13 @@ def _measure(program: Path, cipher: str) -> dict[str, Any]:
             "nebula": through_nebula(relay, near, far, cipher),
         }
         segment_packets(lab)
+        print("the containers are attached")
         for host in (near, far):
-            wait_until(partial(_uses_kernel_relay, host, compared["tulle"]), 60, "the kernel relay")
-        ratios = Load(program, ROUNDS, MILLISECONDS, compared, real_time=False).against_each_rival()
-    return ratios | {"kernel": platform.release().split("+")[0].split("-")[0]}
+            is_relayed = partial(_uses_kernel_relay, host, compared["tulle"])
+            wait_until(is_relayed, 60, "the kernel relay", guest.POLL_INTERVAL)
+            print(f"{host.short} uses the kernel relay")
+        ratios = VerboseLoad(program, ROUNDS, MILLISECONDS, compared, real_time=False).against_each_rival()
+    return ratios | {"kernel": guest.kernel_version()}
 
 
 def _uses_kernel_relay(host: Host, ends: Ends) -> bool:
@@ -70,5 +74,4 @@ def _uses_kernel_relay(host: Host, ends: Ends) -> bool:
 
 
 if __name__ == "__main__":
-    Lab.save_cpu()  # emulated commands take minutes otherwise, and none runs while a path is measured
-    print(json.dumps(_measure(Path(sys.argv[1]), "chachapoly")))
+    guest.report(partial(_measure, cipher="chachapoly"))

@@ -85,6 +85,15 @@ class Load:
         return float(done.stdout)
 
 
+class VerboseLoad(Load):
+    """Prints each turn, so that a slow run can be told from a stuck one."""
+
+    def rate(self, path: str, measure: str, *congestion_control: str, milliseconds: int = 0) -> float:
+        rate = super().rate(path, measure, *congestion_control, milliseconds=milliseconds)
+        print(f"{path}, {measure}: {rate:.1f}")
+        return rate
+
+
 def summarize(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, float]:
     """The medians of the ratios within each round, and of both sides' figures."""
     medians = {"tulle": statistics.median(ours), "rival": statistics.median(theirs)}

@@ -1,23 +1,16 @@
 """Encrypted traffic between containers with kernel WireGuard, against WireGuard set up by hand.
 
-All paths use the same two hosts, wire and MTU. If the kernel has no WireGuard, an emulated guest with
-Debian 13's kernel and one CPU runs this module. Its clock counts instructions, because the speed of emulation
-varies more than the paths differ.
+All paths use the same two hosts, wire and MTU. If the kernel has no WireGuard, this runs in ``bench.guest``.
 """
 
-import json
-import os
-import platform
-import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bench import ROOT, paths
-from bench.effort import SMOKE, effort
-from bench.load import Ends, Load, compile_load
+from bench import guest, paths
+from bench.effort import effort
+from bench.load import Ends, VerboseLoad, compile_load
 from lab.host import Host
 from lab.lab import Lab
 from lab.mode import Mode
@@ -40,7 +33,7 @@ def run() -> dict[str, Any]:
         program = compile_load(Path(directory))
         if is_available():
             return _measure(program) | {"emulated": False}
-        return measure_in_guest("bench.wireguard", program) | {"emulated": True}
+        return guest.measure_in_guest("bench.wireguard", program) | {"emulated": True}
 
 
 def _measure(program: Path) -> dict[str, Any]:
@@ -54,25 +47,11 @@ def _measure(program: Path) -> dict[str, Any]:
             "routed": paths.routed(first, second, "10.76.0"),
             "tulle": paths.through_tulle(first, second, "direct"),
         }
-        wait_until(lambda: _uses_fast_wireguard(first), 60, "the fast path over WireGuard")
-        ratios = Load(program, ROUNDS, MILLISECONDS, compared, real_time=False).against_each_rival()
-    return ratios | {"kernel": platform.release().split("+")[0].split("-")[0]}
-
-
-def measure_in_guest(module: str, program: Path) -> dict[str, Any]:
-    environment = "LAB_SLOWNESS=10", f"SMOKE={SMOKE:d}", f"PATH={os.environ['PATH']}"
-    in_guest = "env", *environment, sys.executable, "-m", module, program
-    done = subprocess.run(
-        [ROOT / "scripts" / "kernel", "trixie", *in_guest],
-        cwd=ROOT,
-        env=os.environ | {"CPUS": "1", "CLOCK": "instructions", "TIMEOUT": "1500"},
-        stdout=subprocess.PIPE,
-        text=True,
-        check=False,
-    )
-    if done.returncode:
-        sys.exit(f"the measurement in the guest failed:\n{done.stdout}")
-    return json.loads(done.stdout.splitlines()[-1])
+        wait_until(
+            lambda: _uses_fast_wireguard(first), 60, "the fast path over WireGuard", guest.POLL_INTERVAL
+        )
+        ratios = VerboseLoad(program, ROUNDS, MILLISECONDS, compared, real_time=False).against_each_rival()
+    return ratios | {"kernel": guest.kernel_version()}
 
 
 def _uses_fast_wireguard(host: Host) -> bool:
@@ -97,4 +76,4 @@ def _manual_wireguard(hosts: Sequence[Host]) -> None:
 
 
 if __name__ == "__main__":
-    print(json.dumps(_measure(Path(sys.argv[1]))))
+    guest.report(_measure)

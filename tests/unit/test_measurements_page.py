@@ -48,7 +48,7 @@ def test_a_part_without_a_result_is_marked(part: str) -> None:
     assert f"`{part}`" not in recorded
     assert f"`{part}`" in unrecorded
     assert not re.search(r"\| +\|", text)
-    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n| ") in (6, 7)
+    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n| ") in (7, 8)
 
 
 @pytest.mark.parametrize("part", PARTS)
