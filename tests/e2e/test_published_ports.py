@@ -211,6 +211,20 @@ def test_containers_on_isolated_networks(hosts: list[Host]) -> None:
     server.close()
 
 
+def test_udp_replies_follow_a_port_to_another_network_of_its_backend(hosts: list[Host]) -> None:
+    client, (one, two, _) = hosts[0].client, hosts  # type: ignore[attr-defined]
+    box, addresses = two.container("voice"), {}
+    for network, subnet in (("east", "10.71.0.0/24"), ("west", "10.72.0.0/24")):
+        two.tulle("network", "create", network, "--subnet", subnet)
+        addresses[network] = two.attach(box, "--hostname", "voice", "--network", network).ip
+    with closing(Answering(box, "voice", 5060)):
+        for network in ("east", "west", "east"):
+            two.tulle("publish", "5060/udp", "voice", "--network", network)
+            wait_until(lambda network=network: f"{addresses[network]}:5060" in one.tulle("publish"))
+            wait_until(lambda: ask(client, one.address, 5060, udp=True) == f"voice {CLIENT}", what=network)
+            two.tulle("publish", "--remove", "5060/udp")
+
+
 def test_a_host_whose_firewall_forwards_nothing(hosts: list[Host]) -> None:
     client, (one, two, _) = hosts[0].client, hosts  # type: ignore[attr-defined]
     one.nft("table inet others { chain forward { type filter hook forward priority 0; policy drop; }; }")

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from tulle.host.containers.bridge_endpoints import Veths
-from tulle.host.netlink.requests import replies_of_server
+from tulle.host.netlink.requests import delete_replies_of_server, replies_of_server
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.system.processes import socket_owners
 from tulle.resources.published_ports import Port, Service
@@ -58,4 +58,12 @@ class UdpBackends:
         }
         for server in servers.keys() - self._prepared:
             await self._veths.send_inside(servers[server], *replies_of_server(*server[2:]))
+        # The oldest rule for a port wins, so remove the rules of the container's other interfaces.
+        # A container that is no backend any more keeps its rules, for the flows that are draining.
+        changed = {server[1:] for server in servers.keys() ^ self._prepared}
+        for reference, port, size in changed & {server[1:] for server in servers}:
+            for endpoint in self._veths.endpoints:
+                is_backend = (endpoint.index, reference, port, size) in servers
+                if endpoint.container.reference == reference and not is_backend:
+                    await self._veths.send_inside(endpoint, *delete_replies_of_server(port, size))
         self._prepared = set(servers)
