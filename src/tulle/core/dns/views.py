@@ -214,7 +214,7 @@ class DnsViews:
             network.range,
             frozenset(self._node.networks.foreign_hosts(network)),
             name="" if network.name.lower() == label else network.name,
-            own_project=bool(project) and _belongs_to(network, project),
+            own_project=bool(project) and belongs_to(network, project),
             rivals=frozenset(zone_of(rival.name) for rival in self._overlaps.rivals_of(network)) - {label},
             rank=rank,
         )
@@ -230,10 +230,10 @@ def _addresses(endpoints: Iterable[Endpoint]) -> list[IPv4Address]:
 
 
 def _meets_others(endpoints: Iterable[Endpoint], project: str) -> bool:
-    return any(not project or not _belongs_to(endpoint.network, project) for endpoint in endpoints)
+    return any(not project or not belongs_to(endpoint.network, project) for endpoint in endpoints)
 
 
-def _belongs_to(network: Network, project: str) -> bool:
+def belongs_to(network: Network, project: str) -> bool:
     """Compose labels the networks that it creates. An external network can only be told by its name."""
     if PROJECT in network.labels:
         return network.labels[PROJECT] == project

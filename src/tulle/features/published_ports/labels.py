@@ -5,6 +5,7 @@ readiness like all its names, and are removed with its address.
 
 The names include the network, so replicas share a port only if they publish it on the same network. A
 container on several networks therefore uses the network on which it, or a replica, has the port already.
+A claim that no replica shares moves to the Compose project's network, where later replicas will claim it.
 """
 
 import logging
@@ -12,12 +13,13 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from tulle.core.containers import Containers
-from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.containers.inventory import ContainerInfo, Runtime
+from tulle.core.dns.views import belongs_to
 from tulle.errors import UserError
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.published_ports.projects import project_of
 from tulle.host.concurrency import failures
-from tulle.names.catalog import Catalog
+from tulle.names.catalog import Catalog, Kind
 from tulle.names.hostname import is_hostname, wire_form
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
@@ -38,11 +40,15 @@ log = logging.getLogger(__name__)
 
 
 class DesiredBackend(NamedTuple):
-    """The ``names``, without a domain, that a container has at its ``endpoint``; and what was left out."""
+    """The ``names``, without a domain, that a container has at its ``endpoint``; and what was left out.
+
+    ``moves_from``: the endpoint whose places in the ports' queues it takes over.
+    """
 
     endpoint: Endpoint | None = None
     names: Sequence[str] = ()
     unapplied: Sequence[Unapplied] = ()
+    moves_from: Endpoint | None = None
 
 
 def desired_backend(
@@ -118,12 +124,14 @@ class PublishLabels:
             for item in backend.unapplied:
                 log.warning("%s", item)
         chosen = self._containers.name_holder(backend.endpoint) if backend.endpoint is not None else ""
+        moved = self._moved_names(container, backend)
         for holder in set(map(self._containers.name_holder, endpoints)) - {"", chosen}:
             self._names.publish(holder, (), ())
         if backend.endpoint is not None and chosen:
             names = [self._containers.full_name(name, backend.endpoint) for name in backend.names]
             try:
                 addresses = [address.ip for address in backend.endpoint.addresses]
+                self._names.add_internal(chosen, Kind.PUBLISHED_PORT, moved, addresses)
                 self._names.publish(chosen, names, addresses, project_of(container))
             except UserError as error:
                 effect = f"the container {container.shown} publishes no port"
@@ -141,18 +149,42 @@ class PublishLabels:
                 self.reconcile(container)
 
     def _backend(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
+        def is_foreign(endpoint: Endpoint) -> bool:
+            return not (container.labels.project and belongs_to(endpoint.network, container.labels.project))
+
+        if container.runtime is not Runtime.DOCKER:  # only Docker tells which network came first
+            endpoints = sorted(endpoints, key=is_foreign)
         backend = desired_backend(container, endpoints, self._open_ports)
-        if not backend.names or len(endpoints) == 1:
+        if backend.endpoint is None or len(endpoints) == 1:
             return backend
-        published: dict[tuple[int, str], Endpoint] = {}
+        holder_of = self._containers.name_holder
+        published: dict[tuple[int, bool, str], Endpoint] = {}
         for endpoint in endpoints:
-            full = self._containers.full_name(backend.names[0], endpoint)
-            name = self._names.queued(full, project_of(container)).lower()
+            name = self._queued(container, backend.names[0], endpoint)
             exists = is_hostname(name) and self._names.nameserver.directory.named(wire_form(name))
             claim = claim_of_name(name, self._names.domain) if exists else None
-            if claim is not None and not endpoint.network.internal and self._containers.name_holder(endpoint):
-                published.setdefault((claim.place, claim.name), endpoint)  # the order of the port's queue
-        return backend._replace(endpoint=published[min(published)]) if published else backend
+            if claim is not None and not endpoint.network.internal and holder_of(endpoint):
+                # Queue order. The project's network wins a tie, so replicas follow a claim that has moved.
+                published.setdefault((claim.place, is_foreign(endpoint), claim.name), endpoint)
+        if not published:
+            return backend
+        claimed = published[min(published)]
+        if is_foreign(claimed) and not is_foreign(backend.endpoint) and holder_of(backend.endpoint):
+            records = self._names.nameserver.catalog.named(self._queued(container, backend.names[0], claimed))
+            if all(record.ip in claimed.ips for record in records):
+                return backend._replace(moves_from=claimed)
+        return backend._replace(endpoint=claimed)
+
+    def _queued(self, container: ContainerInfo, name: str, endpoint: Endpoint) -> str:
+        return self._names.queued(self._containers.full_name(name, endpoint), project_of(container)).lower()
+
+    def _moved_names(self, container: ContainerInfo, backend: DesiredBackend) -> list[str]:
+        """The complete names on the new network, each with the place that it has on the former network."""
+        if backend.endpoint is None or backend.moves_from is None:
+            return []
+        zone = self._containers.full_name("", backend.moves_from).lower()
+        former = (self._queued(container, name, backend.moves_from) for name in backend.names)
+        return [self._containers.full_name(name.removesuffix(zone), backend.endpoint) for name in former]
 
     def forget(self, container_id: str) -> None:
         """A container was removed."""
