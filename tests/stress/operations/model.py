@@ -35,6 +35,8 @@ class Model:
         daemon is back, the process may have bound that address."""
         self._failed_connects: set[tuple[str, str]] = set()
         """The IDs of containers, and the networks that a ``connect`` has failed to give them."""
+        self._refused_endpoints: set[str] = set()
+        """Their IDs. Docker lists an endpoint with its address even if the container could not join it."""
         self._stopped_daemons: set[str] = set()
 
     @property
@@ -46,6 +48,11 @@ class Model:
         before, self.containers = self.containers, self.cluster.containers()
         for container in self.containers:
             self.by_id[container.id] = container
+            container.endpoints = {
+                network: endpoint
+                for network, endpoint in container.endpoints.items()
+                if endpoint.id not in self._refused_endpoints
+            }
             self.past_names[container.id].update(
                 {container.service}, *map(container.names_on, container.endpoints)
             )
@@ -108,6 +115,12 @@ class Model:
             case [host, "docker", "network", "connect", *options, name]:
                 ids = self._ids_of(host, name)
                 self._failed_connects.update((container_id, options[-1]) for container_id in ids)
+                self._refused_endpoints.update(
+                    endpoint.id
+                    for container in self.cluster.containers()
+                    for network, endpoint in container.endpoints.items()
+                    if endpoint.id and container.id in ids and network.name == options[-1]
+                )
             case [host, "docker", "start", name]:  # of a sidecar, after `compose stop`
                 stopped = {container.id for container in self.containers if not container.pid}
                 sidecars = {found.id for found in self.containers if found.network_owner in stopped}
