@@ -7,6 +7,7 @@ connected may be unreachable already, so only its response is proof.
 Older tombstones must not return: the other side may lack them, or may have given their subnets to bridges.
 """
 
+import time
 from collections.abc import Callable, Iterable
 
 import msgspec
@@ -27,6 +28,8 @@ KIND, SUBJECT = "unseen-removal", "networks-removed"
 MAX_REMEMBERED = 256
 PACE = 0.5
 """Minimum seconds between two requests to a host, which has a rate limit."""
+MAX_RATE = 4
+"""Average requests per second. Every host asks all others, so large clusters must collect their removals."""
 GOSSIP_TIMEOUT, _PAUSE = 1.0, 0.02
 """Seconds for which a response waits for removals, because a request can overtake the gossip."""
 
@@ -45,6 +48,7 @@ class UnseenRemovals:
         self._channel, self._others, self._rpc, self._save = channel, others, rpc, save
         self._live = channel.live
         self._removed = {record.key for record in records if record.kind == KIND}
+        self._next_round = 0.0
         self.check = Check("the list of removed networks", self.forget_confirmed, pace=PACE)
         rpc.serve(SUBJECT, self._respond)
 
@@ -70,6 +74,9 @@ class UnseenRemovals:
         hosts = [host for host in self._others() if host.role is not Role.EPHEMERAL]
         if not self._removed or not all(host.connected for host in hosts):
             return None
+        if (pause := self._next_round - time.monotonic()) > 0:
+            return pause
+        self._next_round = time.monotonic() + len(hosts) / MAX_RATE
         asked = {ident: self._channel.version(ident) for ident in self._removed}
         peers = (host.id for host in hosts if not host.version or host.supports(Capability.RPC))
         responses = await self._rpc.call_each(peers, SUBJECT, sorted(asked), bool)

@@ -94,6 +94,15 @@ async def test_a_confirmed_removal_is_final(host: Host, response: object, is_con
     assert (await host.create_again() != SHOP) == is_confirmed
 
 
+async def test_a_large_cluster_asks_less_often(host: Host) -> None:
+    host.rig.member.node.hosts.all = lambda: [Mock(role=Role.PERMANENT, connected=True) for _ in range(100)]
+    for _ in range(3):
+        host.create_and_remove()
+        retry_delay = await host.networks.unseen_removals.forget_confirmed()
+    assert host.call.call_count == 100
+    assert retry_delay
+
+
 async def test_nothing_is_sent_or_forgotten_during_a_partition(host: Host) -> None:
     host.other.connected = False
     host.create_and_remove()
