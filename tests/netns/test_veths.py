@@ -16,7 +16,7 @@ from netns.support import Run, link, shown
 from tulle.errors import UserError
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.netns_lookup import find_container
-from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig, Wiring, attach
+from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig, Wiring, attach, waiting_name
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.network import Network
@@ -256,6 +256,16 @@ def test_removing_all_takes_other_interface_names_along(
     run(attach(target, [ONE], replace(wiring, interface="other0")))
     container.ip("link set other0 down", "link set other0 name renamed0")
     assert life(work) == []
+    assert [seen["ifname"] for seen in shown(container, "link")] == ["lo"]
+
+
+def test_removing_all_takes_an_interface_that_docker_has_abandoned(
+    run: Run, container: Space, wiring: VethConfig
+) -> None:
+    """As in a purge, where Docker disconnects containers without a daemon."""
+    endpoint = run(attach(run(find_container(container.reference)), [ONE], wiring))
+    container.ip("link set tulle0 down", f"link set tulle0 name {waiting_name(endpoint.veth)}")
+    run(Veths(wiring).remove_all())
     assert [seen["ifname"] for seen in shown(container, "link")] == ["lo"]
 
 

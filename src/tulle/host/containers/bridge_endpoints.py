@@ -25,7 +25,7 @@ from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import alias, ipv6_addresses, netns_lookup, veth, veth_events
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
-from tulle.host.containers.existing_veths import DELLINK, list_endpoints, removed_links, take_over
+from tulle.host.containers.existing_veths import DELLINK, removed_links, take_over
 from tulle.host.containers.reannounce import Announcement
 from tulle.host.containers.veth import USUAL, Guard, VethConfig, Wiring
 from tulle.host.netlink import interfaces
@@ -179,7 +179,8 @@ class Veths:
         """Remove all endpoints, also those that are not in the list."""
         for endpoint in self.endpoints:
             self.forget(endpoint.veth)
-        for endpoint in await list_endpoints(self.bridge):
+        found = await asyncio.to_thread(take_over, self.bridge, alias.shared)  # removes the incomplete ones
+        for endpoint in (*found.connected, *found.unbridged):
             await veth.remove(endpoint.veth)
 
     # -- changes -------------------------------------------------------------------------------------------
