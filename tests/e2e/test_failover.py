@@ -139,6 +139,17 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         served_by(first, second)
 
 
+def test_a_drain_ends_when_its_host_is_removed_or_revoked(lab: Lab) -> None:
+    observer, lost, revoked = lab.cluster(3)
+    for host in (lost, revoked):
+        observer.tulle("drain", host.short)
+    lost.kill()
+    wait_until(lambda: observer.tulle("host", "rm", "--force", lost.short), 60, "the removal", 1)
+    wait_until(lambda: drained(observer) == [revoked.short], what="the removed host's drain ends")
+    observer.tulle("host", "revoke", revoked.short)
+    wait_until(lambda: not drained(observer), what="the revoked host's drain ends")
+
+
 @pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, "f3a613d3")

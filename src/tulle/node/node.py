@@ -500,6 +500,7 @@ class Node:
             self._events.append(HostsChanged())
         for peer in self._state.ended_memberships():
             self.mesh.forget_peer(peer)
+            self._events.append(HostsChanged())
         if not self._departures.changed:
             return
         self._departures.changed = False

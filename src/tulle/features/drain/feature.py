@@ -7,6 +7,7 @@ from tulle.core.feature import Feature, Routes
 from tulle.features.drain.drains import Drains
 from tulle.features.drain.routes import DrainRoutes
 from tulle.host.concurrency.checks import Check
+from tulle.node.node_events import HostsChanged
 from tulle.problems import Problem
 
 
@@ -15,6 +16,7 @@ class Draining(Feature):
         self._runner = core.runner
         self._drains = Drains(core.runner, core.rpc, update_ports)
         self._cleanup = Check("the list of drained hosts", self._drains.remove_ended)
+        core.runner.subscribe(HostsChanged, lambda _: self.shared_state_changed())
 
     def routes(self) -> Routes:
         return DrainRoutes(self._drains).routes()
