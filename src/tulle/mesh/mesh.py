@@ -383,9 +383,14 @@ class Mesh:
         """How much each configured target is preferred, the most preferred first."""
         return self._connector.target_preferences()
 
-    def restore_target_preferences(self, saved: Mapping[str, int | None]) -> None:
-        """Give the configured targets their preferences of the previous run, before the first dial."""
-        self._connector.restore_target_preferences(saved)
+    def restore_target_preferences(
+        self, saved: Mapping[str, int | None], seen: int, save_seen: Callable[[int], None]
+    ) -> None:
+        """Give the configured targets their preferences of the previous run, before the first dial.
+
+        ``seen``: the highest preference of any link so far. ``save_seen`` is called when it rises.
+        """
+        self._connector.restore_target_preferences(saved, seen, save_seen)
 
     # -- views -------------------------------------------------------------------------------------------
 

@@ -21,7 +21,13 @@ from tulle.daemon.state.identity import (
 )
 from tulle.daemon.state.password_mark import new_salt, password_mark, salt_record, saved_salt
 from tulle.daemon.state.saved_state import saved_password_mark
-from tulle.daemon.state.saved_targets import launch_peers_record, restored_targets, targets_records
+from tulle.daemon.state.saved_targets import (
+    launch_peers_record,
+    restored_seen_preference,
+    restored_targets,
+    seen_preference_record,
+    targets_records,
+)
 from tulle.features.membership.joining import Destination, departure, return_to_former
 from tulle.host.state.store import Record, Store
 from tulle.mesh.peername import PeerName, bridge_mac
@@ -97,6 +103,11 @@ def test_only_changes_of_the_launch_peers_change_the_targets(
 ) -> None:
     records = [*TARGETS, launch_peers_record(["a", "b", "forgotten"])]
     assert list(restored_targets(records, peers).items()) == list(expected.items())
+
+
+def test_the_seen_preference_is_kept() -> None:
+    assert restored_seen_preference([seen_preference_record(7)]) == 7
+    assert restored_seen_preference([]) == 0
 
 
 def test_the_targets_of_version_0_11_are_kept() -> None:

@@ -55,6 +55,7 @@ KINDS = (
         substitute=unchanged,
     ),
     RecordKind("daemon", json_of(dict[str, int]), key="target-preferences"),
+    RecordKind("daemon", json_of(int), key="seen-preference"),
     RecordKind("daemon", json_of(list[str]), key="launch-peers"),
     RecordKind("kubernetes", json_of(msgspec.Raw), "it is read from the API server again"),
     RecordKind("docker", is_text, key="socket"),

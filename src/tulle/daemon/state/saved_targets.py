@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import msgspec
 
-from tulle.core.record_kinds import LAUNCH_PEERS, TARGET_PREFERENCES, TARGETS
+from tulle.core.record_kinds import LAUNCH_PEERS, SEEN_PREFERENCE, TARGET_PREFERENCES, TARGETS
 from tulle.errors import UserError
 from tulle.host.state.store import Record
 from tulle.mesh.peer_addresses import parse_target
@@ -28,6 +28,15 @@ def targets_records(preferences: Mapping[str, int]) -> list[Record]:
 
 def launch_peers_record(peers: Sequence[str]) -> Record:
     return Record(*LAUNCH_PEERS, msgspec.json.encode(peers))
+
+
+def seen_preference_record(preference: int) -> Record:
+    return Record(*SEEN_PREFERENCE, msgspec.json.encode(preference))
+
+
+def restored_seen_preference(records: Sequence[Record]) -> int:
+    """The highest preference that a link of this host has had."""
+    return _decoded(records, SEEN_PREFERENCE, int) or 0
 
 
 def has_run(records: Iterable[tuple[str, str, bytes]]) -> bool:

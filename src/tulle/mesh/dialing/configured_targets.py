@@ -4,7 +4,7 @@ The most recently configured address is preferred, then other configured address
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from ipaddress import ip_address
 
 from tulle.errors import UserError
@@ -15,6 +15,7 @@ BOTH_FAMILIES = frozenset((False, True))
 
 _PUBLIC, _PRIVATE = 0, 1
 """The preference of addresses that no operator has configured."""
+MIN_CONFIGURED_PREFERENCE = _PRIVATE + 1
 
 
 class ConfiguredTarget:
@@ -49,15 +50,15 @@ class ConfiguredTargets:
     def __iter__(self) -> Iterator[ConfiguredTarget]:
         return iter(self._by_text.values())
 
-    def add(self, texts: Sequence[str], replace: bool, in_use: Iterable[int], now: float) -> list[Address]:
-        """Add targets above all others and above the preferences ``in_use``, and return their addresses.
+    def add(self, texts: Sequence[str], replace: bool, seen: int, now: float) -> list[Address]:
+        """Add targets above all others and above the preference ``seen``, and return their addresses.
 
         If a target is invalid, raises UserError and changes nothing.
         """
         targets = [parse_target(text) for text in texts]
         if replace:
             self._by_text.clear()
-        best = max([_PRIVATE, *(configured.preference for configured in self), *in_use])
+        best = max([_PRIVATE, *(configured.preference for configured in self), seen])
         added = {
             target.text: ConfiguredTarget(target, now, best + len(targets) - number)
             for number, target in enumerate(targets)
@@ -65,12 +66,12 @@ class ConfiguredTargets:
         self._by_text = added | {text: kept for text, kept in self._by_text.items() if text not in added}
         return [address for configured in added.values() for address in self.addresses_of(configured)]
 
-    def restore_preferences(self, saved: Mapping[str, int | None]) -> None:
+    def restore_preferences(self, saved: Mapping[str, int | None], seen: int) -> None:
         """Other hosts compare these numbers with their own, so the order alone does not suffice.
 
-        Targets without a saved preference stay above all others.
+        Targets without a saved preference stay above all others, and above the preference ``seen``.
         """
-        best = max(filter(None, saved.values()), default=_PRIVATE)
+        best = max(_PRIVATE, seen, *filter(None, saved.values()))
         for text, configured in self._by_text.items():
             configured.preference = saved.get(text) or configured.preference + best - _PRIVATE
 

@@ -21,6 +21,7 @@ from tulle.mesh.dialing.configured_targets import BOTH_FAMILIES, ConfiguredTarge
 from tulle.mesh.dialing.discovery import Discovery
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.search import Search
+from tulle.mesh.dialing.seen_preferences import SeenPreferences
 from tulle.mesh.dialing.sites import nat_blocks_any, outside_ip, private_ips_elsewhere
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.dialing.target_status import TargetStatus
@@ -89,6 +90,7 @@ class Connector:
         self._load = load
         self._planned = self.plan.planned()
         self._configured = ConfiguredTargets(config.port)
+        self._seen = SeenPreferences()
         self.table = TargetTable(config, self._configured, self.book, self.plan, links, load)
         self.status = TargetStatus(self.table, self._configured, self.book, self.plan, topology)
         self._reachable_directly: frozenset[PeerName] = frozenset()
@@ -108,10 +110,12 @@ class Connector:
     def connect(self, texts: Sequence[str], replace: bool, now: Instant) -> None:
         """Add targets, or replace all existing ones. They are preferred to all others, in the given order. If
         a target is invalid, raises UserError and changes nothing."""
-        in_use = [link.preference for link in self._links.up.values()]
-        for address in self._configured.add(texts, replace, in_use, now.mono):
+        added = self._configured.add(texts, replace, self._seen.highest, now.mono)
+        for address in added:
             self.table.retry_now(address, now)
         self._refresh(now)
+        for address in added:
+            self.table.keep_link_preference(address, self._seen.by_peer)
 
     def forget(self, texts: Sequence[str], now: Instant) -> None:
         """Stop connecting to these targets. Open connections stay."""
@@ -131,6 +135,7 @@ class Connector:
         """This peer was removed from the cluster."""
         self.book.remove(peer)
         self.plan.forget(peer)
+        self._seen.by_peer.pop(peer, None)
         self._refresh_at = self._tick_at = -math.inf
 
     def peer_left(self, peer: PeerName) -> None:
@@ -161,8 +166,11 @@ class Connector:
     def target_preferences(self) -> dict[str, int]:
         return {configured.target.text: configured.preference for configured in self._configured}
 
-    def restore_target_preferences(self, saved: Mapping[str, int | None]) -> None:
-        self._configured.restore_preferences(saved)
+    def restore_target_preferences(
+        self, saved: Mapping[str, int | None], seen: int, save_seen: Callable[[int], None]
+    ) -> None:
+        self._seen.restore(seen, save_seen)
+        self._configured.restore_preferences(saved, seen)
 
     def resolved(self, host: str, ips: Sequence[str], now: Instant) -> None:
         """Process the result of a DNS lookup; ``ips`` is empty if it failed."""
@@ -195,6 +203,7 @@ class Connector:
     def connected(self, link: Link, now: Instant) -> None:
         """There is a new link."""
         assert link.peer is not None
+        self._seen.note(link.peer, link.preference)
         self.status.left.discard(link.peer)
         self.plan.restoring.discard(link.peer)
         self.book.note_link(link.peer, link.remote, link.outbound)

@@ -5,12 +5,16 @@ unreachable, another address is used. Each connection tells the other end how mu
 so that both keep the same connection.
 """
 
-from collections.abc import Set
+from collections.abc import Mapping, Set
 
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.address_book import AddressBook
-from tulle.mesh.dialing.configured_targets import ConfiguredTargets
+from tulle.mesh.dialing.configured_targets import (
+    MIN_CONFIGURED_PREFERENCE,
+    ConfiguredTarget,
+    ConfiguredTargets,
+)
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.connection import Link
@@ -178,6 +182,29 @@ class TargetTable:
             fresh = self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
             fresh.peer, fresh.eager_until = target.peer, target.eager_until
             fresh.has_accepted = target.has_accepted
+
+    def keep_link_preference(self, address: Address, seen: Mapping[PeerName, int]) -> None:
+        """Give a configured address the preference of the link that uses it, unless that link is a fallback.
+
+        The address is not dialled again, so the peer would not learn a higher number and could not outrank it
+        later. ``seen``: the highest preference of each peer's links.
+        """
+        link = self.link_at(address)
+        if link is None or link.peer is None or link.remote[0] != address[0]:
+            return
+        preference = max(link.preference, MIN_CONFIGURED_PREFERENCE)
+        same = [target for target in self._configured if self._configured.addresses_of(target) == [address]]
+        is_fallback = seen.get(link.peer, 0) > link.preference or any(
+            other.preference >= preference and other not in same and self._may_reach(other, link.peer)
+            for other in self._configured
+        )
+        if not is_fallback:
+            for target in same:
+                target.preference = preference
+
+    def _may_reach(self, configured: ConfiguredTarget, peer: PeerName) -> bool:
+        targets = [self.by_address.get(address) for address in self._configured.addresses_of(configured)]
+        return not targets or any(target is None or target.peer in (None, peer) for target in targets)
 
     def _is_preferred_to_link(self, address: Address, peer: PeerName | None) -> bool:
         """Whether a user prefers this address of a connected peer to the address of its current link.

@@ -1,0 +1,29 @@
+"""The highest preferences that links have had.
+
+Preferences are a logical clock: a newly configured address must outrank them, even while the links are down.
+"""
+
+from collections.abc import Callable
+
+from tulle.mesh.peername import PeerName
+
+
+class SeenPreferences:
+    def __init__(self) -> None:
+        self.highest = 0
+        self.by_peer: dict[PeerName, int] = {}
+        """Since this daemon started."""
+        self._save: Callable[[int], None] = lambda _: None
+
+    def restore(self, highest: int, save: Callable[[int], None]) -> None:
+        """Continue from the previous run's ``highest``, and ``save`` each higher value."""
+        self._save = save
+        if self.highest > highest:
+            save(self.highest)
+        self.highest = max(self.highest, highest)
+
+    def note(self, peer: PeerName, preference: int) -> None:
+        self.by_peer[peer] = max(preference, self.by_peer.get(peer, 0))
+        if preference > self.highest:
+            self.highest = preference
+            self._save(preference)
