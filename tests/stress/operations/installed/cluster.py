@@ -237,13 +237,14 @@ class InstalledCluster(Cluster):
         self.reconnections.pop(host, None)
 
     def _downgrade(self, host: str) -> None:
-        _apt, delete_tables, restart = documented_steps(f"Downgrade to {RELEASE}").splitlines()
+        save_peers, _apt, delete_tables, restart = documented_steps(f"Downgrade to {RELEASE}").splitlines()
         system = self.engines[host]
+        system.sh(save_peers)
         system.apt(f"install --allow-downgrades {_RELEASED}")
         system.host.run("sh", "-ec", delete_tables)  # with the lab's nft
         system.sh(restart)
         self.outdated.add(host)
-        self.effects.drop_targets(host)  # the release loses them at each start
+        self.effects.preferred = ""  # the release does not store it
         for container in self.containers():
             if container.host == host and container.docker_port:
                 system.docker("restart", container.name)
@@ -368,9 +369,7 @@ class InstalledCluster(Cluster):
         for path, content in saved.items():
             (system.root / path).write_bytes(content)
         system.sh("install -D -m 600 /srv/backup.db /var/lib/tulle/tulle.db; tulle up")
-        system.sh(
-            "systemctl restart tulle"
-        )  # until then, `status` says that the state is from another machine
+        system.sh("systemctl restart tulle")  # until then, `status` warns of a clone: see docs/backup.md
 
     _PROCEDURES = {  # noqa: RUF012
         "downgrade": _downgrade,

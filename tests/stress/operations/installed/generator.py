@@ -11,7 +11,8 @@ from stress.operations.workloads import CONTAINER_NAMES, HOSTS, IMAGE, SHARED_NE
 
 _MAX_CONTAINERS = 6
 _OTHER_SERVICES = ("docker", "containerd", "systemd-resolved", "systemd-networkd", "systemd-journald")
-_WITHOUT_PROCESS = ("docker.socket", "systemd-networkd.socket", "systemd-sysctl", "ufw")
+_WITHOUT_PROCESS = ("docker.socket", "systemd-sysctl", "ufw")
+"""Not networkd's socket, which systemd refuses to start while its service runs."""
 
 
 class InstalledGenerator(Generator):

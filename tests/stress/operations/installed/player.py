@@ -12,6 +12,7 @@ from stress.operations.player import Player
 from stress.operations.workloads import HOSTS
 
 _ENDS_CONNECTIONS = re.compile(r"(h\d) (?:reboot|leave|lose|new-address|new-disk|apt purge)")
+_STOPS_TULLE = re.compile(r"(h\d) (?:tulle down|apt remove)")
 
 
 class InstalledPlayer(Player):
@@ -22,6 +23,8 @@ class InstalledPlayer(Player):
     def play(self, steps: Iterable[str]) -> None:
         try:
             self._play_and_repair(steps)
+            for host in sorted(self.cluster.outdated):  # or the release's scripts would do the purge
+                self._play_step(f"{host} apt install")
             self._play_step(CONCURRENTLY.join(f"{host} apt purge" for host in HOSTS))
         finally:
             self._read_journals()
@@ -30,7 +33,8 @@ class InstalledPlayer(Player):
         if self.cluster.has_fault and step not in self.cluster.repairs():
             self._connections.close()  # a kernel path is not restored without both daemons
         hosts = _ENDS_CONNECTIONS.findall(step)
-        for host in hosts:
+        unused = set(_STOPS_TULLE.findall(step)) - {container.host for container in self.model.connected}
+        for host in (*hosts, *unused):  # without containers, a stop removes the interfaces
             self._connections.close(host)
         return set(), bool(hosts) or "partition" in step or self.cluster.has_fault
 

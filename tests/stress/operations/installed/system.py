@@ -83,7 +83,6 @@ class System(RebootableDebian):
             self._private.plug(self.host, "eth1", self.name)
             self.host.ip(f"link set eth1 address 02:00:00:00:01:0{self.host.number}")
         super()._boot()
-        self.root = Path(f"/proc/{self._first}/root")
         self.socket, self.host.socket_path = self.root / "run/docker.sock", self.root / "run/tulle/tulle.sock"
 
     def provision(self) -> None:
