@@ -9,7 +9,7 @@ import pytest
 from host_keys.members_lab import Lab
 
 from tulle.daemon.state.records import KINDS, load_records
-from tulle.features.membership.joining import Destination, departure
+from tulle.features.membership.joining import Destination, departure, return_to_former
 from tulle.features.policy.store import PolicyStore
 from tulle.host.state.store import Record, Store
 from tulle.host_keys.records import STATEMENT, was_encrypted
@@ -68,3 +68,19 @@ def test_damaged_statements_keep_the_cluster_encrypted_and_a_revoked_host_out() 
     lab.records[1] |= {(kind, key): GARBAGE for kind, key in lab.records[1] if kind == STATEMENT}
     assert was_encrypted((kind, key, value) for (kind, key), value in lab.records[1].items())
     assert "was revoked" in lab.launch(1).refuses(PeerName(2), revoked)
+
+
+def test_a_damaged_policy_accepts_nobody_even_on_a_read_only_disk(store: Store) -> None:
+    damaged = Record("rules", "db", GARBAGE)
+    store.commit([damaged])
+    store._connection.execute("PRAGMA query_only = 1")
+    assert PolicyStore(load_records(store), lambda _: None).get("db").text == NOBODY
+    assert damaged in store.load()
+
+
+def test_a_failed_move_restores_records_that_were_written_again(store: Store) -> None:
+    before = store.load()
+    store.commit(departure(before, Destination(("192.0.2.1",))))
+    store.commit(before)
+    store.commit(return_to_former(store.load()))
+    assert store.load() == before

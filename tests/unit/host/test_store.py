@@ -6,6 +6,7 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -282,3 +283,22 @@ def test_a_first_start_that_stores_nothing_leaves_no_file(path: Path) -> None:
     """The next start would refuse it as an empty backup."""
     Store(path).close()
     assert not path.exists()
+
+
+@pytest.mark.parametrize("stored", [None, b"old"])
+def test_a_commit_may_undo_its_own_change(store: Store, stored: bytes | None) -> None:
+    store.commit([Save("k", "a", stored)])
+    before = store.load()
+    store.commit([Save("k", "a", b"new"), Save("k", "a", stored)])
+    assert store.load() == before
+
+
+def test_a_deleted_directory_is_not_restored_over_another_daemons_state(store: Store, path: Path) -> None:
+    store.commit([Save("k", "a", b"first")])
+    shutil.rmtree(path.parent)
+    with closing(Store(path)) as second:
+        second.commit([Save("k", "a", b"second")])
+        with pytest.raises(StorageError, match="another daemon"):
+            store.commit([Save("k", "b", b"first")])
+        assert second.check_files() == []
+        assert second.load() == [Record("k", "a", b"second")]

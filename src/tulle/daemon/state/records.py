@@ -99,7 +99,7 @@ def load_records(store: Store) -> list[Record]:
         ]
     store.notes += notes
     try:
-        store.commit({(change.kind, change.key): change for change in changes}.values())
+        store.commit(changes)
     except StorageError as error:
         log.error("the damaged records stay in the state file for now: %s", error)
     return _changed(records, changes) if changes else records

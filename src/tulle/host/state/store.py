@@ -106,9 +106,9 @@ class Store:
 
         After a StorageError nothing was written, and the call may be repeated.
         """
-        wanted = [(change.kind, change.key, change.value) for change in changes]
+        wanted = {(change.kind, change.key): change.value for change in changes}  # the last change wins
         with self._thread_lock:
-            writes = [change for change in wanted if self._known.get(change[:2]) != change[2]]
+            writes = [(*name, value) for name, value in wanted.items() if self._known.get(name) != value]
             if not writes:
                 return
             self._restore_files()
