@@ -86,3 +86,16 @@ def test_only_the_machines_own_daemon_uses_etc(
     monkeypatch.setattr(safeguards, "_SETTINGS", tmp_path / "default")
     assert safeguards.path_of("/srv/tulle", safeguards.ENCRYPTED) == Path(expected)
     assert safeguards.path_of(LaunchOptions().state_dir, safeguards.ENCRYPTED) == Path("/etc/tulle/encrypted")
+
+
+@pytest.mark.parametrize("content", ["", "\nsecret\n"])
+def test_an_empty_password_starts_no_unauthenticated_host(options: LaunchOptions, content: str) -> None:
+    Path(options.state_dir, "password").write_text(content)
+    with pytest.raises(UserError, match="no password in its first line"):
+        credentials(options, [])
+
+
+def test_no_password_is_used_while_the_replaced_passwords_are_unreadable(options: LaunchOptions) -> None:
+    safeguards.path_of(options.state_dir, safeguards.ENCRYPTED).mkdir()
+    with pytest.raises(UserError, match=r"cannot read .*state\.encrypted"):
+        credentials(replace(options, password="former"), [])

@@ -11,7 +11,7 @@ import pytest
 
 from testlib.problem_codes import provoked_alone
 from tulle.errors import UserError
-from tulle.features.quarantine import feature
+from tulle.features.quarantine import confirmation, feature
 from tulle.features.quarantine.feature import Quarantine
 from tulle.host.state.store import Record
 from tulle.host.vxlan.device import KernelPath
@@ -187,3 +187,23 @@ async def test_one_quarantine_spares_the_next_jobs_on_a_small_network() -> None:
         host.reuse_address()
     assert [reuse.former.address for reuse in host.feature._reused] == [1]
     check.request.assert_called_once()
+
+
+@pytest.mark.parametrize("outdated", ["DNS name app", "network policy", "published ports"])
+async def test_a_host_confirms_only_once_it_is_up_to_date(
+    monkeypatch: pytest.MonkeyPatch, outdated: str
+) -> None:
+    monkeypatch.setattr(confirmation, "GOSSIP_WAIT", 0.0)
+    node, rpc = Mock(), Mock()
+    name = Mock(origin=LIVE, hostname="app" if outdated == "DNS name app" else "guest")
+    node.names.directory.at.return_value = [name]
+    policy = AsyncMock(return_value=outdated != "network policy")
+    ports = AsyncMock(return_value=outdated != "published ports")
+    confirmation.Confirmation(node, rpc, policy, ports)
+    respond, request = rpc.serve.call_args.args[1], [LIVE, [[APP.address, ["guest"]]]]
+    with pytest.raises(UserError, match=outdated):
+        await respond(request)
+
+    name.hostname, policy.return_value, ports.return_value = "guest", True, True
+    await respond(request)
+    ports.assert_awaited_with([APP.address])

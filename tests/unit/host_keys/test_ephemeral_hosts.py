@@ -148,3 +148,26 @@ def test_a_token_is_reported_a_week_before_it_expires(lab: Lab, token: Invitatio
         assert not expiring_tokens(host.join_tokens(lab.now.later(days * 86_400)))
     problems = expiring_tokens(host.join_tokens(lab.now.later(359 * 86_400)))
     assert token_id(token.proof.public) in provoked(Code.TOKEN_EXPIRING, problems)
+
+
+def test_its_token_gives_its_peer_id_to_no_other_key(
+    lab: Lab, token: Invitation, guest: MembersChannel
+) -> None:
+    other = MembersChannel(ThisHost(HostKey(b"x" * 32), GUEST, "", None, token), Random(1))
+    with pytest.raises(BadMessage, match="an ephemeral host with another key"):
+        shake_hands(other, GUEST, lab.hosts[1], 1)
+    assert lab.hosts[1].is_member(GUEST, guest.own.public)
+
+
+@pytest.mark.parametrize("revoked", [False, True])
+def test_adoption_keeps_it_unless_its_sponsor_was_revoked(
+    lab: Lab, guest: MembersChannel, revoked: bool
+) -> None:
+    host = lab.hosts[1]
+    if revoked:
+        host.revoke(lab.hosts[2].own.public, b"new")
+    else:
+        host.remove(PeerName(2))
+    host.sponsor.adopt()
+    assert host.view.ephemeral[GUEST].sponsors == {host.own.public}
+    assert host.is_member(GUEST, guest.own.public) is not revoked

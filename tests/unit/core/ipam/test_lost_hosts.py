@@ -11,6 +11,7 @@ from tulle.core.node.peer_probe import PortState
 from tulle.core.node.runner import now
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName, format_name
+from tulle.node.hosts import Role
 
 
 async def test_only_silent_machines_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,3 +33,25 @@ async def test_only_silent_machines_are_removed(monkeypatch: pytest.MonkeyPatch)
     result = await remove_lost_hosts(node, addresses, 10, force=True)
     addresses.takeover.assert_awaited_once_with(format_name(PeerName(1)), force=True)
     assert len(result.kept) == 3
+
+
+@pytest.mark.parametrize("reason", ["is ephemeral", "still responds", "has returned"])
+async def test_a_silent_port_alone_frees_no_addresses(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
+    peer = PeerName(1)
+    unreachable = {peer: now().mono - 100}
+
+    async def probe(_address: Address) -> PortState:
+        if reason == "has returned":
+            unreachable.clear()
+        return PortState.SILENT
+
+    monkeypatch.setattr("tulle.core.ipam.lost_hosts.probe", probe)
+    node = Mock(members=None, last_reached=dict, without_daemon=lambda _: (), hosts=MagicMock(others=list))
+    node.mesh.host_responds.return_value = reason == "still responds"
+    role = Role.EPHEMERAL if reason == "is ephemeral" else Role.KEYLESS
+    node.hosts.__getitem__.return_value = host_row(peer, "", address=("192.0.2.1", 1), role=role)
+    node.ipam.unreachable_owners.return_value = unreachable
+    addresses = AsyncMock(tokens_of=lambda _: ())
+    (kept,) = (await remove_lost_hosts(node, addresses, 10, force=True)).kept
+    assert reason in kept.reason
+    addresses.takeover.assert_not_called()

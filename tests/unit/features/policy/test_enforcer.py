@@ -1,6 +1,7 @@
 """A container keeps its rules, in whichever order its interfaces come and go."""
 
 import asyncio
+import errno
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from ipaddress import IPv4Interface, IPv4Network
@@ -13,10 +14,13 @@ from core.containers import test_containers
 from core.fakes import FakeVeths
 
 from tulle.core.requests import AttachRequest
+from tulle.errors import UserError
 from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.features.policy.store import PolicyStore
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.veth import Wiring
+from tulle.host.maps.anti_spoofing import RuleState
+from tulle.host.vxlan.device import KernelPath
 from tulle.networks.address_arguments import AutoAddress
 from tulle.networks.endpoints import PODMAN, Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
@@ -137,3 +141,32 @@ async def test_a_cancelled_attach_takes_back_only_its_own_rules(
     second.cancel()
     await asyncio.wait({second})
     assert rig.accepted() == [expected]
+
+
+async def test_a_host_without_ebpf_attaches_no_container_with_rules(rig: Rig) -> None:
+    rig.rules._path = lambda: Mock(in_kernel=False, reason="no eBPF")
+    with pytest.raises(UserError, match="cannot enforce rules: no eBPF"):
+        await rig.attach(allow="web")
+    assert list(rig.veths.endpoints) == []
+    assert rig.rules.stored.all() == {}
+
+
+async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tulle.features.policy.enforcer.RETRY", 0.0)
+    await rig.attach()
+    endpoint, maps = rig.endpoint(BOX), Mock()
+    rig.rules._path = lambda: Mock(KernelPath, container_maps=maps, in_kernel=True)
+    rig.rules.senders = Mock(
+        short=str, are_incomplete=False, addresses=lambda *_: (), changed_names=lambda _: set()
+    )
+    maps.rules.allow.side_effect = OSError(errno.ENOMEM, "no memory")
+    rig.rules.command(endpoint, "", parse_rules("web"))
+    maps.set_rule_state.assert_called_once_with(endpoint.index, RuleState.AWAITED)
+    assert "the kernel says no memory" in str(rig.rules.problems[endpoint.veth])
+
+    maps.rules.allow.side_effect = None
+    rig.rules._reconcile()
+    maps.set_rule_state.assert_called_with(endpoint.index, RuleState.SET)
+    assert rig.rules.problems == {}

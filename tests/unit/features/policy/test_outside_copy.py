@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from testlib.problem_codes import provoked
 from tulle.events import Save
 from tulle.features.policy.outside_copy import RETRY, OutsideCopy
@@ -40,3 +42,13 @@ async def test_a_copy_that_cannot_be_written_is_a_problem(tmp_path: Path) -> Non
     assert await copy._write() == RETRY
     assert copy.problem is not None
     assert "cannot be written" in provoked(Code.SAFEGUARD_UNWRITABLE, [copy.problem])
+
+
+@pytest.mark.parametrize("damage", [b"\0\xff", b"[]"])
+async def test_a_damaged_copy_is_rewritten_from_the_state(tmp_path: Path, damage: bytes) -> None:
+    state_dir = str(tmp_path / "state")
+    safeguards.path_of(state_dir, safeguards.POLICIES).write_bytes(damage)
+    stored = PolicyStore([], lambda _: None)
+    stored.put(DB, COMMAND)
+    await OutsideCopy(stored, state_dir).check.finish()
+    assert start_without_state(tmp_path)[0].all() == {DB: COMMAND}

@@ -1,0 +1,91 @@
+"""Commands expel exactly the hosts that they should, and a preview or a refused command changes nothing."""
+
+from base64 import b64encode
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from host_keys.members_lab import SECRET, Lab, shake_hands
+from host_keys.test_ephemeral_hosts import GUEST, guest_with
+
+from tulle.core.requests import RevokeTerms
+from tulle.errors import UserError
+from tulle.features.membership.members import Members
+from tulle.host_keys.invitation import token_id
+from tulle.host_keys.owner_key import owner_key_text, parse_owner_key
+from tulle.mesh.peername import format_name
+
+
+@pytest.fixture
+def lab() -> Lab:
+    lab = Lab(2)
+    lab.introduce()
+    return lab
+
+
+@pytest.fixture
+def runner(lab: Lab) -> Mock:
+    runner = Mock(saved=AsyncMock(), spawn=lambda work: work.close())
+    runner.node.members = lab.hosts[1]
+    runner.node.mesh.peers.return_value = {}
+    runner.node.hosts.others = list
+    return runner
+
+
+@pytest.fixture
+def members(lab: Lab, runner: Mock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Members:
+    monkeypatch.setattr("tulle.features.membership.members.now", lambda: lab.now)
+    return Members(runner, str(tmp_path))
+
+
+async def test_revoking_an_ephemeral_host_cancels_its_token(lab: Lab, runner: Mock, members: Members) -> None:
+    token = lab.hosts[1].invite(3600, lab.now, reusable=True, lease=30)
+    guest, sibling = guest_with(token), guest_with(token, 10)
+    assert shake_hands(guest, GUEST, lab.hosts[1], 1)
+    assert shake_hands(sibling, 10, lab.hosts[1], 1)
+    preview = await members.revoke(format_name(GUEST), None, False, RevokeTerms(preview=True))
+    assert preview.tokens == [token_id(token.proof.public)]
+    assert lab.hosts[1].is_member(GUEST, guest.own.public)
+
+    assert await members.revoke(format_name(GUEST), None, False, RevokeTerms()) == preview
+    runner.saved.assert_awaited_once()
+    lab.settle(1)
+    for number, host in lab.hosts.items():
+        assert "was revoked" in host.refuses(GUEST, guest.own.public)
+        assert host.join_tokens(lab.now) == []
+        assert shake_hands(sibling, 10, host, number)
+
+
+@pytest.mark.parametrize("password", ["", "two\nlines", "secret\r"])
+async def test_a_password_that_its_file_cannot_hold_is_refused(
+    lab: Lab, members: Members, password: str
+) -> None:
+    with pytest.raises(UserError, match=r"is empty|has a line break"):
+        await members.revoke("h2", password, False, RevokeTerms())
+    assert (lab.members(1), members.channel.password) == ({1, 2}, SECRET)
+
+
+async def test_disconnecting_hosts_without_a_key_needs_force(runner: Mock, members: Members) -> None:
+    runner.node.mesh.peers.return_value = dict.fromkeys((1, 2, 3))
+    runner.node.mesh.label = "h{}".format
+    with pytest.raises(UserError, match="would disconnect h3:"):
+        await members.rotate("new", force=False)
+    assert members.channel.password == SECRET
+    assert (await members.rotate("new", force=True)).disconnected == ["h3"]
+    assert members.channel.password == b"new"
+
+
+async def test_only_the_first_valid_owner_key_is_accepted(lab: Lab, members: Members) -> None:
+    texts = [owner_key_text(letter * 32) for letter in (b"a", b"b")]
+    first, second = (b64encode(parse_owner_key(text).public).decode() for text in texts)
+    for invalid in ("not Base64", first[4:]):
+        with pytest.raises(UserError, match="32 bytes"):
+            await members.set_owner_key(invalid)
+    await members.set_owner_key(first)
+    with pytest.raises(UserError, match="cannot be replaced"):
+        await members.set_owner_key(second)
+    for wrong in (texts[1], texts[0][:-1]):
+        with pytest.raises(UserError, match=r"not (the|a complete) owner key"):
+            await members.revoke("h2", None, False, RevokeTerms(owner_key=wrong))
+    await members.revoke("h2", None, False, RevokeTerms(owner_key=texts[0], preview=True))
+    assert (lab.members(1), members.channel.password) == ({1, 2}, SECRET)
