@@ -74,6 +74,14 @@ def test_each_release_in_the_changelog_is_short() -> None:
     assert {release: count for release, count in words.items() if count > MAX_RELEASE_WORDS} == {}
 
 
+def test_the_latest_release_has_its_upgrade_and_downgrade_commands() -> None:
+    """The suites that run them are not part of CI."""
+    changelog = ROOT / "CHANGELOG.md"
+    new, old, *_ = re.findall(r"^## \[([\d.]+)\]", changelog.read_text(), re.MULTILINE)
+    assert f"upgrade ./tulle_{new}_amd64.deb" in "".join(blocks(changelog, "sh"))
+    assert f"./tulle_{old}_amd64.deb" in "".join(blocks(ROOT / "docs" / "upgrades.md", "sh"))
+
+
 def test_postgres_examples_can_start() -> None:
     """The image exits without a password, and from version 18 on refuses a volume at the former path."""
     services = [service for project in projects() for service in project.values[0]["services"].values()]

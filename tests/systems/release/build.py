@@ -1,5 +1,6 @@
 """The settings of the tested release, and the packages and upgrade steps of released versions."""
 
+import fcntl
 import re
 import subprocess
 from pathlib import Path
@@ -22,16 +23,21 @@ def released_package(version: str) -> Path:
     """Built once, by that version's own script."""
     source = REPOSITORY / "build" / "released" / version
     package = source / "build" / f"tulle_{version}_{NATIVE}.deb"
-    if package.exists():
-        return package
+    source.mkdir(parents=True, exist_ok=True)
+    with (source / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # another suite would unpack the source over a running build
+        if not package.exists():
+            _build(version, source)
+    return package
+
+
+def _build(version: str, source: Path) -> None:
     page = (REPOSITORY / "docs" / "compatibility.md").read_text()
     (commit,) = re.findall(rf"^\| {re.escape(version)} \| `(\w+)` \|$", page, re.MULTILINE)
-    source.mkdir(parents=True, exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit], cwd=REPOSITORY)
     subprocess.run(["tar", "--extract", "--directory", source], input=archive, check=True)
     run(["ln", "-sfn", REPOSITORY / ".venv", source / ".venv"])
     run([source / "scripts" / "build-deb"], timeout=1800)
-    return package
 
 
 def documented_steps(heading: str) -> str:
