@@ -150,6 +150,16 @@ def test_a_drain_ends_when_its_host_is_removed_or_revoked(lab: Lab) -> None:
     wait_until(lambda: not drained(observer), what="the revoked host's drain ends")
 
 
+@pytest.mark.mode(Mode.UNAUTHENTICATED)
+def test_a_drain_ends_when_its_keyless_host_is_removed(lab: Lab) -> None:
+    observer, lost = lab.cluster(2)
+    lost.attach(lost.container("web"))
+    observer.tulle("drain", lost.short)
+    lost.kill()
+    wait_until(lambda: observer.tulle("host", "rm", "--force", lost.short), 60, "the removal", 1)
+    wait_until(lambda: not drained(observer), what="the removed host's drain ends")
+
+
 @pytest.mark.mode(Mode.BARE)  # as with the old version
 def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, "f3a613d3")

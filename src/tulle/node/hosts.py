@@ -1,6 +1,7 @@
 """The table of hosts: what the topology, the members, the IPAM ring and the versions know about each host.
 
-It is a read-only view. The sources keep their data, and each row is joined when it is read.
+The sources keep their data, and each row is joined when it is read. The table itself remembers only the
+removals of keyless hosts, which no source records.
 """
 
 from collections.abc import Callable, Mapping, Sequence, Set
@@ -73,6 +74,7 @@ class Hosts:
         self._mesh, self._members, self._ipam = parts.mesh, parts.members, parts.ipam
         self._versions, self._settings = parts.versions, parts.settings
         self._states, self._departed = states, departed
+        self._removed_keyless: set[PeerName] = set()
 
     def __getitem__(self, peer: PeerName) -> Host:
         """Any peer ID has a row, because settings and DNS records can outlast their host."""
@@ -102,8 +104,23 @@ class Hosts:
         return peer == self.me or peer in self._mesh.routes.unicast_all
 
     def has_left(self, peer: PeerName) -> bool:
-        """Whether a host is gone for good. The state LEFT also covers hosts that were only forgotten."""
-        return not self.is_connected(peer) and (peer in self._departed() or peer in self._expelled())
+        """Whether a host left, or was removed or expelled. The state LEFT also covers forgotten hosts."""
+        if self.is_connected(peer):
+            return False
+        if peer in self._departed():
+            return True
+        if self._members is not None and peer in self._members.view.former_members:
+            return True
+        role = self._membership(peer)[0]
+        return role is Role.EXPELLED or (role is Role.KEYLESS and peer in self._removed_keyless)
+
+    def mark_removed(self, peer: PeerName) -> None:
+        """A user has removed this host. That holds until it connects again, or this daemon restarts."""
+        if self._membership(peer)[0] is Role.KEYLESS:
+            self._removed_keyless.add(peer)
+
+    def topology_changed(self) -> None:
+        self._removed_keyless = {peer for peer in self._removed_keyless if not self.is_connected(peer)}
 
     def connected(self, role: Role | None = None) -> set[PeerName]:
         """The hosts that gossip and RPCs reach, including this one."""

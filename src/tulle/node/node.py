@@ -239,6 +239,12 @@ class Node:
         for link in self._transports.choices:
             self._sleeve.check_now(link, now)
 
+    def remove_host(self, peer: PeerName) -> None:
+        """``host rm`` ran here. The IPAM ring does not show that if the host owned no addresses."""
+        self.forget_host(peer)
+        self.hosts.mark_removed(peer)
+        self._events.append(HostsChanged())
+
     def forget_host(self, peer: PeerName) -> None:
         """A user removed this peer: send nothing more to its kernel, and do not connect to it."""
         self._routing.former_neighbours.drop(peer)
@@ -469,6 +475,7 @@ class Node:
     def _topology_changed(self, now: Instant) -> None:
         self._hosts_state = self.mesh.hosts_state
         self._departures.changed |= bool(self._departures.left)
+        self.hosts.topology_changed()
         if self.leases is not None:
             self.leases.topology_changed()
         self._state.topology_changed(now)
@@ -495,6 +502,7 @@ class Node:
     def _forget_peers(self) -> None:
         """Stop dialling hosts that were removed or have left. A host that has returned has a new UID."""
         for peer in self._state.removed_peers():
+            self.hosts.mark_removed(peer)
             self._routing.forget_outage(peer)
             self.mesh.forget_peer(peer)
             self._events.append(HostsChanged())

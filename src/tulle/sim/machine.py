@@ -319,7 +319,7 @@ class Machine:
             assert isinstance(result, IPv4Interface)
             self._attach(asked, result)
         elif asked.what == "rmpeer":
-            daemon.node.forget_host(PeerName(int(asked.ident)))
+            daemon.node.remove_host(PeerName(int(asked.ident)))
         elif asked.what == "reset":
             assert isinstance(result, HandoverResult)
             self._network.clock.call_after(0, self._leave, daemon, result.confirmed or bool(asked.ident))

@@ -74,6 +74,28 @@ def test_a_host_that_has_left_is_not_listed() -> None:
 
 
 @pytest.mark.slow
+def test_a_removed_keyless_host_has_left_until_it_returns() -> None:
+    world = World(Settings(hosts=3, targets=3, seeds=(1, 2, 3)), "table")
+    for number in world.machines:
+        world.start(number)
+    world.clock.run_until(world.clock.mono + 5)
+    tables = [world.machines[number].daemon.node.hosts for number in (1, 2)]
+
+    def has_left() -> set[bool]:
+        world.clock.run_until(world.clock.mono + 90)
+        return {hosts.has_left(name_of(3)) for hosts in tables}
+
+    world.crash(3, power=True)
+    assert has_left() == {False}
+    world.rmpeer(1, 3, force=True)
+    assert has_left() == {True}
+    world.start(3)
+    assert has_left() == {False}
+    world.crash(3, power=True)
+    assert has_left() == {False}
+
+
+@pytest.mark.slow
 def test_a_current_host_takes_precedence_over_an_expelled_namesake(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet, hosts = new_fleet()
     node = fleet.world.machines[1].daemon.node

@@ -84,16 +84,15 @@ class Drains:
         return DrainResult(nickname, False, await self._unconfirmed(host, drained=False))
 
     async def remove_ended(self) -> None:
-        """Remove the drains of finished shutdowns, and of former members. Raises StorageError."""
+        """Remove the drains of finished shutdowns, and of hosts that have left. Raises StorageError."""
         await self._remove(list(filter(self._has_ended, self._all())))
 
     def _has_ended(self, drain: Drain) -> bool:
         if drain.host == self._node.mesh.self_name:
             return drain.for_shutdown and not self._is_shutting_down
-        if self._node.members is not None and drain.host in self._node.members.view.former_members:
-            return True
-        ends_with_host = drain.for_shutdown or self._node.hosts[PeerName(drain.host)].role is Role.EPHEMERAL
-        return drain.host in self._node.departed or (ends_with_host and drain.host in self._node.failed)
+        hosts, host = self._node.hosts, PeerName(drain.host)
+        ends_with_host = drain.for_shutdown or hosts[host].role is Role.EPHEMERAL
+        return hosts.has_left(host) or (ends_with_host and host in self._node.failed)
 
     async def _remove(self, drains: list[Drain]) -> None:
         for drain in drains:

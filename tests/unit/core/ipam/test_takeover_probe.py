@@ -34,7 +34,7 @@ class Stage:
         hosts = SimpleNamespace(me=PeerName(1), others=list, all=self._hosts, resolve_address=str)
         ipam = SimpleNamespace(takeover_risks=lambda peer: self.risks, takeover=self._takeover)
         self.node = node = SimpleNamespace(
-            hosts=hosts, ipam=ipam, forget_host=lambda peer: None, members=None
+            hosts=hosts, ipam=ipam, remove_host=lambda peer: None, members=None
         )
         runner = SimpleNamespace(node=node, tickets=self.tickets, pump=lambda: None)
         self.addresses = Addresses(cast(NodeRunner, runner))
