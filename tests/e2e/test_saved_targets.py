@@ -1,8 +1,9 @@
 """``host connect`` and ``host forget`` outlast a restart with the same peers, as a supervisor makes it."""
 
+import pytest
 from reported import saved_peers
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from lab.host import Host
 
 
@@ -41,6 +42,21 @@ def test_the_chosen_underlay_stays(lab: Lab) -> None:
     two.tulle("daemon", "run", two.address)  # by a user, who means it
     assert two.view("targets").split() == [str(two.address)]
     two.tulle("daemon", "stop")
+
+
+@pytest.mark.mode(Mode.BARE)
+def test_a_forgotten_host_connects_again_after_its_restart(lab: Lab) -> None:
+    one, two = lab.make_hosts(2)
+    one.launch()
+    two.launch(one)
+    web = one.container("web")
+    one.attach(web)
+    address = two.attach(two.container("db")).ip
+    two.tulle("host", "forget", one.address)
+    one.stop()
+    one.relaunch()
+    lab.wait_connected([one, two])
+    wait_until(lambda: web.pings(address))
 
 
 def test_a_host_that_stops_just_after_a_connection_remembers_it(lab: Lab) -> None:

@@ -2,10 +2,28 @@
 
 import pytest
 
+from e2e.test_weave_name import WeaveHost
 from lab import Lab, Mode, wait_until
 from lab.reach import ANSWERED, Echo, attempt
 from lab.vpn_client import GatewayHost, VpnClient
 from testlib.advice import Advice, enter, followed_trace
+
+
+@pytest.mark.long
+def test_a_stopped_weave_host(lab: Lab) -> None:
+    """Its ``weave`` is tulle's executable of that name."""
+    one, two = (WeaveHost(host) for host in lab.make_hosts(2))
+    two("launch")
+    lab.at_end(lambda: two.tried("stop"))
+    one(f"launch --nickname h1 {two.host.address}")
+    lab.at_end(lambda: one.tried("stop"))
+    web = one.host.container("web")
+    source, target = one(f"attach {web.reference}"), two(f"attach {two.host.container('db').reference}")
+    wait_until(lambda: web.pings(target))
+    two("stop")
+    with followed_trace(one.host, source, target, "no daemon runs") as advice:
+        advice.run(lambda line: two(line.removeprefix("weave ")), "weave launch")
+    assert web.pings(target)
 
 
 @pytest.mark.long

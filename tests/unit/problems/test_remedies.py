@@ -29,12 +29,13 @@ FOLLOWED_WITHOUT_HELPER = {
 }
 
 UNTESTED = {
-    Code.MTU_TOO_LARGE: "systemd with the kernel's WireGuard; test_wireguard.py restarts with that MTU",
-    Code.KUBE_POD_UNKNOWN: "`crictl`, which neither Debian nor conda-forge has as cri-tools",
+    Code.MTU_TOO_LARGE: (
+        "the problem needs kernel WireGuard and `tulle set` needs systemd, and no lab has both."
+        " test_wireguard.py restarts with the printed MTU, and test_installed_advice.py runs `set --mtu`"
+    ),
+    Code.KUBE_POD_UNKNOWN: "neither Debian 12 nor conda-forge has `crictl`, and the lab builds no Go source",
 }
-"""Gaps in the tests, with what each needs. None is impossible to close."""
-
-UNTESTED_IN_TRACE = {"weave launch": "a host with Weave Net"}
+"""The remedies that the lab cannot run, with the reason."""
 
 
 def commands_in(text: str) -> set[str]:
@@ -113,6 +114,6 @@ def test_each_command_of_trace_is_followed() -> None:
     commands = {command for module in modules for text in messages(module) for command in commands_in(text)}
     tests = "\n".join(sources(ROOT / "tests", "**/test_*advice.py", "followed_trace("))
     followed = re.findall(rf'\.run\(.*?, "((?:{PROGRAMS}) [^"]+)"', tests)
-    missing = [command for command in commands if not command.startswith((*followed, *UNTESTED_IN_TRACE))]
+    missing = [command for command in commands if not command.startswith(tuple(followed))]
     assert commands
     assert not missing, f"run {missing} in a test, with followed_trace() from testlib/advice.py"
