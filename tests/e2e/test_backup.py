@@ -10,8 +10,10 @@ from pathlib import Path
 from lab import Host, Lab, run, wait_until
 from lab.host import tulle_program
 from lab.mode import INIT
+from testlib.problem_codes import provoked
 from tulle.daemon.state.identity import machine_record
 from tulle.host.state.store import Record, Store
+from tulle.problems import Code
 
 NOBODY = 65534
 
@@ -50,6 +52,18 @@ def test_only_a_complete_backup_starts_a_new_machine(lab: Lab, tmp_path: Path) -
     assert new.report()["Router"]["Encryption"]
     assert "shop" in new.tulle("network", "ls")
     wait_for_copy(lost.state / "password", new.state / "password")
+
+
+def test_a_restored_host_passes_the_health_check(lab: Lab, tmp_path: Path) -> None:
+    lost, new = lab.make_hosts(2)
+    lost.tulle(*INIT)
+    lost.tulle("backup", tmp_path / "backup.db")
+    lost.tulle("daemon", "stop")
+    with closing(Store(restore(new, (tmp_path / "backup.db").read_bytes()))) as store:
+        store.commit([machine_record(b"the lost machine")])  # the hosts of a lab are one machine
+    new.launch()
+    wait_until(lambda: new.tulle("status", "--check", "--ignore", "host-overloaded"))
+    assert "another machine" in provoked(Code.STATE_MOVED, new.report())
 
 
 def test_a_backup_keeps_its_key_on_a_machine_that_ran_init(lab: Lab, tmp_path: Path) -> None:

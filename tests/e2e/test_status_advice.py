@@ -189,9 +189,10 @@ def test_a_clone(lab: Lab) -> None:
     one, original, clone = cloned(lab)
     clone.launch("--nickname", socket.gethostname(), one)  # the name that `join` will use
     with (
-        followed(Code.STATE_DAMAGED, clone.report) as on_clone,
+        followed(Code.STATE_MOVED, clone.report) as on_clone,
         followed(Code.DUPLICATE_PEER_ID, one.report, timeout=120) as on_neighbour,
     ):
+        wait_until(lambda: clone.refuses("status", "--check", "--ignore", "host-overloaded"), 60)
         on_clone.run(clone, "tulle down")
         on_neighbour.run(clone, "tulle cluster leave")
         enter(clone, on_clone.run(one, "tulle host invite"))

@@ -40,9 +40,14 @@ class Code(Enum):
     )
     STATE_DAMAGED = (
         Severity.WARNING,
-        "At its start, the daemon found its state damaged, missing, or written on another machine.",
-        "Check that the networks and settings are complete, then restart the daemon to clear the message. On"
-        f" a cloned machine, {REJOIN}.",
+        "At its start, the daemon found its state damaged or missing.",
+        "Check that the networks and settings are complete, then restart the daemon to clear the message.",
+    )
+    STATE_MOVED = (
+        Severity.INFO,
+        "The state was written on another machine: it was restored, moved or cloned.",
+        "After a restore or a move, do nothing: the note ends at the daemon's next start. On a clone of a"
+        f" host that still exists, {REJOIN}.",
     )
     SAFEGUARD_UNWRITABLE = (
         Severity.WARNING,
