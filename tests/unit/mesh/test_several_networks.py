@@ -3,6 +3,7 @@
 import pytest
 
 from mesh.stage import Stage
+from tulle.mesh.dialing.configured_targets import ConfiguredTargets
 from tulle.mesh.mesh_events import (
     Address,
     CloseLink,
@@ -149,3 +150,37 @@ def test_a_new_launch_peer_outranks_the_links_of_the_previous_run() -> None:
     assert preferences[PUBLIC[0]] == 2
     accepted(stage, PUBLIC, 7)
     assert saved == [7]
+
+
+def assert_link_is_renewed_once(stage: Stage) -> None:
+    """The new link's handshake has the preference."""
+    assert dials(stage.pass_time(0)) == [PUBLIC]
+    link = stage.dialled(PUBLIC)
+    stage.receive_hello(link, 2, preference=0)
+    assert [view.link for view in stage.mesh.links()] == [link]
+    assert dials(stage.pass_time(20)) == []
+
+
+def test_the_peer_learns_the_preference_of_a_repeated_connect_by_dns_name() -> None:
+    stage = Stage()
+    for _ in range(3):
+        stage.mesh.connect(["two.example"], False, stage.now)
+        stage.pass_time(0)
+        stage.mesh.resolved("two.example", [PUBLIC[0]], stage.now)
+        assert_link_is_renewed_once(stage)
+
+
+def test_the_peer_learns_the_preference_of_a_connect_to_the_fallback() -> None:
+    stage = Stage()
+    stage.mesh.closed(accepted(stage, PRIVATE, 7), "reset", stage.now)
+    accepted(stage, PUBLIC, 0)
+    for _ in range(2):
+        stage.mesh.connect([PUBLIC[0]], False, stage.now)
+    assert_link_is_renewed_once(stage)
+    stage.mesh.connect([PUBLIC[0]], False, stage.now)
+    assert dials(stage.pass_time(0)) == []
+
+
+def test_carrier_grade_nat_is_private_and_link_local_is_not() -> None:
+    preference = ConfiguredTargets(6783).preference
+    assert preference(("100.64.0.2", 6783)) == preference(PRIVATE) > preference(("fe80::2%eth0", 6783))

@@ -5,9 +5,9 @@ The most recently configured address is preferred, then other configured address
 
 import math
 from collections.abc import Iterator, Mapping, Sequence, Set
-from ipaddress import ip_address
 
 from tulle.errors import UserError
+from tulle.mesh.dialing.sites import is_private
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import Target, is_ipv6, parse_target, without_zone
 
@@ -28,6 +28,8 @@ class ConfiguredTarget:
         """If a DNS name has IPv4 and IPv6 addresses, each host behind it usually has one of each."""
         self.error: str | None = None
         self.resolve_at = math.inf if target.is_literal else due
+        self.may_outrank_link = False
+        """Whether an existing link may use this target, but with an earlier preference."""
 
     @property
     def hosts(self) -> int:
@@ -50,8 +52,8 @@ class ConfiguredTargets:
     def __iter__(self) -> Iterator[ConfiguredTarget]:
         return iter(self._by_text.values())
 
-    def add(self, texts: Sequence[str], replace: bool, seen: int, now: float) -> list[Address]:
-        """Add targets above all others and above the preference ``seen``, and return their addresses.
+    def add(self, texts: Sequence[str], replace: bool, seen: int, now: float) -> list[ConfiguredTarget]:
+        """Add targets above all others and above the preference ``seen``, and return them.
 
         If a target is invalid, raises UserError and changes nothing.
         """
@@ -64,7 +66,7 @@ class ConfiguredTargets:
             for number, target in enumerate(targets)
         }
         self._by_text = added | {text: kept for text, kept in self._by_text.items() if text not in added}
-        return [address for configured in added.values() for address in self.addresses_of(configured)]
+        return list(added.values())
 
     def restore_preferences(self, saved: Mapping[str, int | None], seen: int) -> None:
         """Other hosts compare these numbers with their own, so the order alone does not suffice.
@@ -105,7 +107,7 @@ class ConfiguredTargets:
     def preference(self, address: Address) -> int:
         """How much this address is preferred to others of the same host."""
         named = [configured.preference for configured in self if address in self.addresses_of(configured)]
-        return max(named, default=_PRIVATE if ip_address(without_zone(address[0])).is_private else _PUBLIC)
+        return max(named, default=_PRIVATE if is_private(without_zone(address[0])) else _PUBLIC)
 
     def _host_and_port(self, target: Target) -> Address:
         return target.host, target.port or self._port

@@ -111,11 +111,15 @@ class Connector:
         """Add targets, or replace all existing ones. They are preferred to all others, in the given order. If
         a target is invalid, raises UserError and changes nothing."""
         added = self._configured.add(texts, replace, self._seen.highest, now.mono)
-        for address in added:
+        addresses = [address for target in added for address in self._configured.addresses_of(target)]
+        for address in addresses:
             self.table.retry_now(address, now)
         self._refresh(now)
-        for address in added:
+        for address in addresses:
             self.table.keep_link_preference(address, self._seen.by_peer)
+        for configured in added:
+            configured.may_outrank_link = bool(self._links.up)
+        self._send_preferences(now)
 
     def forget(self, texts: Sequence[str], now: Instant) -> None:
         """Stop connecting to these targets. Open connections stay."""
@@ -176,6 +180,23 @@ class Connector:
         """Process the result of a DNS lookup; ``ips`` is empty if it failed."""
         self._configured.resolved(host, ips)
         self._refresh(now)
+        self._send_preferences(now)
+
+    def _send_preferences(self, now: Instant) -> None:
+        """Dial an address in use once more if its preference has risen.
+
+        Only a handshake tells the peer that number, and a later choice there must outrank it.
+        """
+        for configured in self._configured:
+            if configured.may_outrank_link and configured.ips:
+                configured.may_outrank_link = False
+                for address in filter(
+                    self.table.outranks_own_link, self._configured.addresses_of(configured)
+                ):
+                    target = self.table.by_address[address]
+                    target.release()
+                    target.dial(now.mono)
+                    self._emit(Dial(address))
 
     # -- discovered addresses ----------------------------------------------------------------------------
 

@@ -186,8 +186,7 @@ class TargetTable:
     def keep_link_preference(self, address: Address, seen: Mapping[PeerName, int]) -> None:
         """Give a configured address the preference of the link that uses it, unless that link is a fallback.
 
-        The address is not dialled again, so the peer would not learn a higher number and could not outrank it
-        later. ``seen``: the highest preference of each peer's links.
+        So a repeated command keeps the link. ``seen``: the highest preference of each peer's links.
         """
         link = self.link_at(address)
         if link is None or link.peer is None or link.remote[0] != address[0]:
@@ -202,22 +201,29 @@ class TargetTable:
             for target in same:
                 target.preference = preference
 
+    def outranks_own_link(self, address: Address) -> bool:
+        """Whether a link uses this address with an outdated preference, and no dial is replacing it yet."""
+        target, link = self.by_address[address], self.link_at(address)
+        if link is None or link.remote[0] != address[0] or (target.busy and target.link is not link):
+            return False
+        return self.preference(address) > MIN_CONFIGURED_PREFERENCE and self._outranks(address, link)
+
     def _may_reach(self, configured: ConfiguredTarget, peer: PeerName) -> bool:
         targets = [self.by_address.get(address) for address in self._configured.addresses_of(configured)]
         return not targets or any(target is None or target.peer in (None, peer) for target in targets)
 
     def _is_preferred_to_link(self, address: Address, peer: PeerName | None) -> bool:
-        """Whether a user prefers this address of a connected peer to the address of its current link.
-
-        A link that only the peer needs stays as it is: after dialling, this host would close it as idle.
-        """
+        """Whether a user prefers this address of a connected peer to the address of its current link."""
         link = None if peer is None else self._links.up.get(peer)
-        if link is None or link.hello is None or link.hello.preference is None:
+        return link is not None and link.remote[0] != address[0] and self._outranks(address, link)
+
+    def _outranks(self, address: Address, link: Link) -> bool:
+        """A link that only the peer needs is kept: after dialling, this host would close it as idle."""
+        if link.hello is None or link.hello.preference is None:
             return False
         if self._plan.need(link.hello.name) is Need.NONE:
             return False
-        better = self.is_configured(address) and self.preference(address) > link.preference
-        return better and link.remote[0] != address[0]
+        return self.is_configured(address) and self.preference(address) > link.preference
 
     def _reached_by_inbound(self) -> dict[Address, Link]:
         """Targets without a configured port whose host has connected to us."""
