@@ -329,6 +329,30 @@ def test_a_host_at_another_site_joins_with_the_printed_command(lab: Lab) -> None
 
 
 @pytest.mark.long
+def test_the_address_of_a_removed_host_in_the_printed_command_is_no_problem(lab: Lab) -> None:
+    one, two, new = lab.make_hosts(3)
+    one.launch()
+    two.launch(one)
+    lab.wait_connected([one, two])
+    enter(new, one.tulle("host", "invite"))
+    assert_traffic_flows(new, one)
+    two.kill()
+    wait_until(lambda: one.tulle("host", "rm", "--force", "h2"), 60)
+
+    def is_healthy_without_the_seed() -> str:
+        assert any(target["Failure"] for target in new.report()["Router"]["Connections"])
+        return new.tulle("status", "--check", "--ignore", "host-overloaded")
+
+    wait_until(is_healthy_without_the_seed, 60)
+    new.tulle("stop")
+    new.launch(one, two)
+    wait_until(is_healthy_without_the_seed, 60)
+    new.try_tulle("host", "connect", two.address)
+    with followed(Code.CONNECTION_DOWN, new.report) as advice:
+        advice.run(new, "tulle host forget")
+
+
+@pytest.mark.long
 def test_the_free_addresses_belong_to_a_lost_host(lab: Lab) -> None:
     one, two = lab.cluster(2, "--ipalloc-range", "10.50.0.0/29")
     web = attached(one, "web")

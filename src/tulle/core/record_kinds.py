@@ -74,6 +74,7 @@ def _is_statement(record: Record) -> bool:
 TARGETS = "daemon", "targets"
 TARGET_PREFERENCES = "daemon", "target-preferences"
 SEEN_PREFERENCE = "daemon", "seen-preference"
+SEEDS = "daemon", "seeds"
 LAUNCH_PEERS = "daemon", "launch-peers"
 """The kinds and keys of the records of ``daemon/state/saved_targets.py``."""
 

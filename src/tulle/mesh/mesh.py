@@ -320,6 +320,13 @@ class Mesh:
         """Stop connecting to these targets."""
         self._connector.forget(targets, now)
 
+    def seeds(self) -> list[str]:
+        """The targets that only served to find the cluster. ``connect`` makes a seed a regular target."""
+        return self._connector.seeds()
+
+    def set_seeds(self, targets: Sequence[str]) -> None:
+        self._connector.set_seeds(targets)
+
     def set_alternatives(self, addresses: Set[Address], now: Instant) -> None:
         """Also connect to these addresses, but prefer the configured targets."""
         self._connector.set_alternatives(addresses, now)

@@ -77,7 +77,7 @@ class TargetView(msgspec.Struct, frozen=True):
     ``target`` is what the operator configured, or the address itself if it was discovered. ``reason`` says
     why the last attempt failed, and ``failure`` is its machine-readable category. ``retry_at`` (monotonic) is
     when the next attempt is due, ``never`` that there will be none. ``peer`` is the peer that responded there
-    last.
+    last. ``unneeded``: a seed at which no host is missing, so its failure is not a problem.
     """
 
     target: str
@@ -89,3 +89,4 @@ class TargetView(msgspec.Struct, frozen=True):
     never: bool
     peer: PeerName | None
     failure: DialFailure | None = None
+    unneeded: bool = False

@@ -5,8 +5,6 @@ from ipaddress import IPv4Address, IPv4Network
 
 from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.config import FULL_MESH_LIMIT
-from tulle.mesh.dialing.sites import is_private
-from tulle.mesh.peer_addresses import parse_ip_address, split_port
 from tulle.mesh.views import DialFailure
 from tulle.mtu import fitting_mtu
 from tulle.names.catalog import Owner, owner_of
@@ -185,7 +183,9 @@ def _about_domains(report: Report) -> list[Problem]:
 def _about_connections(report: Report) -> list[Problem]:
     """Connections that are down, except to hosts that ``_about_addresses`` reports."""
     lost = {share.peer for share in shares(report) if not share.reachable}
-    connections = [connection for connection in others(report) if connection.peer not in lost]
+    connections = [
+        connection for connection in others(report) if connection.peer not in lost and not connection.unneeded
+    ]
     problems = []
     explained = " ".join(report.ipam.incompatible) if report.ipam is not None else ""  # has its own lines
     down = [connection for connection in connections if connection.state in ("failed", "retrying")]
@@ -196,7 +196,6 @@ def _about_connections(report: Report) -> list[Problem]:
     }
     problems += [_hung(report, peer, address) for peer, address in hung.items()]
     down = [connection for connection in down if connection.peer not in hung]
-    down = _without_other_sites(report, down)
     for never, code, outlook in (
         (False, Code.CONNECTION_DOWN, "down and will be tried again"),
         (True, Code.CONNECTION_REFUSED, "refused and will not be tried again"),
@@ -218,33 +217,6 @@ def _about_connections(report: Report) -> list[Problem]:
             facts = f"{len(group)} {noun} {outlook}{_main_reason(reasons)}"
             problems.append(Problem(code, facts, remedy, _peers(group)))
     return problems + about_paths(report)
-
-
-def _without_other_sites(report: Report, down: list[ConnectionReport]) -> list[ConnectionReport]:
-    """Omit the silent private addresses of hosts that are connected over the internet.
-
-    ``host invite`` prints such addresses, because it does not know the site of the new host.
-    """
-    if not down:
-        return []
-    established = (link for link in report.router.connections if link.state == "established")
-    remote = {link.peer for link in established if not _is_private(_ip(link.address))}
-    links = (link for peer in report.router.peers for link in peer.connections if link.name in remote)
-    private = set(filter(_is_private, {_ip(link.address) for link in links}))
-    return [
-        attempt
-        for attempt in down
-        if attempt.failure != DialFailure.SILENT or _ip(attempt.address) not in private
-    ]
-
-
-def _ip(address: str) -> str:
-    return split_port(address)[0]
-
-
-def _is_private(ip: str) -> bool:
-    """Other hosts can gossip any text as an address."""
-    return parse_ip_address(ip) is not None and is_private(ip)
 
 
 def _hung(report: Report, peer: str, who: str) -> Problem:

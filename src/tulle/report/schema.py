@@ -122,6 +122,7 @@ class ConnectionReport(_Shape, frozen=True, kw_only=True):
 
     For a target: ``reason`` is that part of ``info``, ``failure`` its kind (see DialFailure), or "" if
     none is known. ``retry_in``: seconds to the next attempt. ``final``: there is no further attempt.
+    ``unneeded``: it only served to find the cluster, and no host is missing there.
     """
 
     address: str
@@ -133,6 +134,7 @@ class ConnectionReport(_Shape, frozen=True, kw_only=True):
     failure: str = ""
     retry_in: int | None = None
     final: bool = False
+    unneeded: bool = False
     attrs: ConnectionAttrs = field(default_factory=ConnectionAttrs)
     traffic: Traffic | None = None
 

@@ -23,8 +23,10 @@ from tulle.daemon.state.password_mark import new_salt, password_mark, salt_recor
 from tulle.daemon.state.saved_state import saved_password_mark
 from tulle.daemon.state.saved_targets import (
     launch_peers_record,
+    restored_seeds,
     restored_seen_preference,
     restored_targets,
+    seeds_record,
     seen_preference_record,
     targets_records,
 )
@@ -103,6 +105,26 @@ def test_only_changes_of_the_launch_peers_change_the_targets(
 ) -> None:
     records = [*TARGETS, launch_peers_record(["a", "b", "forgotten"])]
     assert list(restored_targets(records, peers).items()) == list(expected.items())
+
+
+JOINED = [*targets_records({"a": 3, "b": 2}), launch_peers_record(["a", "b"]), seeds_record(["a"])]
+
+
+@pytest.mark.parametrize(
+    ("records", "options", "seeds"),
+    [
+        ([], LaunchOptions(peers=("a", "b")), ["a", "b"]),
+        ([], LaunchOptions(peers=("a", "b"), password="secret"), []),
+        ([], LaunchOptions(peers=("a", "b"), kubernetes=True), []),
+        ([Record("daemon", "targets", b'["connected", "a"]')], LaunchOptions(peers=("a",)), ["a"]),
+        (JOINED, LaunchOptions(peers=("new", "a", "b")), ["a"]),
+        (JOINED, LaunchOptions(peers=("new", "b"), invitation=Mock()), ["new"]),
+    ],
+)
+def test_seeds_are_the_peers_of_a_join(
+    records: list[Record], options: LaunchOptions, seeds: list[str]
+) -> None:
+    assert restored_seeds(records, restored_targets(records, options.peers), options) == seeds
 
 
 def test_the_seen_preference_is_kept() -> None:

@@ -513,25 +513,9 @@ def test_the_remedy_fits_the_platform(kubernetes: bool, command: str) -> None:
     assert command in problem.remedy
 
 
-@pytest.mark.parametrize(
-    ("connected_at", "seen_at", "failure", "is_reported"),
-    [
-        ("192.0.2.2", "10.0.0.2", DialFailure.SILENT, False),
-        ("192.0.2.2", "10.0.0.2", DialFailure.REJECTED, True),
-        ("192.0.2.2", "10.0.0.9", DialFailure.SILENT, True),
-        ("192.0.2.2", "no address", DialFailure.SILENT, True),
-        ("10.1.0.2", "10.0.0.2", DialFailure.SILENT, True),
-    ],
-)
-def test_the_private_address_of_a_host_at_another_site(
-    connected_at: str, seen_at: str, failure: str, is_reported: bool
-) -> None:
+@pytest.mark.parametrize("unneeded", [False, True])
+def test_an_unneeded_seed_is_no_problem(unneeded: bool) -> None:
     replace, report = msgspec.structs.replace, recorded("three-peers")
-    link = replace(report.router.connections[0], peer="02:00:00:00:00:02", address=f"{connected_at}:6783")
-    attempt = replace(lost("", failure, "timed out"), address="10.0.0.2:6783")
-    peers = [
-        replace(peer, connections=[replace(seen, address=f"{seen_at}:40000") for seen in peer.connections])
-        for peer in report.router.peers
-    ]
-    report = replace(report, router=replace(report.router, connections=[link, attempt], peers=peers))
-    assert (Code.CONNECTION_DOWN in {problem.code for problem in find_problems(report)}) == is_reported
+    attempt = replace(lost("", DialFailure.SILENT, "timed out"), unneeded=unneeded)
+    report = replace(report, router=replace(report.router, connections=[attempt]))
+    assert (Code.CONNECTION_DOWN in {problem.code for problem in find_problems(report)}) != unneeded

@@ -56,6 +56,7 @@ KINDS = (
     ),
     RecordKind("daemon", json_of(dict[str, int]), key="target-preferences"),
     RecordKind("daemon", json_of(int), key="seen-preference"),
+    RecordKind("daemon", json_of(list[str]), key="seeds"),
     RecordKind("daemon", json_of(list[str]), key="launch-peers"),
     RecordKind("kubernetes", json_of(msgspec.Raw), "it is read from the API server again"),
     RecordKind("docker", is_text, key="socket"),

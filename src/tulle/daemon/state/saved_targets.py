@@ -9,7 +9,8 @@ from typing import TypeVar
 
 import msgspec
 
-from tulle.core.record_kinds import LAUNCH_PEERS, SEEN_PREFERENCE, TARGET_PREFERENCES, TARGETS
+from tulle.config.options import LaunchOptions
+from tulle.core.record_kinds import LAUNCH_PEERS, SEEDS, SEEN_PREFERENCE, TARGET_PREFERENCES, TARGETS
 from tulle.errors import UserError
 from tulle.host.state.store import Record
 from tulle.mesh.peer_addresses import parse_target
@@ -28,6 +29,25 @@ def targets_records(preferences: Mapping[str, int]) -> list[Record]:
 
 def launch_peers_record(peers: Sequence[str]) -> Record:
     return Record(*LAUNCH_PEERS, msgspec.json.encode(peers))
+
+
+def seeds_record(seeds: Sequence[str]) -> Record:
+    return Record(*SEEDS, msgspec.json.encode(seeds))
+
+
+def restored_seeds(
+    records: Sequence[Record], targets: Mapping[str, int | None], options: LaunchOptions
+) -> list[str]:
+    """The ``restored_targets`` with which this host has joined, and which tulle may have picked.
+
+    ``host add`` and ``host invite`` pass no password. Version 0.11 did not save where a target came from.
+    """
+    if options.kubernetes or options.plugin_v2:
+        return []
+    saved = _decoded(records, SEEDS, list[str])
+    is_joining = options.invitation is not None or (saved is None and not options.password)
+    new = {peer for peer in options.peers if saved is None or targets.get(peer) is None}
+    return [target for target in targets if target in (saved or ()) or (is_joining and target in new)]
 
 
 def seen_preference_record(preference: int) -> Record:

@@ -105,6 +105,7 @@ def target_reports(node: Node, now: float) -> list[ConnectionReport]:
             failure=view.failure or "",
             retry_in=_retry_in(view, now),
             final=view.never,
+            unneeded=view.unneeded,
         )
         for view in waiting
     ]

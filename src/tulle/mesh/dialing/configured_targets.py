@@ -28,6 +28,8 @@ class ConfiguredTarget:
         """If a DNS name has IPv4 and IPv6 addresses, each host behind it usually has one of each."""
         self.error: str | None = None
         self.resolve_at = math.inf if target.is_literal else due
+        self.is_seed = False
+        """Whether it only served to find the cluster. ``host add`` and ``host invite`` pick such targets."""
         self.may_outrank_link = False
         """Whether an existing link may use this target, but with an earlier preference."""
 

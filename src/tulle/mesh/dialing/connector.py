@@ -92,7 +92,9 @@ class Connector:
         self._configured = ConfiguredTargets(config.port)
         self._seen = SeenPreferences()
         self.table = TargetTable(config, self._configured, self.book, self.plan, links, load)
-        self.status = TargetStatus(self.table, self._configured, self.book, self.plan, topology)
+        self.status = TargetStatus(
+            self.table, self._configured, self.book, self.plan, topology, links, self._seen
+        )
         self._reachable_directly: frozenset[PeerName] = frozenset()
         self._absent: Set[PeerName] = frozenset()
         """The hosts that the topology lacked at the last refresh."""
@@ -166,6 +168,13 @@ class Connector:
     def targets(self) -> list[str]:
         """The configured targets, in order."""
         return [configured.target.text for configured in self._configured]
+
+    def seeds(self) -> list[str]:
+        return [configured.target.text for configured in self._configured if configured.is_seed]
+
+    def set_seeds(self, texts: Sequence[str]) -> None:
+        for configured in self._configured:
+            configured.is_seed = configured.target.text in texts
 
     def target_preferences(self) -> dict[str, int]:
         return {configured.target.text: configured.preference for configured in self._configured}

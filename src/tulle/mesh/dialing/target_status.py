@@ -3,8 +3,10 @@
 from tulle.mesh.dialing.address_book import AddressBook
 from tulle.mesh.dialing.configured_targets import ConfiguredTarget, ConfiguredTargets
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
+from tulle.mesh.dialing.seen_preferences import SeenPreferences
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.dialing.target_table import TargetTable
+from tulle.mesh.links.table import LinkTable
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import format_address
 from tulle.mesh.peername import PeerName
@@ -20,12 +22,16 @@ class TargetStatus:
         book: AddressBook,
         plan: LinkPlan,
         topology: Topology,
+        links: LinkTable,
+        seen: SeenPreferences,
     ) -> None:
         self._table = table
         self._configured = configured
         self._book = book
         self._plan = plan
         self._topology = topology
+        self._links = links
+        self._seen = seen
         self.left: set[PeerName] = set()
         """Former neighbours that have left the cluster, while a target or the topology refers to them."""
 
@@ -38,7 +44,7 @@ class TargetStatus:
             addresses = self._configured.addresses_of(configured)
             shown.update(addresses)
             views.extend(
-                self._view(self._table.by_address[address], configured.target.text)
+                self._view(self._table.by_address[address], configured)
                 for address in addresses
                 if address in self._table.by_address and address not in spare
             )
@@ -76,7 +82,7 @@ class TargetStatus:
             return True
         return self._plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
 
-    def _view(self, target: DialTarget, text: str | None) -> TargetView:
+    def _view(self, target: DialTarget, configured: ConfiguredTarget | None) -> TargetView:
         link = self._table.link_at(target.address)
         state = target.state(link)
         left = target.peer in self.left and target.peer not in self._topology.peers
@@ -85,16 +91,28 @@ class TargetStatus:
             state = TargetState.IGNORED
         waiting = state in (TargetState.WAITING, TargetState.FAILED)
         return TargetView(
-            target=text if text is not None else format_address(target.address),
+            target=configured.target.text if configured else format_address(target.address),
             address=target.address,
-            configured=text is not None,
+            configured=configured is not None,
             state=state,
             reason=None if link else target.error,
             retry_at=target.due if waiting and not target.gave_up else None,
             never=target.gave_up,
             peer=link.peer if link else target.peer,
             failure=None if link else target.failure,
+            unneeded=link is None and self._is_unneeded(target, configured),
         )
+
+    def _is_unneeded(self, target: DialTarget, configured: ConfiguredTarget | None) -> bool:
+        """Once the cluster is found, a failed seed matters only as the last address of an unreached host."""
+        if configured is None or not configured.is_seed or target.error is None:
+            return False
+        hosts = self._book.searchable_hosts()
+        is_last_host = not hosts and self._seen.highest > 0
+        if not self._links.up and not is_last_host:
+            return False
+        unreached = hosts - self._links.up.keys() - self._book.direct_paths.keys()
+        return target.address not in map(self._book.address_of, unreached)
 
     def _unresolved(self, configured: ConfiguredTarget) -> TargetView:
         state = TargetState.FAILED if configured.error else TargetState.CONNECTING
