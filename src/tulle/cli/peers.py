@@ -260,9 +260,14 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
     report = client.get_json("report")
     names = _host_names(report)
     addresses = {host["Name"]: [host.get("Address", "")] for host in report.get("Hosts") or ()}
+    members = {
+        member["Name"]: (member["Name"], member["NickName"], member["Key"])
+        for member in report.get("Members") or ()
+    }
     found: dict[str, str] = {}
     for peer in peers:
-        hosts = called(peer, names) or called(peer, addresses)
+        # A revoked host that owns no range is only among the members.
+        hosts = called(peer, names) or called(peer, addresses) or called(peer, members)
         if len(hosts) != 1:
             which = f"several hosts are called {peer}" if hosts else f"there is no host {peer!r}"
             raise UserError(f"{which}; `status ipam` lists all with their names. Nothing was changed")

@@ -144,6 +144,14 @@ class Hosts:
         current = [host for host in self.all() if host.role is not Role.EXPELLED]
         return find_among(text, _matching(text, current) or self._former())
 
+    def find_to_remove(self, text: str) -> Host:
+        """Like ``find``, but a connected replacement never takes precedence over an expelled namesake."""
+        text = self.resolve_address(text)
+        matches = _matching(text, self.all())
+        if all(host.connected for host in matches):  # ``all`` lacks the expelled hosts that own no range
+            matches += [host for host in self._former() if host.role is Role.EXPELLED]
+        return find_among(text, matches)
+
     def resolve_address(self, text: str) -> str:
         """The peer ID of the host that ``host ls`` shows with this IP address; any other text is unchanged.
 

@@ -104,8 +104,22 @@ def test_a_current_host_takes_precedence_over_an_expelled_namesake(monkeypatch: 
     assert (hosts.find("h3").role, hosts.find("h3").state) == (Role.EXPELLED, HostState.LEFT)
     monkeypatch.setattr(node.mesh, "nickname", lambda peer: "h3" if peer == name_of(2) else "")
     assert hosts.find("h3").id == name_of(2)
-    with pytest.raises(UserError, match="several hosts are called h3"):  # as `host rm` searches
-        find_among("h3", hosts.all())
+    with pytest.raises(UserError, match="several hosts are called h3"):
+        hosts.find_to_remove("h3")
+
+
+@pytest.mark.slow
+def test_a_revoked_host_without_a_range_can_be_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet, hosts = new_fleet()
+    node = fleet.world.machines[1].daemon.node
+    node.members.revoke(hosts.find("h3").key, b"new secret")
+    fleet.run(10)
+    monkeypatch.setattr(hosts, "_owners", frozenset)
+    assert name_of(3) not in {host.id for host in hosts.all()}
+    assert hosts.find_to_remove("h3").id == name_of(3)
+    monkeypatch.setattr(node.mesh, "nickname", lambda peer: "h3" if peer == name_of(2) else "")
+    with pytest.raises(UserError, match="several hosts are called h3"):
+        hosts.find_to_remove("h3")
 
 
 def test_namesakes_need_a_peer_id() -> None:

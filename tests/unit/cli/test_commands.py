@@ -162,6 +162,12 @@ def test_a_revoked_namesake_does_not_stop_the_removal_of_several_hosts(
     assert daemon.calls[0] == ("takeover", "h3", True)
 
 
+def test_several_hosts_may_include_a_revoked_host_without_a_range(tulle: Run, daemon: FakeDaemon) -> None:
+    revoked = MemberReport(name="02:00:00:00:00:09", nick_name="h9", key="", state="revoked")
+    daemon.current = msgspec.structs.replace(daemon.current, members=[revoked])
+    assert tulle("host", "rm", "--force", "h9", "h3").err == ""
+
+
 @pytest.mark.parametrize(
     ("hosts", "words"),
     [("h3 h4", "there is no host 'h4'"), ("h3 h1", "h1 is this host")],
