@@ -1,20 +1,21 @@
 """``cluster leave`` leaves nothing for which Docker would call a driver that is gone."""
 
+import json
 import re
 
 import pytest
 
 from lab import Host, Lab, wait_until
-from lab.engines import engines, joined_engines
+from lab.engines import IMAGE, engines, joined_engines
 from lab.host import tulle_program
-from testlib.advice import followed
+from testlib.advice import enter, followed
 from tulle.problems import Code
 
 
 def leave(host: Host) -> dict[str, str]:
-    """The printed command for each container."""
+    """The printed command for each container; "" if it needs none."""
     printed = host.run(*tulle_program(), "cluster", "leave", "--force", env=host.environment()).stderr
-    return dict(re.findall(r"^  (\S+): run `(.*)`", printed, re.MULTILINE))
+    return dict(re.findall(r"^  (\S+): (?:run `(.*)`)?", printed, re.MULTILINE))
 
 
 @pytest.mark.parametrize("daemon_runs", [True, False], ids=["with a daemon", "without a daemon"])
@@ -28,7 +29,7 @@ def test_no_network_and_no_socket_is_left(lab: Lab, daemon_runs: bool) -> None:
     engine.docker("stop", "stopped")
     if not daemon_runs:
         engine.host.stop()
-    assert leave(engine.host).keys() == {"web", "paused"}
+    assert leave(engine.host).keys() == {"web", "paused", "stopped"}
 
     assert not engine.docker("network", "ls", "--quiet", "--filter", "driver=tulle").stdout
     assert engine.inspect("web")["NetworkSettings"]["Networks"].keys() == {"bridge"}
@@ -69,3 +70,39 @@ def test_the_printed_commands_connect_the_containers_again(lab: Lab) -> None:
     wait_until(lambda: not saved_list.exists())
     engine.docker("restart", "--time", "0", "shop-db")
     wait_until(lambda: client.pings("db"), 30)
+
+
+def test_running_and_stopped_containers_return_with_their_allow_rules(lab: Lab) -> None:
+    (first,) = lab.cluster(1)
+    (engine,) = engines(lab, 1)
+    host, file = engine.host, lab.directory / "docker-compose.yaml"
+    host.launch(first)
+    engine.wait_network()
+    service = {"image": IMAGE, "command": "sleep 1000", "stop_signal": "KILL"}
+    services, networks = {"db": service, "job": service}, {"default": {"driver": "tulle"}}
+    file.write_text(json.dumps({"version": "3.5", "services": services, "networks": networks}))
+    compose = "/usr/bin/docker-compose", "--file", file, "--project-name", "shop"
+    host.run(*compose, "up", "-d", env=host.environment())
+    wait_until(lambda: "shop_default" in first.tulle("network", "ls"))
+    client, other, box = first.container("client"), first.container("other"), host.container("box")
+    first.attach(client, "--network", "shop_default", "--hostname", "client")
+    first.attach(other, "--network", "shop_default")
+    host.attach(box, "--network", "shop_default", "--hostname", "box")
+    for name in "db", "job", "box":
+        wait_until(lambda name=name: host.tulle("policy", "add", name, "client", "--json"))
+    engine.docker("stop", "shop_job_1")
+
+    commands = leave(host)
+    assert commands["shop_job_1"] == ""
+    host.wait_for_exit()
+    host.relaunch()
+    engine.wait_network("shop_default")
+    enter(engine, commands["shop_db_1"])
+    enter(host, f"{commands[box.reference]} --hostname box")
+    wait_until(lambda: engine.docker("start", "shop_job_1"))
+    host.run(*compose, "up", "-d", env=host.environment())
+    for name in "db", "job", "box":
+        wait_until(lambda name=name: client.pings(name), 30)
+        assert not other.pings(name, wait=1), name
+    assert other.pings("client")
+    assert "container-cut-off" not in host.view("status")

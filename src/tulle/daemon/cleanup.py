@@ -16,6 +16,7 @@ from tulle.core.containers import port_mappings
 from tulle.core.containers.files import ContainerFiles
 from tulle.daemon.state.cut_off import CutOffContainers
 from tulle.features.membership.members import FILE as PASSWORD_FILE
+from tulle.features.policy.store import PolicyStore
 from tulle.features.traefik.files import Files as TraefikFiles
 from tulle.host.containers.bridge import remove_bridge
 from tulle.host.containers.bridge_endpoints import Veths
@@ -57,17 +58,22 @@ async def remove_everything(options: LaunchOptions) -> list[str]:
     Raises UserError if a daemon uses the state.
     """
     with _locked_store(options) as store:
-        warnings = await _record_cut_off(options, docker.restored_socket(store.load()))
+        warnings = await _record_cut_off(options, store)
         await remove_from_kernel(options)
         await docker.remove_networks(options, store.load())
     remove_state(options)
     return warnings
 
 
-async def _record_cut_off(options: LaunchOptions, docker_socket: str) -> list[str]:
+async def _record_cut_off(options: LaunchOptions, store: Store) -> list[str]:
+    policies = PolicyStore(store.load(), lambda _: None).all()
+    docker_socket = docker.restored_socket(store.load())
     engine = DockerClient(docker_socket) if docker_socket else None
     try:
-        return await CutOffContainers(options.state_dir).record(await list_endpoints(options.bridge), engine)
+        endpoints = await list_endpoints(options.bridge)
+        return await CutOffContainers(options.state_dir).record(
+            endpoints, policies, engine, options.plugin_name
+        )
     finally:
         if engine is not None:
             await engine.close()
@@ -80,7 +86,7 @@ def remove_state(options: LaunchOptions) -> None:
     for file in (*(STATE_FILE + suffix for suffix in ("", "-wal", "-shm")), HOST_KEY_FILE, PASSWORD_FILE):
         Path(options.state_dir, file).unlink(missing_ok=True)
     TraefikFiles(options.state_dir).remove()
-    safeguards.remove_all(options.state_dir)
+    safeguards.forget_encryption(options.state_dir)
     if (files := installed_files(options.plugin_name, options.socket)) is not None:
         files.remove()
     log.info("left the cluster; nothing of it remains on this machine")

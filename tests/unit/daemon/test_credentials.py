@@ -33,7 +33,7 @@ def test_the_state_is_lost(options: LaunchOptions, content: bytes | None) -> Non
     with pytest.raises(NoCredentials, match="tulle host invite"):
         credentials(options, [])
     assert credentials(replace(options, password="secret"), []) == Credentials(b"secret")
-    safeguards.remove_all(options.state_dir)
+    safeguards.forget_encryption(options.state_dir)
     assert credentials(options, []) is None
 
 

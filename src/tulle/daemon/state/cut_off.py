@@ -1,27 +1,33 @@
-"""The running containers that ``cluster leave`` has disconnected, with the commands that connect them again.
+"""The containers that ``cluster leave`` has disconnected, with the commands that connect them again.
 
 Docker forgets a container's aliases and fixed address when it disconnects the container, and ``cluster
 leave`` deletes the database. So this list has its own file, which stays until no container is left in it.
-tulle connects nothing by itself, because the next cluster may not be meant to reach these containers.
+tulle connects no running container by itself, because the next cluster may not be meant to reach it. A
+stopped container keeps its network settings, and ``ContainerRepair`` gives it the new networks.
 """
 
 import asyncio
 import logging
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
 
 from tulle.core.containers.inventory import Inventory, Runtime
 from tulle.errors import UserError
+from tulle.features.policy.outside_copy import uncopied
+from tulle.features.policy.store import NOTHING, StoredPolicy
 from tulle.host.containers import netns_lookup
 from tulle.host.state import safeguards
 from tulle.networks.endpoints import CNI, DOCKER, DOCKER_NETWORK, PODMAN, Container, Endpoint, Endpoints
 from tulle.problems import Code, Problem
+from tulle.resources.policy import LABEL
 from tulle.runtimes.docker.client import DockerClient, EndpointSettings, EngineRefused
 from tulle.runtimes.docker.inventory import is_short_id
+from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
+from tulle.runtimes.docker.plugin.socket import fail_fast_file
 
 FILE = "cut-off.json"
 log = logging.getLogger(__name__)
@@ -34,10 +40,12 @@ class CutOff(msgspec.Struct, frozen=True):
     engine: str
     network: str
     remedy: str
+    was_stopped: bool = False
 
 
 class CutOffContainers:
     def __init__(self, state_dir: str) -> None:
+        self._state_dir = state_dir
         self._file = Path(state_dir, FILE)
         self._is_leaving = False
 
@@ -48,20 +56,37 @@ class CutOffContainers:
             log.warning("%s is ignored: %s", self._file, error)
             return []
 
-    async def record(self, endpoints: Sequence[Endpoint], docker: DockerClient | None) -> list[str]:
-        """Add the containers of these endpoints, before they are disconnected.
+    async def record(
+        self,
+        endpoints: Sequence[Endpoint],
+        policies: Mapping[str, StoredPolicy],
+        docker: DockerClient | None,
+        driver: str,
+    ) -> list[str]:
+        """Add the containers of these endpoints, and the stopped ones on the Docker ``driver``'s networks.
 
         No error prevents leaving. Instead, the returned lines tell the user what the file lacks.
         """
         self._is_leaving = True
-        warnings = []
-        entries = [_attached(endpoint) for endpoint in endpoints if endpoint.engine != DOCKER_NETWORK]
+        warnings = [
+            f"the allow rules of {ident[:12]} cannot be kept; do not connect or start it, but create it again"
+            f" with the label {shlex.quote(f'{LABEL}={policy.command}')}"
+            for ident, policy in uncopied(policies, self._state_dir).items()
+        ]
+        entries = [
+            _attached(endpoint, policies) for endpoint in endpoints if endpoint.engine != DOCKER_NETWORK
+        ]
         veths = {endpoint.veth for endpoint in endpoints if endpoint.engine == DOCKER_NETWORK}
         if veths and docker is not None:
             try:
                 entries += await _on_docker_networks(docker, veths)
             except UserError as error:
                 warnings.append(f"cannot list the containers that lose their Docker networks: {error}")
+        if docker is not None and fail_fast_file.exists(driver):
+            try:
+                entries += await _stopped(docker, driver)
+            except UserError as error:  # they lose no settings
+                log.info("cannot list the stopped containers: %s", error)
         latest = {(entry.container.id, entry.network): entry for entry in (*self.read(), *entries)}
         try:
             await self._write(list(latest.values()))
@@ -104,16 +129,18 @@ def instructions(entries: Sequence[CutOff]) -> list[str]:
     return [
         "these containers are disconnected; to connect them again after `tulle init` or `tulle join`:",
         *(f"  {entry.container.shown}: {entry.remedy}" for entry in entries),
-        "create any network that the next cluster lacks first, and repeat each `tulle policy add`",
+        "create any network that the next cluster lacks first, with its former options",
     ]
 
 
-def _attached(endpoint: Endpoint) -> CutOff:
+def _attached(endpoint: Endpoint, policies: Mapping[str, StoredPolicy]) -> CutOff:
     container, network = endpoint.container, endpoint.network.name
     if endpoint.engine in (PODMAN, CNI):
         remedy = "restart it"
     else:
         options = ["--network", network] if network else []
+        if (rules := policies.get(container.id, NOTHING).command) is not None:
+            options += ["--allow", rules]
         remedy = f"{_run('tulle', 'container', 'attach', *options, container.shown)}, with its former options"
     return CutOff(container, endpoint.engine.name, network, remedy)
 
@@ -142,6 +169,23 @@ async def _on_docker_networks(docker: DockerClient, veths: set[str]) -> list[Cut
     return entries
 
 
+async def _stopped(docker: DockerClient, driver: str) -> list[CutOff]:
+    """Raises UserError."""
+    networks = {network.name for network in await list_networks(docker, driver)}
+    return [
+        CutOff(
+            Container(summary.id, "", "", summary.name),
+            DOCKER_NETWORK.name,
+            network,
+            f"it is stopped, and can start once the network {network} exists again",
+            was_stopped=True,
+        )
+        for summary in await docker.containers()
+        if not summary.alive
+        for network in sorted(summary.networks.keys() & networks)
+    ]
+
+
 def _connect_options(name: str, settings: EndpointSettings) -> Iterable[str]:
     for alias in dict.fromkeys(settings.aliases or ()):
         if alias != name and not is_short_id(alias):
@@ -164,6 +208,8 @@ def _is_of_docker(entry: CutOff) -> bool:
 
 
 async def _is_cut_off(entry: CutOff, endpoints: Endpoints, inventory: Inventory) -> bool:
+    if entry.was_stopped:
+        return False
     if endpoints.of(entry.container.id) and entry.engine != DOCKER_NETWORK.name:
         return False
     if not _is_of_docker(entry):

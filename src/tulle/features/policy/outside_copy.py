@@ -1,16 +1,18 @@
 """Keeps a copy of the rules of ``policy add`` outside the state directory.
 
-Without it, a container would accept all connections when it restarts after a loss of the state. Labels need
-no copy, and neither do containers without an engine, whose rules end with their interface.
+Without it, a container would accept all connections when it restarts after a loss of the state, or is
+connected again after ``cluster leave``. Labels need no copy, and neither do containers without an engine,
+whose rules end with their interface.
 """
 
 import asyncio
 import logging
 from collections.abc import Mapping
+from pathlib import Path
 
 import msgspec
 
-from tulle.features.policy.store import PolicyStore, StoredPolicy
+from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
 from tulle.host.concurrency.checks import Check
 from tulle.host.state import safeguards
 from tulle.networks.container_reference import is_engine_id
@@ -29,27 +31,14 @@ class OutsideCopy:
         self._path = safeguards.path_of(state_dir, safeguards.POLICIES)
         self.check = Check("the copy of the allow rules", self._write)
         self.problem: Problem | None = None
-        for ident, policy in self._read().items():
+        for ident, policy in _read(self._path).items():
             if stored.get(ident).command is None:
-                log.warning(
-                    "the allow rules of %s were lost, and are restored from %s", ident[:12], self._path
-                )
+                log.warning("the allow rules of %s are restored from %s", ident[:12], self._path)
                 stored.put(ident, policy)
         stored.command_listeners.append(self.check.request)
 
-    def _read(self) -> Mapping[str, StoredPolicy]:
-        try:
-            return msgspec.json.decode(safeguards.read(self._path) or b"{}", type=dict[str, StoredPolicy])
-        except (OSError, ValueError, msgspec.MsgspecError) as error:
-            log.error("%s cannot be read, so only the state file's allow rules apply: %s", self._path, error)
-            return {}
-
     async def _write(self) -> float | None:
-        commands = {
-            ident: policy
-            for ident, policy in self._stored.all().items()
-            if policy.command is not None and is_engine_id(ident)
-        }
+        commands = _to_copy(self._stored.all())
         content = msgspec.json.encode(commands, order="sorted") if commands else b""
         try:
             await asyncio.to_thread(safeguards.write, self._path, content)
@@ -63,3 +52,29 @@ class OutsideCopy:
             return RETRY
         self.problem = None
         return None
+
+
+def uncopied(policies: Mapping[str, StoredPolicy], state_dir: str) -> dict[str, StoredPolicy]:
+    """The rules that the copy should have, but lacks."""
+    copied = _read(safeguards.path_of(state_dir, safeguards.POLICIES))
+    return {
+        ident: policy
+        for ident, policy in _to_copy(policies).items()
+        if copied.get(ident, NOTHING).command != policy.command
+    }
+
+
+def _to_copy(policies: Mapping[str, StoredPolicy]) -> dict[str, StoredPolicy]:
+    return {
+        ident: policy
+        for ident, policy in policies.items()
+        if policy.command is not None and is_engine_id(ident)
+    }
+
+
+def _read(path: Path) -> Mapping[str, StoredPolicy]:
+    try:
+        return msgspec.json.decode(safeguards.read(path) or b"{}", type=dict[str, StoredPolicy])
+    except (OSError, ValueError, msgspec.MsgspecError) as error:
+        log.error("%s cannot be read, so only the state file's allow rules apply: %s", path, error)
+        return {}

@@ -1,7 +1,7 @@
 """Files outside the state directory, which keep its loss from lowering security.
 
 The machine's daemon keeps these files in /etc/tulle. Any other daemon has them beside its state directory:
-``/srv/second.encrypted`` for ``/srv/second``. ``cluster leave`` removes them.
+``/srv/second.encrypted`` for ``/srv/second``.
 """
 
 import contextlib
@@ -15,9 +15,9 @@ from tulle.host.state.atomic_files import write_private
 
 DIRECTORY = Path("/etc/tulle")
 ENCRYPTED = "encrypted"
-"""Exists if this host belongs to an encrypted cluster, whatever it contains."""
+"""Exists if this host belongs to an encrypted cluster, whatever it contains. ``cluster leave`` removes it."""
 POLICIES = "policies.json"
-"""A copy of the allow rules that ``policy add`` has set."""
+"""A copy of the allow rules that ``policy add`` has set. It outlasts ``cluster leave``."""
 
 _DEFAULT_STATE_DIR = "/var/lib/tulle"
 _SETTINGS = Path("/etc/default/tulle")
@@ -62,10 +62,9 @@ def write(path: Path, content: bytes) -> None:
         write_private(path, content)
 
 
-def remove_all(state_dir: str) -> None:
+def forget_encryption(state_dir: str) -> None:
     """Raises OSError."""
-    for name in (ENCRYPTED, POLICIES):
-        remove(path_of(state_dir, name))
+    remove(path_of(state_dir, ENCRYPTED))
 
 
 def remove(path: Path) -> None:

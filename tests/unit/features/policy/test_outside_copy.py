@@ -5,6 +5,9 @@ from pathlib import Path
 import pytest
 
 from testlib.problem_codes import provoked
+from tulle.config.options import LaunchOptions
+from tulle.daemon import cleanup
+from tulle.daemon.state.cut_off import CutOffContainers
 from tulle.events import Save
 from tulle.features.policy.outside_copy import RETRY, OutsideCopy
 from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
@@ -33,6 +36,25 @@ async def test_commands_are_restored_until_they_are_reset(tmp_path: Path) -> Non
     stored.put(DB, NOTHING)
     await copy.check.finish()
     assert start_without_state(tmp_path)[0].all() == {}
+
+
+async def test_commands_outlast_leaving_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    stored, copy, _ = start_without_state(tmp_path)
+    stored.put(DB, COMMAND)
+    await copy.check.finish()
+    monkeypatch.setattr(cleanup, "installed_files", lambda *_: None)
+    cleanup.remove_state(LaunchOptions(state_dir=str(tmp_path / "state"), socket=str(tmp_path / "socket")))
+    assert start_without_state(tmp_path)[0].all() == {DB: COMMAND}
+
+
+async def test_leaving_prints_the_rules_that_the_copy_lacks(tmp_path: Path) -> None:
+    stored, copy, _ = start_without_state(tmp_path)
+    stored.put(DB, COMMAND)
+    cut_off = CutOffContainers(str(tmp_path / "state"))
+    (warning,) = await cut_off.record([], stored.all(), None, "tulle")
+    assert "tulle.allow=web:5432" in warning
+    await copy.check.finish()
+    assert await cut_off.record([], stored.all(), None, "tulle") == []
 
 
 async def test_a_copy_that_cannot_be_written_is_a_problem(tmp_path: Path) -> None:
