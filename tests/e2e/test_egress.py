@@ -15,6 +15,7 @@ from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import ROOT, released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import RESET, attempt
+from testlib.advice import followed
 from testlib.problem_codes import provoked
 from tulle.host.bpf.libbpf import libbpf
 from tulle.problems import Code
@@ -215,6 +216,43 @@ def test_a_removed_gateway_is_not_reported_as_unreachable(lab: Lab) -> None:
     wait_until(lambda: one.tulle("gateway", "add", "--internet", "h2", "--json"))
     two.tulle("cluster", "leave")
     wait_until(lambda: "it has left the cluster, so repeat `tulle gateway add " in one.view("status"), 30)
+
+
+@pytest.mark.long
+def test_new_hosts_do_not_inherit_the_gateways_of_their_namesakes(lab: Lab, servers: ExitStack) -> None:
+    one, left, revoked, lost = hosts = lab.cluster(4)
+    for host in hosts:
+        site_behind(host, servers)
+    box = routed(one, "box")
+    wait_until(lambda: one.tulle("gateway", "add", "--internet", "h2", "h3", "h4", "--json"))
+    leaves(box, FAR, left)
+    left.tulle("cluster", "leave")
+    leaves(box, FAR, revoked)
+    one.tulle("host", "revoke", "h3")
+    leaves(box, FAR, lost)
+    for _ in range(2):  # the second time, it owns no range
+        one.tulle("host", "rm", "--force", "h3")
+    for host in (one, lost):
+        wait_until(lambda host=host: "gateway-degraded" in host.view("status"))
+    lost.kill()
+    wait_until(lambda: one.tulle("host", "rm", "--force", "h4"), 30)
+    wait_until(lambda: str(problems(one, "internet")).count("it has left the cluster") == 3, 30)
+    assert exit_of(box, FAR) == ""
+
+    new = {name: lab.host() for name in ("h2", "h3", "h4")}
+    for name, host in new.items():
+        site_behind(host, servers)
+        host.begin_launch("--nickname", name, one, token=one.invite())
+    for host in new.values():
+        host.wait_ready()
+        wait_until(lambda host=host: "gateway-down" in host.view("status"), 30)
+    assert exit_of(box, FAR) == ""
+    assert "bring one of its hosts back" not in one.view("status")
+    with followed(Code.GATEWAY_DOWN, one.report) as advice:
+        advice.run(one, "tulle gateway add", HOST="h2")
+    for name, host in new.items():
+        one.tulle("gateway", "add", "--internet", name)
+        leaves(box, FAR, host)
 
 
 def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:

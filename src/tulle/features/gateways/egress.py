@@ -343,7 +343,7 @@ class EgressGateways:
             },
             problem=self._network_problem(gateway)
             or self._write_problem()
-            or ("" if through else f"no host is left; {_remedy(gateway)}"),
+            or ("" if through else f"no host is left; {self._remedy(gateway)}"),
         )
 
     def _write_problem(self) -> str:
@@ -395,12 +395,18 @@ class EgressGateways:
         hosts = tuple(map(format_name, affected))
         if not report.through:
             facts = f"packets {gateway.traffic} are dropped, as no gateway is left ({reasons})"
-            return Problem(Code.GATEWAY_DOWN, facts, _remedy(gateway), hosts)
+            return Problem(Code.GATEWAY_DOWN, facts, self._remedy(gateway), hosts)
         is_planned = all(self._health(gateway, host) is Health.DRAINED for host in affected)
         code = Code.GATEWAY_DRAINED if is_planned else Code.GATEWAY_DEGRADED
         return Problem(
             code, f"packets {gateway.traffic} leave through {report.through} ({reasons})", hosts=hosts
         )
+
+    def _remedy(self, gateway: Gateway) -> str:
+        command = add_command(gateway, gateway.network)
+        if all(self._hosts.has_left(PeerName(host)) for host in gateway.hosts):
+            return f"set other hosts with `{command}`"
+        return f"bring one of its hosts back, or set others with `{command}`"
 
     def _conflicts(self) -> list[Problem]:
         in_effect = set(self.all())
@@ -425,10 +431,6 @@ class EgressGateways:
             )
             for subnet in dict.fromkeys(destination.prefix for destination in self._earlier.remote())
         ]
-
-
-def _remedy(gateway: Gateway) -> str:
-    return f"bring one of its hosts back, or set others with `{add_command(gateway, gateway.network)}`"
 
 
 def _attached() -> set[Subnet]:
