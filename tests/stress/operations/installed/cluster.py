@@ -14,7 +14,7 @@ from stress.operations.cluster import Cluster
 from stress.operations.containers import Container, parse_container
 from stress.operations.history import FROM_RELEASE, ONLY_RELEASE, Finding
 from stress.operations.installed.effects import Effects
-from stress.operations.installed.sites import EXTERNAL_SUBNET, OWNERS, ROUTERS, SUBNETS, Sites
+from stress.operations.installed.sites import EXTERNAL_SUBNET, OWNERS, PRIVATE, ROUTERS, SUBNETS, Sites
 from stress.operations.installed.system import System
 from stress.operations.workloads import HOSTS, SHARED_NETWORK, build_image
 from systems.release.build import documented_steps, released_package
@@ -47,6 +47,8 @@ class InstalledCluster(Cluster):
         self.outdated = set(
             HOSTS if FROM_RELEASE in self.variants and ONLY_RELEASE not in self.variants else ()
         )
+        self.without_socket: set[str] = set()
+        """Hosts on which an operator has stopped tulle-docker.socket, and so taken away Docker's driver."""
         self.banning: set[str] = set()
         self.revoked = ""
         self.reconnections: dict[str, list[str]] = {}
@@ -139,6 +141,7 @@ class InstalledCluster(Cluster):
                 self._ban(host, action == "ban")
             case ["reboot", "clean" | "power" as kind]:
                 system.reboot(kind == "clean")
+                self.without_socket.discard(host)
                 if host in self.members and host not in self.disabled:
                     self.without_daemon.discard(host)
             case ["partition" | "heal" as action]:
@@ -210,6 +213,10 @@ class InstalledCluster(Cluster):
             self.without_daemon.add(host)
         elif action != "kill" and unit == "tulle":
             self.without_daemon.discard(host)
+        if (action, unit) == ("stop", "tulle-docker.socket"):
+            self.without_socket.add(host)
+        elif unit == "tulle-docker.socket":
+            self.without_socket.discard(host)
 
     def _ban(self, host: str, is_banned: bool) -> None:
         rule = f"deny proto tcp from {ROUTERS[host]} to any port 6783"
@@ -244,7 +251,8 @@ class InstalledCluster(Cluster):
         system.host.run("sh", "-ec", delete_tables)  # with the lab's nft
         system.sh(restart)
         self.outdated.add(host)
-        self.effects.preferred = ""  # the release does not store it
+        if host in PRIVATE:
+            self.effects.preferred = ""  # the release does not store it
         for container in self.containers():
             if container.host == host and container.docker_port:
                 system.docker("restart", container.name)
@@ -307,8 +315,7 @@ class InstalledCluster(Cluster):
         self._forget(host)
 
     def _remove(self, host: str) -> None:
-        """Just after a failure, the command can still call the host reachable."""
-        wait_until(lambda: self._tulle(self.running[0], "host", "rm", "--force", host), 30, "host rm", 5)
+        self._tulle(self.running[0], "host", "rm", "--force", host)
 
     def targets(self, host: str) -> set[str]:
         return {target.partition(":")[0] for target in self.engines[host].host.view("targets").split()}
@@ -369,7 +376,6 @@ class InstalledCluster(Cluster):
         for path, content in saved.items():
             (system.root / path).write_bytes(content)
         system.sh("install -D -m 600 /srv/backup.db /var/lib/tulle/tulle.db; tulle up")
-        system.sh("systemctl restart tulle")  # until then, `status` warns of a clone: see docs/backup.md
 
     _PROCEDURES = {  # noqa: RUF012
         "downgrade": _downgrade,

@@ -31,15 +31,19 @@ def checks(model: InstalledModel) -> Checks:
             yield f"revoked {client} to {server}", partial(_check_revoked, client, server)
         elif set(hosts) == set(PRIVATE) and cluster.effects.preferred and cluster.are_connected(*hosts):
             yield f"underlay from {client.host}", partial(_check_underlay, cluster, client, server)
-    if cluster.has_fault:  # some hosts may not have received the latest commands
-        return
-    for host, port in itertools.product(HOSTS, COMMAND_PORTS):
-        yield f"port {host}:{port}", partial(_check_port, model, host, port)
+    for host, port in itertools.product(set(HOSTS) - {cluster.revoked}, COMMAND_PORTS):
+        name = cluster.effects.ports.get(port)
+        if not name or host not in cluster.members or model.is_up_to_date(host, name):
+            yield f"port {host}:{port}", partial(_check_port, model, host, port)
     for client in model.on_shared_network:
-        if len(client.endpoints) == 1:
+        is_connected = partial(cluster.are_connected, client.host)
+        if client.host == cluster.revoked:
+            continue
+        if len(client.endpoints) == 1 and all(map(is_connected, cluster.effects.gateways)):
             yield f"gateway of {client}", partial(_check_gateway, cluster, client)
-        for name in cluster.effects.records:
-            yield f"record {name} for {client}", partial(_check_record, cluster, client, name)
+        for name, records in cluster.effects.records.items():
+            if client.host in cluster.running and all(is_connected(owner) for owner, _ in records):
+                yield f"record {name} for {client}", partial(_check_record, cluster, client, name)
 
 
 async def _check_targets(cluster: InstalledCluster, host: str) -> str:

@@ -56,8 +56,7 @@ class InstalledGenerator(Generator):
             yield 30, self._run_permanent(host)
         if len(self._model.containers) < _MAX_CONTAINERS:
             yield 6, self._run(host, SHARED_NETWORK)
-            if not self._cluster.has_fault:
-                yield 6, f"{self._compose(host, 'blog')} up -d {self._pick(['web', 'db', 'admin'])}"
+            yield 6, f"{self._compose(host, 'blog')} up -d {self._pick(['web', 'db', 'admin'])}"
         for container in own:
             yield 1, f"{host} docker rm -f {container.name}"
             yield (1 if container.pid else 10), f"{host} docker restart {container.name}"
@@ -75,13 +74,18 @@ class InstalledGenerator(Generator):
         yield 1, f"systemctl {self._pick(['daemon-reload', 'daemon-reexec'])}"
         yield 2, f"reboot {self._pick(['clean', 'power'])}"
         yield 1.5, "apt install"
+        yield 4, self._pick(["netplan apply", "sysctl --system", "ufw reload"])
         if host not in self._cluster.disabled:
             yield 4, f"systemctl {self._pick(['restart', 'stop', 'kill'])} tulle"
             yield 3, f"systemctl {self._pick(['restart', 'stop', 'kill'])} tulle-docker.service"
             yield 2, f"systemctl {self._pick(['restart', 'stop', 'start'])} tulle-docker.socket"
             yield 0.5, f"systemctl {self._pick(['restart', 'stop'])} tulle-drain"
-        if host in self._cluster.running:
-            yield 4, self._pick(["netplan apply", "sysctl --system", "ufw reload"])
+        if host in self._cluster.without_daemon:
+            yield 2, f"docker run --rm --network {SHARED_NETWORK} {IMAGE} true"
+            yield 1, "apt remove"
+            for container in self._model.containers:
+                if container.host == host:
+                    yield 1, f"docker rm -f {container.name}"
         if not self._cluster.has_fault:
             yield 3, self._pick(["tulle down", "apt remove", "partition", "new-address"])
             if ONLY_RELEASE not in self._cluster.variants:

@@ -22,6 +22,10 @@ class InstalledModel(Model):
         """No record of a former member may stay."""
         return [other for other in super().absent_from(host) if other.host in self.cluster.members]
 
+    def is_up_to_date(self, host: str, name: str) -> bool:
+        """Whether a host is connected to all hosts that have had a container with this name."""
+        return not any(name in self.past_names[other.id] for other in self.absent_from(host))
+
     def problems_from_commands(self, host: str) -> tuple[set[str], set[str]]:
         required, possible = super().problems_from_commands(host)
         effects = self.cluster.effects
@@ -31,9 +35,4 @@ class InstalledModel(Model):
             possible.add("gateway-drained")
         if effects.gateways and any(found.host == host and found.project for found in self.on_shared_network):
             possible.add("gateway-bypassed")  # its default route is on its project's network
-        for port, name in effects.ports.items():
-            if not self.named(name):
-                possible.add("setting-unapplied")
-            if not effects.opens(host, port):
-                possible |= {"port-unavailable", "setting-unapplied"}
         return required, possible

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 
-from stress.operations.history import CONCURRENTLY
+from stress.operations.history import CONCURRENTLY, Finding
 from stress.operations.installed import effect_checks, system_checks
 from stress.operations.installed.cluster import InstalledCluster
 from stress.operations.installed.model import InstalledModel
@@ -12,7 +12,9 @@ from stress.operations.player import Player
 from stress.operations.workloads import HOSTS
 
 _ENDS_CONNECTIONS = re.compile(r"(h\d) (?:reboot|leave|lose|new-address|new-disk|apt purge)")
+_RESTARTS_DAEMON = re.compile(r"systemctl \w+ tulle$|\b(apt|reboot|leave)\b")
 _STOPS_TULLE = re.compile(r"(h\d) (?:tulle down|apt remove)")
+_DOCKER_WAITS = re.compile(r"dockerd.*(Force shutdown daemon|plugin.*tulle.*retrying in [48]s).*")
 
 
 class InstalledPlayer(Player):
@@ -27,10 +29,12 @@ class InstalledPlayer(Player):
                 self._play_step(f"{host} apt install")
             self._play_step(CONCURRENTLY.join(f"{host} apt purge" for host in HOSTS))
         finally:
-            self._read_journals()
+            for system in self.cluster.engines.values():
+                system.read_journal()
 
     def _prepare(self, step: str) -> tuple[set[str], bool]:
-        if self.cluster.has_fault and step not in self.cluster.repairs():
+        self._without_driver = set(self.cluster.without_socket)
+        if self.cluster.has_fault and step not in self.cluster.repairs() and _RESTARTS_DAEMON.search(step):
             self._connections.close()  # a kernel path is not restored without both daemons
         hosts = _ENDS_CONNECTIONS.findall(step)
         unused = set(_STOPS_TULLE.findall(step)) - {container.host for container in self.model.connected}
@@ -42,7 +46,9 @@ class InstalledPlayer(Player):
         host, program, *_ = command.split()
         if program not in ("docker", "compose"):
             return False
-        return host in self.cluster.without_daemon or super()._is_expected(command, error)
+        if host in self.cluster.without_daemon and " rm " not in command:
+            return "tulle is not running on this host" in error or host in self.cluster.without_socket
+        return super()._is_expected(command, error)
 
     def _checks(self) -> Checks:
         yield from super()._checks()
@@ -50,9 +56,8 @@ class InstalledPlayer(Player):
         yield from effect_checks.checks(self.model)
 
     def _check_logs(self) -> None:
-        self._read_journals()
+        for host, system in self.cluster.engines.items():
+            waiting = _DOCKER_WAITS.search(system.read_journal())
+            if waiting and host not in self._without_driver:
+                raise Finding("hang", f"Docker on {host} has waited for its driver: {waiting[0]}")
         super()._check_logs()
-
-    def _read_journals(self) -> None:
-        for system in self.cluster.engines.values():
-            system.read_journal()

@@ -158,9 +158,10 @@ class System(RebootableDebian):
     def private_bytes_sent(self) -> int:
         return int((self.root / "sys/class/net/eth1/statistics/tx_bytes").read_text())
 
-    def read_journal(self) -> None:
-        """Append the new entries to ``log``, and tulle's to the lab host's log too."""
+    def read_journal(self) -> str:
+        """The new entries. They are appended to ``log``, and tulle's to the lab host's log too."""
         entries = self.sh("journalctl -q -o short-precise --cursor-file=/var/journal-cursor").stdout
         with self.log.open("a") as everything, self.host.log.open("a") as own:
             everything.write(entries)
             own.writelines(line for line in entries.splitlines(True) if " tulle[" in line or " env[" in line)
+        return entries

@@ -65,9 +65,11 @@ async def _check_lookups(model: InstalledModel, system: System) -> str:
     namespace = str(system.host.path)
     if await probes.resolve(namespace, _RESOLVED, EXTERNAL_NAME) != {EXTERNAL_ADDRESS}:
         return f"{EXTERNAL_NAME} does not resolve"
-    if model.cluster.has_fault or system.name not in model.cluster.members:
+    if system.name not in model.cluster.running:
         return ""
-    for name in filter(model.named, CONTAINER_NAMES):
+    for name in CONTAINER_NAMES:
+        if not model.named(name) or not model.is_up_to_date(system.name, name):
+            continue
         ids = {found.endpoints[SHARED].address: found.id for found in model.named(name)}
         answer = await probes.resolve(namespace, _RESOLVED, f"{name}.tulle.internal")
         if not answer or not answer <= ids.keys():
