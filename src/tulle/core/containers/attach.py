@@ -12,6 +12,7 @@ from msgspec import structs
 
 from tulle.core.containers.attachments import Attachment, network_key
 from tulle.core.containers.reconcile import AttachmentReconciler
+from tulle.core.containers.subnet_overlap import refuse_overlap
 from tulle.core.ipam.addresses import while_alive
 from tulle.core.requests import AttachRequest, DetachRequest
 from tulle.errors import Kind, UserError
@@ -58,7 +59,9 @@ class Containers(AttachmentReconciler):
                 there = request.network or "tulle"
                 raise UserError(f"the container is on the network {there} already", 409, Kind.EXISTS)
             if before is None and network.isolated:
-                self._refuse_overlap(ref.id, network)
+                others = (each.network for each in self.endpoints.of(ref.id) if each.network.isolated)
+                connected = {other.range: other for other in others if other.name != network.name}
+                refuse_overlap(network.range, network, connected)
             wanted = self._want(request, container, network, specs, before)
             addresses = await while_alive(ref.reference, wanted)
             await self.attachments.saved()
@@ -66,16 +69,6 @@ class Containers(AttachmentReconciler):
             if request.engine == NAMESPACE:  # runtimes write the files of their own containers
                 self.files.write(request, addresses)
         return addresses
-
-    def _refuse_overlap(self, container_id: str, network: Network) -> None:
-        """With two routes to one address, the container would reach containers of the wrong network."""
-        for other in (endpoint.network for endpoint in self.endpoints.of(container_id)):
-            if other.isolated and other.name != network.name and other.range.overlaps(network.range):
-                raise UserError(
-                    f"the container is on {other.subnet} already, which overlaps the network {network.name};"
-                    f" disconnect it from {other.name}, or create one of them with another --subnet",
-                    409,
-                )
 
     def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
         """Add the id and the names that Podman or CNI gave the container. Its rules belong to that id."""

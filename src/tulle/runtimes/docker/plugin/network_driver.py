@@ -16,6 +16,7 @@ from ipaddress import IPv4Address, IPv4Network
 import msgspec
 
 from tulle.core.containers import Containers
+from tulle.core.containers.subnet_overlap import refuse_overlap
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
@@ -312,7 +313,10 @@ class Driver:
             for sibling in self.containers.endpoints.beside(container)
             if sibling.engine == DOCKER_NETWORK and sibling.veth != endpoint.veth
         ]
-        _check_apart(endpoint, siblings)
+        connected = {sibling.addresses[0].network: sibling.network for sibling in siblings}
+        refuse_overlap(
+            endpoint.addresses[0].network, endpoint.network, connected, "docker network disconnect --force"
+        )
         await self._assign(endpoint, container)
 
         routes = [MULTICAST] if record.multicast and not siblings else []
@@ -495,20 +499,6 @@ class Driver:
             raise UserError(
                 f"Docker would allocate the addresses of this network ({network.subnet}) without knowing"
                 " those on other hosts; add --ipam-driver tulle (in a compose file: ipam: {driver: tulle})"
-            )
-
-
-def _check_apart(endpoint: Endpoint, others: Sequence[Endpoint]) -> None:
-    """Refuse overlapping subnets in one container, because Docker refuses the second route."""
-    mine = endpoint.addresses[0].network
-    for other in others:
-        theirs = other.addresses[0].network
-        if mine.overlaps(theirs):
-            raise UserError(
-                f"the container is on {theirs} already, which overlaps {mine}; take it off one network"
-                " (`docker network disconnect --force`), and create one with another --subnet. If one is"
-                " the network tulle, leave room beside it: `tulle set --ipalloc-default-subnet`",
-                409,
             )
 
 
