@@ -1,9 +1,14 @@
 """Podman commands whose plugin calls reach no daemon."""
 
+import os
+import signal
+
 import pytest
 
 from lab import Lab, wait_until
 from lab.podman import IMAGE, NewPodmanHost, PodmanHost, missing
+from testlib.advice import followed
+from tulle.problems import Code
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
@@ -41,3 +46,23 @@ def test_the_next_daemon_keeps_only_the_endpoints_that_podman_has(lab: Lab, kind
     host.podman("network", "connect", "shop", "db")
     assert interfaces("db") == 2
     host.podman("pod", "rm", "--force", "--time", "0", "api")
+
+
+def test_status_reports_the_containers_that_podman_could_not_restart(lab: Lab) -> None:
+    host = lab.host(kind=NewPodmanHost)
+    host.launch()
+    wait_until(lambda: "tulle" in host.podman("network", "ls").stdout, what="Podman has the network")
+    for name in ("crashed", "refused", "stopped"):
+        host.start_container(name, "--network", "tulle", "--restart", "always")
+    host.podman("stop", "--time", "0", "refused")
+    host.kill()
+    for name in ("crashed", "stopped"):
+        os.kill(host.inspect(name)["State"]["Pid"], signal.SIGKILL)
+        wait_until(lambda name=name: host.inspect(name)["RestartCount"], what="the restart has failed")
+    host.podman("stop", "stopped")
+    assert host.podman("start", "refused", check=False).returncode
+    host.relaunch()
+    with followed(Code.PODMAN_RESTART_FAILED, host.report, "`podman start crashed refused`") as advice:
+        advice.run(lambda command: host.podman(*command.split()[1:]), "podman start")
+    wait_until(lambda: host.knows("crashed") and host.knows("refused"), what="both have their names")
+    host.in_container("crashed", "ping", "-c", "1", "-w", "30", "refused")

@@ -376,6 +376,12 @@ class Code(Enum):
         "An engine has a local network with the name of a tulle network, which is called `NAME.tulle` there.",
         "Use that name, or remove the local network.",
     )
+    PODMAN_RESTART_FAILED = (
+        Severity.WARNING,
+        "A Podman container with a restart policy stays down, usually because tulle was not running when"
+        " Podman tried to start it.",
+        "Run `podman start NAME`, or remove the container. A Quadlet unit with `Restart=` retries by itself.",
+    )
     PODMAN_UNREADABLE = (
         Severity.WARNING,
         "Podman's database cannot be read, so health checks have no effect.",

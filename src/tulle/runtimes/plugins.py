@@ -76,9 +76,10 @@ class Plugins(Feature):
         return self._files.for_podman(container) if self._files is not None else ""
 
     def problems(self) -> list[Problem]:
-        """Which networks have another name in an engine, and whether Podman's files cannot be read."""
+        """Which networks have another name in an engine, and what has failed in Podman."""
         renamed = self._files.problems if self._files is not None else []
-        return [*renamed, *self.podman.problems()]
+        networks = {self._core.options.plugin_name, *self._offered}
+        return [*renamed, *self.podman.problems(), *self.podman.failed_restarts.problems(networks)]
 
     async def netavark(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
         """Handle a call of Podman's plugin: see ``Netavark.call``."""

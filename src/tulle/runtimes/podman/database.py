@@ -75,6 +75,8 @@ class Config(msgspec.Struct, frozen=True):
     port_mappings: list[PortMapping] | None = msgspec.field(name="newPortMappings", default=None)
     healthcheck: HealthCheck | None = None
     health_log: str | None = msgspec.field(name="healthLogDestination", default=None)
+    restart_policy: str = ""
+    restart_retries: int = 0
 
 
 class _Subnet(msgspec.Struct, frozen=True):
@@ -95,6 +97,12 @@ class State(msgspec.Struct, frozen=True):
     state: int = 0
     run_directory: str = msgspec.field(name="runDir", default="")
     networks: dict[str, _NetworkStatus] | None = msgspec.field(name="networkStatus", default=None)
+    started_at: str = msgspec.field(name="startedTime", default="")
+    exit_code: int = msgspec.field(name="exitCode", default=0)
+    exited_by_itself: bool = msgspec.field(name="restartPolicyMatch", default=False)
+    stopped_by_user: bool = msgspec.field(name="stoppedByUser", default=False)
+    restart_count: int = msgspec.field(name="restartCount", default=0)
+    error: str = ""
 
     @property
     def runs(self) -> bool:

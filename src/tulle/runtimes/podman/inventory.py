@@ -37,6 +37,7 @@ from tulle.runtimes.podman.database import (
     State,
     health_status,
 )
+from tulle.runtimes.podman.failed_restarts import FailedRestarts, Stopped, awaiting_restart
 
 POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0
 """Seconds between polls of Podman's files: with containers on tulle networks, without, and without files."""
@@ -54,6 +55,7 @@ class _Snapshot(NamedTuple):
     containers: Sequence[tuple[Config, State, Networks]]
     """Those that run or have Compose labels."""
     running: Running
+    awaiting_restart: Stopped
     network_names: set[str]
 
 
@@ -70,6 +72,7 @@ class PodmanInventory:
         self.listeners: list[Callable[[], None]] = []
         """Called after a poll that has found a changed database."""
         self._notified: list[Sequence[object]] = []
+        self.failed_restarts = FailedRestarts()
         self._connecting: list[str] = []
         self._errors: list[str] = []
         """The errors of the last two polls. A single error may come from a file that was being written."""
@@ -185,6 +188,8 @@ class PodmanInventory:
             self._errors = [*self._errors[-1:], unreadable(error)]
             raise
         self._errors = []
+        stopped = [each for snapshot in self._snapshots.values() for each in snapshot.awaiting_restart]
+        self.failed_restarts.update(stopped)
         for container_id in before.keys() | found.keys():
             known, container = self._inventory.get(container_id), found.get(container_id)
             if known is not before.get(container_id):  # it was connected or disconnected meanwhile
@@ -211,6 +216,9 @@ class PodmanInventory:
         """As of the last poll."""
         snapshots = list(self._snapshots.values())  # the poll's thread may add a storage
         return [container for snapshot in snapshots for container in snapshot.running]
+
+    def is_connecting(self, container_id: str) -> bool:
+        return container_id in self._connecting
 
     def is_connected(self, container_id: str) -> bool:
         """Whether a container was found in Podman's database, and has an endpoint."""
@@ -266,6 +274,7 @@ class PodmanInventory:
                     if state.runs or PROJECT in (config.labels or ())
                 ],
                 running=[(config, state) for config, state, _ in stored if state.runs],
+                awaiting_restart=awaiting_restart(stored),
                 network_names={name for _, _, networks in stored for name in networks},
             )
         return self._snapshots[database.storage]

@@ -1,0 +1,62 @@
+"""Reports containers that stay down despite their restart policy. Podman never repeats a failed start.
+
+The daemon does not start them, as it does for Docker. Podman has no service that always runs, and a container
+that `podman start` creates would inherit the daemon's sandbox. Also, Podman's database is the same whether a
+user has stopped a container before or after a failed start.
+"""
+
+import re
+from collections.abc import Sequence, Set
+
+from tulle.host.concurrency.grace_period import GracePeriod
+from tulle.problems import Code, Problem
+from tulle.runtimes.podman.database import Config, Networks, State
+
+RESTART_TIME = 10.0
+"""Seconds for which Podman may still be restarting a container."""
+
+_NETWORK_ERROR = re.compile('"tulle" failed|^starting some containers')
+"""Podman stores errors only as text: that of a plugin, and that of a sidecar whose owner did not start."""
+
+Stopped = Sequence[tuple[Config, State, Networks]]
+
+
+class FailedRestarts:
+    def __init__(self) -> None:
+        self._grace = GracePeriod(RESTART_TIME)
+        self._networks: dict[str, Networks] = {}
+        """By container name."""
+
+    def update(self, stopped: Stopped) -> None:
+        """Takes the result of ``awaiting_restart``. Each exit of a container has its own grace period."""
+        exits = {config.id + state.started_at: (config.name, networks) for config, state, networks in stopped}
+        self._networks = dict(exits[key] for key in self._grace.expired(exits))
+
+    def problems(self, our_networks: Set[str]) -> list[Problem]:
+        names = sorted(name for name, networks in self._networks.items() if networks.keys() & our_networks)
+        if not names:
+            return []
+        facts = f"Podman failed to restart {', '.join(names)}, and does not try again"
+        remedy = f"run `podman start {' '.join(names)}`, or remove the containers that you no longer need"
+        return [Problem(Code.PODMAN_RESTART_FAILED, facts, remedy)]
+
+
+def awaiting_restart(containers: Sequence[tuple[Config, State, Networks]]) -> Stopped:
+    """The stopped containers that should run. A sidecar gets its owner's networks."""
+    networks = {config.id: own for config, _, own in containers}
+    return [
+        (config, state, networks.get(config.network_of, own))
+        for config, state, own in containers
+        if not state.runs and _should_run(config, state)
+    ]
+
+
+def _should_run(config: Config, state: State) -> bool:
+    if config.restart_policy in ("", "no") or state.started_at.startswith("0001-"):
+        return False
+    if _NETWORK_ERROR.search(state.error):  # of `podman start`, as at boot; a policy's restart stores none
+        return True
+    is_finished = state.exit_code == 0 or 0 < config.restart_retries <= state.restart_count
+    if config.restart_policy == "on-failure" and is_finished:
+        return False
+    return state.exited_by_itself and not state.stopped_by_user
