@@ -17,7 +17,7 @@ from tulle.host.concurrency.tasks import uncancelled
 from tulle.networks.network import Network
 from tulle.runtimes.engine_files import copy_suffix, second_name
 from tulle.runtimes.podman.database import READ_ERRORS, State
-from tulle.runtimes.podman.inventory import PodmanInventory, unreadable
+from tulle.runtimes.podman.inventory import POLL, PodmanInventory, unreadable
 
 log = logging.getLogger(__name__)
 
@@ -30,15 +30,19 @@ class StaleEndpoints:
         self.check = Check("the list of Podman's endpoints", self._reconcile)
         podman.listeners.append(self.check.request)
 
-    async def _reconcile(self) -> None:
+    async def _reconcile(self) -> float | None:
         """The last poll only selects what to read again, because it may be older than an endpoint."""
         polled = {config.id: state for config, state in self._podman.running()}
+        retry = None
         for record in filter(self._is_podman, self._containers.attachments):
-            if not polled.get(record.runtime_id, State()).has_any(record.addresses):
+            if self._podman.is_connecting(record.runtime_id):
+                retry = POLL  # waiting for its lock would delay all other starts
+            elif not polled.get(record.runtime_id, State()).has_any(record.addresses):
                 async with self._containers.veths.locks.of(record.container.id):
                     await self._reconcile_namespace(record.container.id)
                     if not self._containers.attachments.of(record.container.id):
                         self._podman.remove_if_disconnected(record.runtime_id)
+        return retry
 
     async def _reconcile_namespace(self, namespace: str) -> None:
         """The caller holds its lock, so the database is read after its last endpoint was set up."""

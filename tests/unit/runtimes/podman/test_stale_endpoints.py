@@ -1,5 +1,6 @@
 """An endpoint is removed once Podman no longer has it, and never in doubt."""
 
+import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -99,3 +100,19 @@ async def test_a_second_setup_replaces_the_endpoint(tmp_path: Path, monkeypatch:
         ConnectRequest(container=parse_container(NAMESPACE), engine=PODMAN, attachment=ID)
     )
     assert not host.containers.endpoints
+
+
+async def test_the_check_does_not_wait_for_a_container_that_is_being_connected(tmp_path: Path) -> None:
+    host = FakeHost(tmp_path)
+    host.store(LISTED)
+    async with host.podman.connecting(ID, NAMESPACE, PODMAN, ()), host.containers.veths.locks.of(NAMESPACE):
+        assert await asyncio.wait_for(asyncio.create_task(stays(host)), 20)
+
+
+async def test_a_stuck_check_does_not_block_a_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    host = FakeHost(tmp_path)
+    monkeypatch.setattr("tulle.runtimes.connecting.CLEANUP_TIMEOUT", 0)
+    monkeypatch.setattr(host.connecting.stale_endpoints, "catch_up", asyncio.Event().wait)
+    monkeypatch.setattr(host.connecting, "_connect", AsyncMock(return_value=host.endpoint))
+    request = ConnectRequest(container=parse_container(NAMESPACE), engine=PODMAN, attachment=ID)
+    assert await asyncio.wait_for(host.connecting.connect(request), 20) == host.endpoint
