@@ -117,7 +117,14 @@ class Cluster:
 
     def _container(self, host: str, name: str) -> Container | None:
         status, inspection = self.engines[host].api("GET", f"/containers/{name}/json")
-        return parse_container(host, inspection, self.has_podman(host)) if status == 200 else None
+        if status != 200:
+            return None
+        container = parse_container(host, inspection, self.has_podman(host))
+        if container.is_podman and not container.pid and inspection["RestartCount"]:
+            # Podman counts a policy's failed restart, but stores no error. Only its own API shows a stop.
+            status, native = self.engines[host].api("GET", f"/v5.0.0/libpod/containers/{name}/json")
+            container.is_restarting = status == 200 and not native["State"].get("StoppedByUser")
+        return container
 
     def execute(self, command: str) -> None:
         """Raises CommandFailed. A fault that does not apply is skipped, so that histories can be shrunk."""

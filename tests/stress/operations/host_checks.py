@@ -20,16 +20,33 @@ def checks(model: Model) -> Checks:
         yield f"status of {host}", partial(_check_status, model, host)
     for container in model.containers:
         if container.host not in model.cluster.without_daemon and container.id not in model.orphans:
-            yield f"container {container}", partial(_check_container, container)
+            yield f"container {container}", partial(_check_container, model, container)
 
 
 async def _check_splits(model: Model) -> str:
     return ", ".join(sorted(model.unexplained_splits()))
 
 
-async def _check_container(container: Container) -> str:
-    if container.is_podman and any(error in container.restart_error for error in _NO_DAEMON):
-        return ""  # Podman never repeats a failed start: see docs/podman.md
+def _has_missed_daemon(model: Model, container: Container) -> bool:
+    if container.restart_error:
+        return any(error in container.restart_error for error in _NO_DAEMON)
+    return container.is_restarting and container.id in model.down_since_outage
+
+
+async def _check_reported(model: Model, container: Container) -> str:
+    """Podman never repeats a failed start, and tulle cannot: see runtimes/podman/failed_restarts.py."""
+    if not model.cluster.networks(container.host).intersection(container.configured_networks):
+        return ""  # it has left tulle's networks since
+    problems = await asyncio.to_thread(model.cluster.problems, container.host)
+    command = problems.get("podman-restart-failed", "").partition("`podman start ")[2].partition("`")[0]
+    return "" if container.name in command.split() else "stays down, and `status` does not report it"
+
+
+async def _check_container(model: Model, container: Container) -> str:
+    if container.is_podman and _has_missed_daemon(model, container):
+        return await _check_reported(model, container)
+    if container.is_podman and container.is_restarting and container.network_owner:
+        return ""  # as on a bridge, a sidecar gets no restart if its owner is down at that moment
     if container.is_podman and container.restart_error.startswith("starting some containers:"):
         return ""  # a sidecar whose owner has failed to start; the owner has its own check
     if container.is_restarting or container.restart_error:
@@ -91,6 +108,9 @@ def _possible_problems(model: Model, host: str) -> set[str]:
     for container in model.containers:
         if container.published_port and model.shares_an_address(container):
             possible.add("port-unavailable")
+        may_have_failed = container.is_restarting or container.restart_error or container.network_owner
+        if container.host == host and container.is_podman and not container.pid and may_have_failed:
+            possible.add("podman-restart-failed")  # the container's own check judges the cause
         has_labels = container.published_port or container.allowed_names
         if container.host == host and container.pid and has_labels and not container.endpoints:
             possible.add("setting-unapplied")

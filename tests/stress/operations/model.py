@@ -33,6 +33,10 @@ class Model:
         Docker adds docker_gwbridge after the driver's last response, and starts the process without waiting
         for the driver (``setupDefaultGW`` in moby's libnetwork/default_gateway.go). By the time that the
         daemon is back, the process may have bound that address."""
+        self.down_since_outage: set[str] = set()
+        """The IDs of containers that have not run since their host was without its daemon."""
+        self._without_daemon: set[str] = set()
+        """The hosts, at the last refresh."""
         self._failed_connects: set[tuple[str, str]] = set()
         """The IDs of containers, and the networks that a ``connect`` has failed to give them."""
         self._refused_endpoints: set[str] = set()
@@ -46,6 +50,7 @@ class Model:
     def refresh(self) -> bool:
         """Whether Docker reports any change."""
         before, self.containers = self.containers, self.cluster.containers()
+        self._note_outages()
         for container in self.containers:
             self.by_id[container.id] = container
             container.endpoints = {
@@ -71,6 +76,15 @@ class Model:
         self.orphans.update(found.id for found in self.containers if found.network_owner not in owners)
         self._stopped_daemons.clear()
         return before != self.containers
+
+    def _note_outages(self) -> None:
+        hosts = self._without_daemon | self._stopped_daemons
+        self._without_daemon = set(self.cluster.without_daemon)
+        self.down_since_outage = {
+            container.id
+            for container in self.containers
+            if not container.pid and (container.host in hosts or container.id in self.down_since_outage)
+        }
 
     def _has_lost_first_network(self, container: Container) -> bool:
         network = container.first_network
