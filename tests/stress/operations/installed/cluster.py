@@ -14,7 +14,7 @@ from stress.operations.cluster import Cluster
 from stress.operations.containers import Container, parse_container
 from stress.operations.history import FROM_RELEASE, ONLY_RELEASE, Finding
 from stress.operations.installed.effects import Effects
-from stress.operations.installed.sites import EXTERNAL_SUBNET, OWNERS, PRIVATE, ROUTERS, SUBNETS, Sites
+from stress.operations.installed.sites import OWNERS, PRIVATE, ROUTERS, SUBNETS, Sites
 from stress.operations.installed.system import System
 from stress.operations.workloads import HOSTS, SHARED_NETWORK, build_image
 from systems.release.build import documented_steps, released_package
@@ -164,7 +164,6 @@ class InstalledCluster(Cluster):
             case ["tulle", "policy", action, name, *rules]:
                 self._change_policy(host, action, name, rules)
             case ["tulle", "host", "revoke", other]:
-                self._remove_gateway(other)
                 self._tulle(host, "host", "revoke", other)
                 self.revoked = other
             case ["tulle", *arguments]:
@@ -275,8 +274,7 @@ class InstalledCluster(Cluster):
     def _join(self, host: str, inviter: str) -> None:
         if host not in self.members and host not in self.uninstalled and inviter in self.running:
             (printed,) = re.findall(r"^tulle (join .*)", self._tulle(inviter, "host", "invite"), re.MULTILINE)
-            arguments = (word for word in printed.split() if word not in OWNERS)
-            self._tulle(host, *arguments, self.engines[inviter].address)
+            self._tulle(host, *printed.split())
             self._note_arrival(host, inviter)
 
     def _add(self, host: str, other: str) -> None:
@@ -287,21 +285,14 @@ class InstalledCluster(Cluster):
     def _note_arrival(self, host: str, inviter: str) -> None:
         self.members.append(host)
         self._note_up(host)
-        self.effects.specified[host].add(self.engines[inviter].address)
+        self.effects.seeds[host].add(self.engines[inviter].address)
 
     def _note_departure(self, host: str) -> None:
         self.members = [member for member in self.members if member != host]
         self._note_down(host)
         self.effects.drop_state(host)
-        self._rules = {key: rules for key, rules in self._rules.items() if key[0] != host}
-
-    def _remove_gateway(self, host: str) -> None:
-        if host in self.effects.gateways:
-            other = next(member for member in self.running if member != host)
-            self._tulle(other, "gateway", "rm", EXTERNAL_SUBNET)
 
     def _leave(self, host: str) -> None:
-        self._remove_gateway(host)
         connected = [found.name for found in self.containers() if found.host == host and found.endpoints]
         output = self._tulle(host, "cluster", "leave", *(["--force"] if host == self.revoked else []))
         self._tulle(host, "down")
@@ -322,7 +313,7 @@ class InstalledCluster(Cluster):
 
     def _forget(self, host: str) -> None:
         for member in self.running:
-            for address in self.targets(member):
+            for address in sorted(self.effects.specified[member]):
                 if OWNERS.get(address) == host:
                     self._tulle(member, "host", "forget", address)
 
@@ -331,7 +322,7 @@ class InstalledCluster(Cluster):
         former = system.address
         system.change_address()
         for member in self.running:
-            if former in self.targets(member):
+            if former in self.effects.specified[member]:
                 self._tulle(member, "host", "connect", system.address)
                 self._tulle(member, "host", "forget", former)
 
@@ -340,7 +331,6 @@ class InstalledCluster(Cluster):
         self.banning.discard(host)
 
     def _lose(self, host: str) -> None:
-        self._remove_gateway(host)
         self._replace_disk(host)
         self._note_purge(host)
         self._remove(host)
@@ -352,17 +342,15 @@ class InstalledCluster(Cluster):
 
     def _lose_all(self, host: str) -> None:
         others = [member for member in self.members if member != host]
-        if self.effects.gateways:
-            self._tulle(host, "gateway", "rm", EXTERNAL_SUBNET)
         self._restore(host, self.members)
         for other in others:
             self._note_purge(other)
         for other in others:
             self._remove(other)
         self._tulle(host, "set", "--unset", "peers")
-        self.effects.drop_targets(host)
         for other in others:
             self._forget(other)
+        self.effects.drop_targets(host)
         self._tulle(host, "cluster", "rotate")
 
     def _restore(self, host: str, lost: list[str]) -> None:

@@ -101,14 +101,14 @@ async def _check_port(model: InstalledModel, host: str, port: int) -> str:
 
 
 async def _check_gateway(cluster: InstalledCluster, client: Container) -> str:
-    gateways = cluster.effects.gateways or [client.host]
-    expected = min(gateways, key=lambda host: host in cluster.drained)
+    gateways = cluster.effects.gateways if cluster.effects.has_gateway_setting else [client.host]
     source = await probes.source_address(client.namespace, str(cluster.outside.path), EXTERNAL_ADDRESS)
-    return (
-        ""
-        if source == cluster.engines[expected].address
-        else f"the source is {source!r}, expected {expected}"
-    )
+    if not gateways:
+        return f"the source is {source}, although no gateway is left" if source else ""
+    expected = min(gateways, key=lambda host: host in cluster.drained)
+    if source == cluster.engines[expected].address:
+        return ""
+    return f"the source is {source!r}, expected {expected}"
 
 
 async def _check_record(cluster: InstalledCluster, client: Container, name: str) -> str:

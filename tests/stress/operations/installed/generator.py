@@ -93,13 +93,13 @@ class InstalledGenerator(Generator):
                 yield 1, "unban" if host in self._cluster.banning else "ban"
 
     def _connections(self, host: str) -> Weighted:
-        other, specified = self._other(host), self._cluster.effects.specified[host]
+        other, effects = self._other(host), self._cluster.effects
         yield 2, f"tulle host connect {self._cluster.engines[other].address}"
         if {host, other} == set(PRIVATE):
             yield 8, f"tulle host connect {PRIVATE[other]}"
             yield 2, f"edit-peers {PRIVATE[other]}"
-        if len(specified) > 1:
-            yield 4, f"tulle host forget {self._pick(sorted(specified))}"
+        if targets := effects.specified[host] | effects.seeds[host]:
+            yield 3, f"tulle host forget {self._pick(sorted(targets))}"
 
     def _settings(self, host: str) -> Weighted:
         effects = self._cluster.effects
@@ -112,8 +112,8 @@ class InstalledGenerator(Generator):
             yield 3, f"tulle drain --undo {drained}"
         gateways = self._rng.sample(self._cluster.members, self._pick([1, 1, 2]))
         yield 1.5, f"tulle gateway add {EXTERNAL_SUBNET} {' '.join(gateways)}"
-        if effects.gateways:
-            yield 1, f"tulle gateway rm {EXTERNAL_SUBNET}"
+        if effects.has_gateway_setting:
+            yield (6 if effects.has_lost_gateway else 1), f"tulle gateway rm {EXTERNAL_SUBNET}"
         name = f"printer-{host}"
         yield 2, f"tulle dns {'rm' if effects.records.get(name) else 'add'} -h {name} 192.0.2.9"
         if port in effects.ports:
@@ -158,7 +158,7 @@ class InstalledGenerator(Generator):
 
     def _leave(self, host: str) -> Iterator[str]:
         own = [container for container in self._model.containers if container.host == host]
-        kept = [container.name for container in own if container.pid and not container.project]
+        kept = [container.name for container in own if not container.project]
         if removed := [container.name for container in own if container.name not in kept]:
             yield f"{host} docker rm -f {' '.join(removed)}"
         yield f"{host} leave"

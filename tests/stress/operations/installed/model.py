@@ -33,6 +33,10 @@ class InstalledModel(Model):
             required.add("container-cut-off")
         if effects.drained.intersection(effects.gateways):
             possible.add("gateway-drained")
-        if effects.gateways and any(found.host == host and found.project for found in self.on_shared_network):
+        if effects.has_lost_gateway:
+            required.add("gateway-degraded" if effects.gateways else "gateway-down")
+        if effects.has_gateway_setting and any(
+            found.host == host and found.project for found in self.on_shared_network
+        ):
             possible.add("gateway-bypassed")  # its default route is on its project's network
         return required, possible
