@@ -24,6 +24,7 @@ survey() { # what is known about this host, and the report of its daemon at the 
 	echo "version $(installed_version)"
 	echo "state $([ ! -e /var/lib/tulle/tulle.db ] || echo yes)"
 	echo "daemon $(grep ' @tulle-daemon$' /proc/net/unix | head -n 1 | cut -d : -f 1)"
+	echo "service $(systemctl is-active tulle.service 2>/dev/null)"
 	echo "caller ${SSH_CONNECTION%% *}"
 	echo "unpacker $(unpacker)"
 	echo "rpm $(! has_rpm || echo yes)"

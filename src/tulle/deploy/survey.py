@@ -31,6 +31,8 @@ class Survey:
     """Whether it has tar or Python."""
     format: Format = "deb"
     """The package that it takes. A host with neither dpkg nor rpm unpacks the Debian package."""
+    is_failing: bool = False
+    """Whether the service has failed, or systemd is still trying to start it."""
 
     @property
     def name(self) -> str:
@@ -54,6 +56,7 @@ def survey(shell: Shell) -> Survey:
         report=json.loads(report) if report.startswith("{") else None,
         can_unpack=bool(lines["unpacker"]),
         format="rpm" if lines["rpm"] else "deb",
+        is_failing=lines["service"] in ("failed", "activating"),
     )
 
 

@@ -37,29 +37,35 @@ def upgrade(
     ``report_step`` is called with each step. ``allow_downgrade``: even if the host has a newer version.
     Raises UserError if the host does not come back.
     """
-    if host.report is None:
+    if host.report is None and not host.is_failing:
         if host.has_daemon:
             raise UserError("the daemon runs in a container there; run it again with the new image")
         raise UserError("no daemon runs there; `tulle host add` installs and starts one")
     package = package.for_host(host.machine, host.format)
     check(host, package)
+    keeps_newer = version_numbers(host.version) > version_numbers(package.version) and not allow_downgrade
+    if host.report is None and (keeps_newer or host.version == package.version):
+        raise UserError(f"its daemon does not start with version {host.version}; see `tulle logs` there")
     if host.version == package.version:
         return Outcome("", modified=False)
-    if version_numbers(host.version) > version_numbers(package.version) and not allow_downgrade:
+    if keeps_newer:
         return Outcome(f"it has the newer version {host.version}", modified=False)
     with workplace(shell) as place:
         report_step(f"receives version {package.version}")
         shell.put(package.file(), f"{place}/new.{package.format}")
-        kept = shell.run(f"keep_package {KEPT}").strip()
+        # A version that does not start must not replace the package of the last version that did.
+        kept = shell.run(f"keep_package {KEPT}").strip() if host.report else ""
         report_step("installs it, and connects again")
         shell.run(f"install_package {place}/new.{package.format}")
+    if host.report is None:  # the package does not restart a failed service
+        shell.run("systemctl start --no-block tulle.service")
     if problem := _wait(shell, host.report):
         back = f"`tulle host upgrade {kept}`" if kept else "install its package again"
         raise UserError(f"{problem}. To return to {host.version} there: {back}")
     return Outcome(f"{package.version} instead of {host.version}", modified=True)
 
 
-def _wait(shell: Shell, before: dict[str, Any]) -> str:
+def _wait(shell: Shell, before: dict[str, Any] | None) -> str:
     """Wait until the daemon has restarted and is connected again. Returns what is wrong, "" for nothing."""
     deadline = time.monotonic() + RECONNECT_TIMEOUT
     while True:
@@ -68,9 +74,10 @@ def _wait(shell: Shell, before: dict[str, Any]) -> str:
         except Failed as error:
             problem = f"its daemon does not run: {error}"
         else:
-            if now["Pid"] == before["Pid"]:
+            if before and now["Pid"] == before["Pid"]:
                 return "the service did not start its daemon: run `tulle daemon stop` and `tulle up` there"
-            if now["Ready"] and (_others(now) or not _others(before)):
+            had_others = bool(_others(before) if before else now["Router"]["Targets"])
+            if now["Ready"] and (_others(now) or not had_others):
                 return ""
             problem = "its daemon runs, but is not connected to other hosts"
         if time.monotonic() > deadline:

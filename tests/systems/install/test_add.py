@@ -95,13 +95,13 @@ def test_one_command_adds_and_upgrades_hosts(
     assert said == [f"{host}: {new} instead of {former}" for host in ("this host", *hosts.split())]
     assert pings.lost() == 0
 
-    second.sh(f"mkdir -p {BROKEN}; printf '[Service]\\nExecStartPre=/bin/false\\n' >{BROKEN}/broken.conf")
+    only_later = "ExecStartPre=grep -qF +later /usr/lib/tulle/package/control"
+    second.sh(f"mkdir -p {BROKEN}; printf '[Service]\\n{only_later}\\n' >{BROKEN}/broken.conf")
     stopped = first.sh(f"tulle upgrade {KEPT.format(former)} {hosts}", check=False, timeout=900)
     assert (stopped.returncode, stopped.stdout) == (1, f"this host: {former} instead of {new}\n")
     assert f"Not upgraded: alice@{third.address}" in stopped.stderr
-    second.sh(f"rm -r {BROKEN}; systemctl daemon-reload")
     assert f"`tulle host upgrade {KEPT.format(new)}`" in stopped.stderr
-    second.sh(f"systemctl start tulle; tulle host upgrade {KEPT.format(new)}")
+    second.sh(f"tulle host upgrade {KEPT.format(new)}")
     wait_until(lambda: third.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
 
     third.sh("tulle detach netns:client; sh /usr/lib/tulle/package/uninstall --purge")

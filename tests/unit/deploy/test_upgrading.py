@@ -17,7 +17,7 @@ KEPT = "/var/lib/tulle/tulle_0.4_amd64.deb"
 
 def report(pid: int, *reachable: str) -> dict[str, Any]:
     routes = [{"Dest": name} for name in reachable]
-    return {"Pid": pid, "Ready": True, "Router": {"Name": "h1", "UnicastRoutes": routes}}
+    return {"Pid": pid, "Ready": True, "Router": {"Name": "h1", "UnicastRoutes": routes, "Targets": []}}
 
 
 @pytest.mark.parametrize(("has_daemon", "advice"), [(False, "`tulle host add`"), (True, "in a container")])
@@ -45,3 +45,13 @@ def test_a_host_that_does_not_return(
     shell.run.side_effect = lambda script: json.dumps(report(pid)) if script == "tulle report" else kept
     with pytest.raises(UserError, match=advice):
         upgrading.upgrade(shell, PACKAGE, replace(GOOD, version="0.4", report=report(1, "h2")), print)
+
+
+def test_a_service_that_does_not_start_is_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(type(PACKAGE), "file", lambda package: package.path)
+    shell, failing = Mock(Shell), replace(GOOD, version="99", is_failing=True)
+    shell.run.return_value = json.dumps(report(2, "h2"))
+    with pytest.raises(UserError, match="does not start with version 99"):
+        upgrading.upgrade(shell, PACKAGE, failing, print)
+    assert upgrading.upgrade(shell, PACKAGE, failing, print, allow_downgrade=True).modified
+    assert not any(call.args[0].startswith("keep_package") for call in shell.run.call_args_list)
