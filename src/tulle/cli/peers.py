@@ -89,7 +89,9 @@ def _report_failures(client: Client, peers: Sequence[str]) -> None:
             break
         time.sleep(0.2)
     for peer, why in states.items():
-        if why:
+        if why and all(connection.get("Final") for connection in _connections(client, peer)):
+            note(f"note: {peer} is refused: {why}. Correct that, and repeat this command")
+        elif why:
             note(f"note: {peer} cannot be reached: {why}. The daemon retries until `host forget`")
         elif parse_target(peer).is_literal and is_connected_to(client, peer):
             note(f"note: connected to {peer}, which is preferred to other addresses of the same host")

@@ -211,6 +211,15 @@ def test_connect_says_why_a_host_cannot_be_reached(tulle: Run, daemon: FakeDaemo
     assert tulle("connect", "h9", personality=WEAVE) == (0, "", "")
 
 
+def test_connect_promises_no_retry_after_a_final_refusal(tulle: Run, daemon: FakeDaemon) -> None:
+    failed = ConnectionReport(
+        address="h9", outbound=True, state="failed", info="", reason="a clone", final=True
+    )
+    router = msgspec.structs.replace(daemon.current.router, connections=[failed])
+    daemon.current = msgspec.structs.replace(daemon.current, router=router)
+    assert "h9 is refused: a clone. Correct that, and repeat this command" in tulle("connect", "h9").err
+
+
 def test_weave_prints_the_columns_of_weave_net(tulle: Run, daemon: FakeDaemon) -> None:
     entry = ContainerReport(
         container="netns:web", name="web", mac="02:00:00:00:00:bb", addresses=["10.32.0.1/12"]
