@@ -78,9 +78,10 @@ def test_a_host_without_its_state_does_not_divide_the_range_again(lab: Lab) -> N
     one, two = lab.cluster(2)
     here, there, new = one.container("here"), two.container("there"), one.container("new")
     used = [one.attach(here).ip, two.attach(there).ip]
-    two.tulle("forget", one.address)
     wait_until(lambda: "shares" in one.run("ip", "link", "show", "tulle").stdout, what="the bridge is marked")
     one.kill()
+    wait_until(lambda: len(two.report()["Router"]["Peers"]) == 1, what="the first host is lost")
+    two.tulle("forget", one.address)
     one.forget_state()
     one.ip(f"route add 10.0.0.0/8 via {two.address}")
     one.relaunch()

@@ -52,8 +52,9 @@ def test_a_forgotten_host_connects_again_after_its_restart(lab: Lab) -> None:
     web = one.container("web")
     one.attach(web)
     address = two.attach(two.container("db")).ip
-    two.tulle("host", "forget", one.address)
     one.stop()
+    wait_until(lambda: len(two.report()["Router"]["Peers"]) == 1, what="the first host is lost")
+    two.tulle("host", "forget", one.address)
     one.relaunch()
     lab.wait_connected([one, two])
     wait_until(lambda: web.pings(address))

@@ -316,9 +316,9 @@ class Mesh:
         """Connect to these peers, and with ``replace`` to no others. Raises UserError."""
         self._connector.connect(targets, replace, now)
 
-    def forget(self, targets: Sequence[str], now: Instant) -> None:
-        """Stop connecting to these targets."""
-        self._connector.forget(targets, now)
+    def forget(self, targets: Sequence[str], now: Instant, keep_members: bool = True) -> None:
+        """Stop connecting to these targets. ``keep_members``: discovery still reconnects to live members."""
+        self._connector.forget(targets, now, keep_members)
 
     def seeds(self) -> list[str]:
         """The targets that only served to find the cluster. ``connect`` makes a seed a regular target."""

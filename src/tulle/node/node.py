@@ -224,9 +224,9 @@ class Node:
         self.mesh.connect(targets, replace, now)
         self._state.update_voters()
 
-    def forget(self, targets: Sequence[str], now: Instant) -> None:
+    def forget(self, targets: Sequence[str], now: Instant, keep_members: bool = True) -> None:
         """Do not connect to these peers any more."""
-        self.mesh.forget(targets, now)
+        self.mesh.forget(targets, now, keep_members)
         self._state.update_voters()
 
     def leave(self, now: Instant) -> None:

@@ -46,6 +46,7 @@ class FakeSession:
     """A session whose messages are given by hand and shown as text."""
 
     dialect = "weave"
+    peer_key: bytes | None = None
 
     def __init__(
         self,

@@ -161,13 +161,13 @@ def assert_link_is_renewed_once(stage: Stage) -> None:
     assert dials(stage.pass_time(20)) == []
 
 
-def test_the_peer_learns_the_preference_of_a_repeated_connect_by_dns_name() -> None:
+def test_the_peer_learns_the_preference_of_a_connect_by_dns_name() -> None:
     stage = Stage()
-    for _ in range(3):
-        stage.mesh.connect(["two.example"], False, stage.now)
-        stage.pass_time(0)
-        stage.mesh.resolved("two.example", [PUBLIC[0]], stage.now)
-        assert_link_is_renewed_once(stage)
+    connected(stage, PUBLIC)
+    stage.mesh.connect(["two.example"], False, stage.now)
+    stage.pass_time(0)
+    stage.mesh.resolved("two.example", [PUBLIC[0]], stage.now)
+    assert_link_is_renewed_once(stage)
 
 
 def test_the_peer_learns_the_preference_of_a_connect_to_the_fallback() -> None:

@@ -232,7 +232,7 @@ class Nodes:
         self._address_problems = invalid + shared_addresses(dialled)
         if wanted != self._targets:
             node = self._runner.node
-            node.forget(sorted({*self._targets} - {*wanted}), now())
+            node.forget(sorted({*self._targets} - {*wanted}), now(), keep_members=False)
             node.connect(sorted({*wanted} - {*self._targets}), False, now())
             node.keep(stored.record(stored.PEERS, wanted))
             self._targets = wanted

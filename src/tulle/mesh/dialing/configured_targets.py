@@ -32,6 +32,8 @@ class ConfiguredTarget:
         """Whether it only served to find the cluster. ``host add`` and ``host invite`` pick such targets."""
         self.may_outrank_link = False
         """Whether an existing link may use this target, but with an earlier preference."""
+        self.preference_if_moved: int | None = None
+        """Set until the first lookup of a DNS name that was specified again, and has its former ``ips``."""
 
     @property
     def hosts(self) -> int:
@@ -60,13 +62,17 @@ class ConfiguredTargets:
         If a target is invalid, raises UserError and changes nothing.
         """
         targets = [parse_target(text) for text in texts]
+        former = self._by_text
         if replace:
-            self._by_text.clear()
+            self._by_text = {}
         best = max([_PRIVATE, *(configured.preference for configured in self), seen])
         added = {
             target.text: ConfiguredTarget(target, now, best + len(targets) - number)
             for number, target in enumerate(targets)
         }
+        for text, configured in added.items():
+            if text in former and not configured.target.is_literal:
+                configured.ips, configured.preference_if_moved = former[text].ips, configured.preference
         self._by_text = added | {text: kept for text, kept in self._by_text.items() if text not in added}
         return list(added.values())
 
@@ -97,6 +103,9 @@ class ConfiguredTargets:
         for configured in self:
             if configured.target.host == host and not configured.target.is_literal:
                 configured.error = None if ips else f"the name {host} does not resolve"
+                if configured.preference_if_moved and not set(ips) <= set(configured.ips):
+                    configured.preference, configured.may_outrank_link = configured.preference_if_moved, True
+                configured.preference_if_moved = None
                 configured.ips = tuple(dict.fromkeys(ips)) or configured.ips
 
     def addresses(self) -> list[Address]:

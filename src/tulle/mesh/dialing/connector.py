@@ -123,12 +123,19 @@ class Connector:
             configured.may_outrank_link = bool(self._links.up)
         self._send_preferences(now)
 
-    def forget(self, texts: Sequence[str], now: Instant) -> None:
+    def forget(self, texts: Sequence[str], now: Instant, keep_members: bool) -> None:
         """Stop connecting to these targets. Open connections stay."""
         for addresses in map(self._configured.remove, texts):
             for peer in self.book.hosts_at(addresses):
-                self.book.remove(peer)
+                if not (keep_members and self._config.discovery and self._is_live_member(peer)):
+                    self.book.remove(peer)
         self._refresh(now)
+
+    def _is_live_member(self, peer: PeerName) -> bool:
+        """A host with a key belongs to the cluster until it leaves or is removed."""
+        links = [self._links.up[peer]] if peer in self._links.up else list(self._links.up.values())
+        has_keyed_link = any(link.session.peer_key and not link.stale for link in links)
+        return has_keyed_link and peer in self._topology.peers
 
     def set_alternatives(self, addresses: Set[Address], now: Instant) -> None:
         """Further addresses of configured hosts. Any peer is accepted there, but they are not preferred, and
@@ -442,9 +449,8 @@ class Connector:
         for configured in self._configured:
             if now.mono >= configured.resolve_at:
                 configured.resolve_at = now.mono + RESOLVE_SECONDS
-                if not any(
-                    self.table.link_at(address) for address in self._configured.addresses_of(configured)
-                ):
+                is_linked = any(map(self.table.link_at, self._configured.addresses_of(configured)))
+                if configured.preference_if_moved or not is_linked:
                     self._emit(Resolve(configured.target.host))
 
     def _expire(self, now: Instant) -> None:

@@ -192,7 +192,11 @@ class TargetTable:
         if link is None or link.peer is None or link.remote[0] != address[0]:
             return
         preference = max(link.preference, MIN_CONFIGURED_PREFERENCE)
-        same = [target for target in self._configured if self._configured.addresses_of(target) == [address]]
+        same = [
+            target
+            for target in self._configured
+            if target.hosts == 1 and address in self._configured.addresses_of(target)
+        ]
         is_fallback = seen.get(link.peer, 0) > link.preference or any(
             other.preference >= preference and other not in same and self._may_reach(other, link.peer)
             for other in self._configured
@@ -209,8 +213,15 @@ class TargetTable:
         return self.preference(address) > MIN_CONFIGURED_PREFERENCE and self._outranks(address, link)
 
     def _may_reach(self, configured: ConfiguredTarget, peer: PeerName) -> bool:
-        targets = [self.by_address.get(address) for address in self._configured.addresses_of(configured)]
-        return not targets or any(target is None or target.peer in (None, peer) for target in targets)
+        hosts = [self._hosts_at(address) for address in self._configured.addresses_of(configured)]
+        return not hosts or any(not known or peer in known for known in hosts)
+
+    def _hosts_at(self, address: Address) -> list[PeerName]:
+        """An address is never dialled while its host connects to us, so only the address book knows it."""
+        target = self.by_address.get(address)
+        if target is not None and target.peer is not None:
+            return [target.peer]
+        return [host for host in self._book.hosts() if address in self._book.addresses(host)]
 
     def _is_preferred_to_link(self, address: Address, peer: PeerName | None) -> bool:
         """Whether a user prefers this address of a connected peer to the address of its current link."""
