@@ -23,7 +23,7 @@ from tulle.errors import UserError
 from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.mesh.config import DEFAULT_PORT
 from tulle.mesh.dialing.sites import private_range
-from tulle.mesh.peer_addresses import format_address, is_ipv6, parse_target
+from tulle.mesh.peer_addresses import format_address, is_ipv6, listening_addresses, parse_target
 from tulle.report.problems import unconnected
 from tulle.report.schema import Report
 
@@ -75,8 +75,12 @@ class Cluster:
         # behind a jump host, the connection comes from the jump host
         if not caller or not is_own_address(caller):
             return ""
-        port = self._client.get_json("report")["Router"]["Port"]
-        return caller if port == DEFAULT_PORT else format_address((caller, port))
+        report = self._client.get_json("report")
+        listening = listening_addresses(report.get("ListenHost"), [caller])
+        if not listening:
+            return ""
+        port = report["Router"]["Port"]
+        return listening[0] if port == DEFAULT_PORT else format_address((listening[0], port))
 
     def how_to_join(self, caller: str) -> str:
         """How to move a host from another cluster to this cluster. ``caller``: see Survey."""

@@ -145,3 +145,12 @@ def parse_ip_address(text: str) -> IPv4Address | IPv6Address | None:
 
 def _looks_numeric(host: str) -> bool:
     return host.replace(".", "").isdigit()
+
+
+def listening_addresses(host: str | None, own: list[str]) -> list[str]:
+    """Where a daemon with this ``--host`` accepts peers. ``own``: the host's addresses to choose from."""
+    if not host or host == "::":
+        return own
+    if host == "0.0.0.0":
+        return [address for address in own if not is_ipv6(address)]
+    return [host]

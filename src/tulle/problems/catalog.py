@@ -128,6 +128,11 @@ class Code(Enum):
         "The neighbour table, conntrack or tulle's connection table was full within the last minute.",
         "Raise the sysctl in the message. For tulle's own table, run replicas on more hosts.",
     )
+    HOST_ADDRESS_MISSING = (
+        Severity.ERROR,
+        "This host does not have the address in `--host`, so other hosts cannot reach it.",
+        "Restore the address, which needs no restart, or change the option.",
+    )
     ROUTE_CONFLICT = (
         Severity.WARNING,
         "A route of this host overlaps the containers' address range.",

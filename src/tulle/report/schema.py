@@ -461,7 +461,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     Keys that Weave Net lacks:
 
     - ``containers``, ``docker``, ``pid``, ``network_traffic``, and ``started`` (RFC 3339).
-    - ``mtu``: the containers' MTU.
+    - ``mtu``: the containers' MTU. ``listen_host``: the value of ``--host``.
     - ``hosts``: all hosts of the cluster, including unreachable ones. ``members``: the hosts with a key.
     - ``kubernetes``: whether this host is a Kubernetes node, where remedies differ.
     - ``problems``: all current problems.
@@ -488,6 +488,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     pid: int = 0
     mtu: int = field(name="MTU", default=0)
     container_ipv6: str = field(name="ContainerIPv6", default="always")
+    listen_host: str = ""
     started: str = ""
     kubernetes: bool = False
     problems: list[ProblemReport] = field(default_factory=list)

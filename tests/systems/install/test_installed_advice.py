@@ -72,6 +72,19 @@ def test_a_differing_option(pair: Pair, option: str) -> None:
         assert_traffic_flows(two)  # the problem is also absent while the hosts are disconnected
 
 
+def test_lost_listen_addresses(pair: Pair) -> None:
+    one, two = pair
+    one.sh("ip address add 198.18.7.2/32 dev lo")
+    one.sh("tulle set --host 198.18.7.2 --metrics-addr 198.18.7.2:6782")
+    one.sh("ip address del 198.18.7.2/32 dev lo && systemctl restart tulle")
+    with followed(Code.HOST_ADDRESS_MISSING, one.host.report) as advice:
+        advice.run(one.sh, "tulle set")
+    assert_traffic_flows(two)
+    with followed(Code.SETTING_UNAPPLIED, one.host.report, "--metrics-addr") as advice:
+        advice.run(one.sh, "tulle set")
+    assert_traffic_flows(two)
+
+
 def test_an_unwritable_password_file(pair: Pair) -> None:
     one, two = pair
     file = "/var/lib/tulle/password"

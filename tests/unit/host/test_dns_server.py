@@ -177,12 +177,6 @@ async def test_a_port_in_use_is_explained(kind: socket.SocketKind) -> None:
                 raise AssertionError
 
 
-async def test_an_address_that_is_not_here_is_explained() -> None:
-    with pytest.raises(UserError, match=r"no interface of this host has the address 192\.0\.2\.1"):
-        async with serving(NOWHERE, "192.0.2.1"):
-            raise AssertionError
-
-
 @pytest.mark.parametrize(
     ("number", "text"),
     [(errno.EACCES, "port 53 may only be used by root"), (errno.EIO, "Input/output error")],

@@ -272,11 +272,7 @@ async def _connect(target: Address) -> socket.socket:
 
 
 def _cannot_listen(error: OSError, host: str, port: int) -> str:
-    remedy = (
-        "this host has no such address; choose another with --host"
-        if error.errno == errno.EADDRNOTAVAIL
-        else "stop what uses it, or choose another with --port"
-    )
+    remedy = "stop what uses it, or choose another with --port"
     where = f"TCP port {port} of {host or 'this host'}"
     return f"cannot listen for peers on {where}: {_reason(error)}; {remedy}"
 

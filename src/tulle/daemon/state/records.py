@@ -58,6 +58,7 @@ KINDS = (
     RecordKind("daemon", json_of(int), key="seen-preference"),
     RecordKind("daemon", json_of(list[str]), key="seeds"),
     RecordKind("daemon", json_of(list[str]), key="launch-peers"),
+    RecordKind("daemon", json_of(list[tuple[str, str]]), key="listen-addresses"),
     RecordKind("kubernetes", json_of(msgspec.Raw), "it is read from the API server again"),
     RecordKind("docker", is_text, key="socket"),
     RecordKind(

@@ -24,7 +24,7 @@ from tulle.host.dns.tcp import TcpPort
 from tulle.host.dns.udp import Address, Send, UdpPort, address_of
 from tulle.host.dns.upstream import PORT, Upstream
 from tulle.host.firewall.resolver_port import FOR_HOST, PRIVATE_PORTS, ResolverPort
-from tulle.host.sockets.socket_addresses import is_own_address
+from tulle.host.sockets.socket_addresses import allow_missing_address, is_own_address
 from tulle.names.question import bare_error
 from tulle.names.resolver import Answers, Verdict
 from tulle.networks.endpoints import Endpoint
@@ -210,6 +210,8 @@ def bind(host: str, port: int) -> Sockets:
         tcp = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
             tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            allow_missing_address(udp)
+            allow_missing_address(tcp)
             udp.bind((host, port))
             tcp.bind((host, udp.getsockname()[1]))
             tcp.listen()
@@ -249,8 +251,6 @@ def _explain(host: str, port: int, problem: OSError) -> UserError:
             text = (
                 f"port {port} of {host} is in use by another process (ss -lnup 'sport = {port}' shows which)"
             )
-        case errno.EADDRNOTAVAIL:
-            text = f"no interface of this host has the address {host}"
         case errno.EACCES:
             text = f"port {port} may only be used by root"
         case _:

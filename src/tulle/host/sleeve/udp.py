@@ -66,10 +66,7 @@ class UdpSocket:
         try:
             self._socket = bound_socket(socket.SOCK_DGRAM, address, port)
         except OSError as error:
-            remedy = "choose another with --port"
-            if error.errno == errno.EADDRNOTAVAIL:
-                remedy = f"this host has no address {address}; choose another with --host"
-            text = f"UDP port {port} cannot be opened: {error.strerror}; {remedy}"
+            text = f"UDP port {port} cannot be opened: {error.strerror}; choose another with --port"
             raise UserError(text, 409) from error
         self._family = self._socket.family
         self._configure()

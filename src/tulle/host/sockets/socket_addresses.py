@@ -19,11 +19,13 @@ NAME_SIZE = _IPV6.size
 
 _MAPPED = "::ffff:"
 _BACKLOG = 128
+_IP_FREEBIND = 15
 
 
 def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.socket:
     """A socket that is bound to this address, and listens if it is for TCP. "" or ``::``: to all addresses of
-    this host. On a host without IPv6, these are the IPv4 addresses. Raises OSError.
+    this host. On a host without IPv6, these are the IPv4 addresses. The address may be missing.
+    Raises OSError.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     if address in ("", "::"):
@@ -37,6 +39,7 @@ def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.soc
             made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        allow_missing_address(made)
         made.bind(for_socket((address, port), family))
         if kind == socket.SOCK_STREAM:
             made.listen(_BACKLOG)
@@ -46,12 +49,17 @@ def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.soc
     return made
 
 
+def allow_missing_address(unbound: socket.socket) -> None:
+    """Let an IPv4 or IPv6 socket bind to an address that this host does not have yet."""
+    unbound.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+
+
 def is_own_address(address: str) -> bool:
     """Whether this host has an address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((address, 0))
+            probe.bind(for_socket((address, 0), family))
     except OSError:
         return False
     return True

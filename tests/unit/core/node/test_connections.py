@@ -190,11 +190,9 @@ async def test_a_dial_that_nobody_takes_fails_in_plain_words(couple: Couple) -> 
     assert couple.here.failed == ["connection refused"]
 
 
-async def test_a_port_in_use_and_an_address_of_others(couple: Couple) -> None:
+async def test_a_port_in_use(couple: Couple) -> None:
     with pytest.raises(UserError, match=r"TCP port \d+ of 127.0.0.1: address already in use; stop what"):
         await couple.here.links.listen(*couple.address)
-    with pytest.raises(UserError, match="cannot assign requested address; this host has no such address"):
-        await couple.here.links.listen("192.0.2.1", couple.address[1])
 
 
 async def test_a_peer_that_resets_the_connection_at_once(

@@ -1,0 +1,74 @@
+"""Checks the options that specify an address of this host.
+
+Listeners bind even if their address is missing, and work as soon as it appears. So a renumbered host, or a
+VPN that starts late, does not keep the daemon from starting. Only an address that the previous daemon did not
+use must exist, because it may be a typo.
+"""
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+
+import msgspec
+
+from tulle.api.listen import TcpAddress
+from tulle.config.options import LaunchOptions
+from tulle.errors import UserError
+from tulle.events import Save
+from tulle.host.sockets.socket_addresses import is_own_address
+from tulle.host.state.store import Record
+from tulle.problems import Code, Problem
+
+KEY = "listen-addresses"
+
+
+def refuse_mistyped_addresses(options: LaunchOptions, records: Iterable[Record]) -> None:
+    """Raise UserError if an option has a new address that this host lacks."""
+    saved = {record.key: record.value for record in records if record.kind == "daemon"}
+    if "targets" in saved and KEY not in saved:
+        return  # an upgrade from a version without the record must not fail either
+    used = msgspec.json.decode(saved.get(KEY, b"[]"), type=list[tuple[str, str]])
+    for flag, address in _missing(options):
+        if (flag, address) not in used:
+            raise UserError(
+                f"cannot listen on {address}: this host has no such address; choose another with --{flag}",
+                409,
+            )
+
+
+def listen_addresses_record(options: LaunchOptions) -> Save:
+    """Save this only after a successful start: if the start fails, ``set`` restores the former options."""
+    return Save("daemon", KEY, msgspec.json.encode(_addresses(options)))
+
+
+def missing_addresses(options: LaunchOptions, peers: tuple[str, ...] = ()) -> list[Problem]:
+    """``peers``: the peer IDs of the other hosts, whose failures a missing ``--host`` explains."""
+    return [
+        Problem(
+            Code.HOST_ADDRESS_MISSING if flag == "host" else Code.SETTING_UNAPPLIED,
+            f"--{flag} is unreachable: this host has no address {address}",
+            f"restore the address, give the option a current address, or run `tulle set --unset {flag}`",
+            hosts=peers if flag == "host" else (),
+        )
+        for flag, address in _missing(options)
+    ]
+
+
+def _missing(options: LaunchOptions) -> list[tuple[str, str]]:
+    return [(flag, address) for flag, address in _addresses(options) if not is_own_address(address)]
+
+
+def _addresses(options: LaunchOptions) -> list[tuple[str, str]]:
+    """The flag and the IP address of each listener that is bound to a single address."""
+    listeners = [
+        ("host", TcpAddress(ip_address(options.host or "::"), options.port)),
+        ("dns-listen-address", options.dns_listen_address),
+        ("http-addr", options.http_addr),
+        ("status-addr", options.status_addr),
+        ("metrics-addr", options.metrics_addr),
+        *(("proxy-listen", address) for address in options.proxy_listen),
+    ]
+    return [
+        (flag, str(address.host))
+        for flag, address in listeners
+        if isinstance(address, TcpAddress) and not address.host.is_unspecified
+    ]
