@@ -35,12 +35,21 @@ survey() { # what is known about this host, and the report of its daemon at the 
 keep_package() { # DIRECTORY: write the installed package there, if this version can, and print the name of the file
 	[ -e $metadata/files ] || return 0
 	mkdir -p -m 700 "$1"
-	rm -f "$1"/tulle_*.deb "$1"/tulle-*.rpm
 	file=$1/tulle_$(installed_version)_$(sed -n 's/^Architecture: //p' $metadata/control).deb
 	if is_rpm_installed && $python -I -c 'import tulle.deploy.rpm' 2>/dev/null; then
 		file=$1/$(rpm --query --queryformat '%{NVRA}' tulle).rpm
 	fi
-	$python -I -m tulle.deploy.package "$file"
+	unfinished=$1/.unfinished.${file##*.}
+	if ! said=$($python -I -m tulle.deploy.package "$unfinished" 2>&1); then
+		rm -f "$unfinished"
+		# The installed version may be any release, and ends with a traceback.
+		reason=$(echo "$said" | tail -n 1 | sed 's/^[A-Za-z.]*Error: //; s/^\[Errno [0-9]*\] //')
+		case $reason in *[Nn]"o space left"*) reason="the disk is full; free some space, and try again" ;; esac
+		echo "nothing was installed, because the current package cannot be saved in $1 for a rollback: $reason" >&2
+		return 1
+	fi
+	rm -f "$1"/tulle_*.deb "$1"/tulle-*.rpm
+	mv "$unfinished" "$file"
 	echo "$file"
 }
 

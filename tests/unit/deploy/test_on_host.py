@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tulle.deploy.ssh import FUNCTIONS
+from tulle.deploy.ssh import FUNCTIONS, Failed, Shell
 
 SPEC = """\
 Name: unsigned
@@ -43,3 +43,23 @@ def test_rpm_accepts_the_packages_that_dnf_accepts(
     done = subprocess.run(["sh", "-ec", script], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode == 0) == is_installed, done.stderr
     assert is_installed or "signature" in done.stderr
+
+
+def test_a_kept_package_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
+    (tmp_path / "files").touch()
+    (tmp_path / "control").write_text("Architecture: amd64\n")
+    kept = tmp_path / "kept"
+    kept.mkdir()
+    (kept / "tulle_1_amd64.deb").touch()
+    host = f"""
+        metadata={tmp_path}
+        installed_version() {{ echo 2; }}
+        is_rpm_installed() {{ false; }}
+        works() {{ touch "$4"; }}
+        full() {{ touch "$4"; echo 'OSError: [Errno 28] No space left on device' >&2; false; }}
+    """
+    with pytest.raises(Failed, match=r"nothing was installed.*: the disk is full; free some space"):
+        Shell().run(f"{host} python=full; keep_package {kept}")
+    assert list(kept.iterdir()) == [kept / "tulle_1_amd64.deb"]
+    file = Shell().run(f"{host} python=works; keep_package {kept}").strip()
+    assert list(kept.iterdir()) == [Path(file)] == [kept / "tulle_2_amd64.deb"]
