@@ -1,7 +1,7 @@
 """``status --check``: one line and an exit status, as monitoring plugins have them."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import click
@@ -17,13 +17,13 @@ _MAINTENANCE = ("host-drained", "gateway-drained", "kube-migrating")
 """These have the severity "info" too, but an operator must end them."""
 
 
-def health_check(client: Client, ignore: Sequence[str]) -> int:
+def health_check(client: Client, ignore: Sequence[str], explain: Callable[[UserError], str] = str) -> int:
     """Print the line, and return the exit status. ``ignore``: the values of ``--ignore``."""
     ignored_codes = _parse_codes(ignore) if ignore else set()
     try:
         response = client.request("GET", ["status"], accept="application/json", timeout=TIMEOUT)
     except UserError as error:
-        inform(f"CRITICAL: {_one_line(str(error))}")
+        inform(f"CRITICAL: {_one_line(explain(error))}")
         return NOT_WORKING
     status = json.loads(response.text)
     lines = status["problems"]

@@ -217,6 +217,6 @@ def _wait(client: Client) -> Any:
 
 def _change_service(session: Session, peers: tuple[str, ...], other_password: bool) -> None:
     """Let the service start with these peers from now on. The daemon itself has the new password."""
-    if service.manages(session) and service.is_active():
+    if service.runs_daemon(session):
         former = dict.fromkeys(("TULLE_PASSWORD", "TULLE_PASSWORD_FILE") if other_password else ())
         service.change_settings({"TULLE_PEERS": " ".join(peers), **former})

@@ -41,6 +41,6 @@ def logs(session: Session, follow: bool, lines: int) -> int:
 
 def _is_run_by_hand(session: Session, file: Path) -> bool:
     """Whether the running daemon, or else the usual one, logs to this file instead of the journal."""
-    if service.is_active() or not os.path.exists(file):
+    if not os.path.exists(file) or service.runs_daemon(session):
         return False
     return session.client.is_running() or not service.is_in_use()

@@ -39,7 +39,7 @@ def require_usable_key(session: Session) -> None:
 
 def readmit(session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None) -> None:
     """Wait until one of the peers has admitted this host again. Raises UserError."""
-    if not (service.manages(session) and service.is_active()):
+    if not service.runs_daemon(session):
         reason = _refusal(session, peers) or "it was expelled"
         raise UserError(
             f"the cluster refuses this host ({reason}); restart the daemon with the join"

@@ -36,7 +36,7 @@ def differing_options(report: Mapping[str, Any], shared: Mapping[str, str | None
 
 def how_to_set(session: Session, words: list[str]) -> str:
     """The remedy for ``differing_options``."""
-    if service.manages(session) and service.is_active():
+    if service.runs_daemon(session):
         return f"run `tulle set {shlex.join(words)}`, and repeat this command"
     return f"restart the daemon with {shlex.join(words)}, and repeat this command"
 

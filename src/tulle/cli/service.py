@@ -22,6 +22,7 @@ from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.cli.flags import shared_options
 from tulle.cli.service_options import changed_variables, configured_path, current_options
+from tulle.cli.service_units import replaceable, with_checksum
 from tulle.cli.session import (
     DEFAULT_STATE_DIR,
     Session,
@@ -35,7 +36,7 @@ from tulle.cli.session import (
 from tulle.cli.settings_file import PASSWORD, SETTINGS, is_set, read_settings
 from tulle.errors import UserError
 from tulle.host.state import safeguards
-from tulle.host.state.atomic_files import write_private
+from tulle.host.state.atomic_files import replace_file, write_private
 from tulle.kubernetes_remedies import DAEMON_PODS
 
 SYSTEMD = Path("/run/systemd/system")
@@ -46,8 +47,11 @@ _UNIT = "tulle.service"
 _FOR_DOCKER = "tulle-docker.socket"
 """Responds to Docker while the daemon is not running."""
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
+_LAUNCHER = re.compile(r"^ExecStart=.*?(/\S+) (?:launch|daemon run)\b", re.MULTILINE)
+"""An administrator may have put a wrapper such as ``nice`` before the executable."""
 _STOP_PROGRAM = f"ExecStop=-{PACKAGED}"
 RUNNING = "the service tulle is running; `tulle status` shows its state"
+MASKED = "the service tulle is masked; `systemctl unmask tulle` allows it to start"
 _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
 """The value may have several lines, in quotes or with backslashes at their ends."""
 
@@ -133,6 +137,8 @@ def install(
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)
+    if _is_masked(_UNIT):
+        raise UserError(MASKED)
     if not session.client.is_running():
         refuse_unusable_state(state_dir_of(session), has_bridge(session))
     if invitation is not None and _is_unauthenticated(session):  # a join token alone does not make it leave
@@ -147,8 +153,13 @@ def install(
             f"the service belongs to another installation of tulle; run `{installed} disable` first "
             "(containers stay connected)"
         )
+    if installed not in (None, program) and _UNIT not in _replaceable_units():
+        raise UserError(
+            f"{WRITTEN_UNITS / _UNIT} was edited, and starts {installed} instead of {program}; correct or"
+            " remove that file"
+        )
     pid = session.client.pid()
-    if pid is not None and _systemctl("is-active", "--quiet", _UNIT).returncode:
+    if pid is not None and not runs_daemon(session):
         how = "run `tulle daemon stop`" if _has_our_files(pid) else "remove its container"
         raise UserError(
             f"a daemon that this service did not start is running (process {pid}); {how} first "
@@ -156,15 +167,16 @@ def install(
         )
     asyncio.run(kernel_features.require())
     if program != str(PACKAGED):
-        for name, text in units_for(program).items():
-            (WRITTEN_UNITS / name).write_text(text)
+        units = units_for(program)
+        for name in _replaceable_units():
+            replace_file(WRITTEN_UNITS / name, with_checksum(units[name].encode()), 0o644)
     elif installed != program:  # units left by another installation would hide the package's units
         _remove_written_units()
     InstalledFiles("tulle", cni).install_plugins()
     if changes:
         change_settings(changes)
     _must("daemon-reload")
-    if _systemctl("cat", "docker.service").returncode == 0:
+    if _systemctl("cat", "docker.service").returncode == 0 and not _is_masked(_FOR_DOCKER):
         _systemctl("reset-failed", "tulle-docker.*")
         if installed is None:  # a unit whose file was removed stays active, but has lost its sockets
             _must("try-restart", _FOR_DOCKER)
@@ -320,13 +332,33 @@ def stop_at_boot() -> None:
 
 
 def is_active() -> bool:
-    """Whether the daemon runs as a service."""
+    """Whether the service has finished starting. Its daemon reads the settings, and responds, earlier."""
     return SYSTEMD.exists() and not _systemctl("is-active", "--quiet", _UNIT).returncode
 
 
 def is_starting() -> bool:
     """Whether systemd is starting the daemon, or waits to restart it."""
     return _systemctl("is-active", _UNIT).stdout.strip() == "activating"
+
+
+def runs_daemon(session: Session) -> bool:
+    """Whether the selected daemon is the service's, even if the service is still starting or stopping."""
+    if not manages(session):
+        return False
+    if is_active():
+        return True
+    main = int(properties("MainPID").get("MainPID", 0))
+    return main != 0 and main == session.client.pid()
+
+
+def properties(*names: str, unit: str = _UNIT) -> dict[str, str]:
+    """These properties of a unit, all from the same moment. Empty if systemd does not respond."""
+    lines = _systemctl("show", f"--property={','.join(names)}", unit).stdout.splitlines()
+    return dict(line.partition("=")[::2] for line in lines)
+
+
+def _is_masked(unit: str) -> bool:
+    return properties("LoadState", unit=unit).get("LoadState") == "masked"
 
 
 def units_for(program: str) -> dict[str, str]:
@@ -458,18 +490,27 @@ def _own_executable() -> str:
 
 def _executable_of_unit() -> str | None:
     """The executable that the service starts, None if there is no service."""
-    match = _PROGRAM.search(_systemctl("cat", _UNIT).stdout)
-    return match[1] if match else None
+    unit = _systemctl("cat", _UNIT).stdout
+    if match := _LAUNCHER.search(unit):
+        return match[1]
+    # An administrator's script hides the executable, but `down` must disable what `up` has enabled.
+    return _own_executable() if _PROGRAM.search(unit) else None
 
 
 def is_in_use() -> bool:
     """Whether the service runs or will. The units of an installed package are always there."""
-    return not all(_systemctl(state, "--quiet", _UNIT).returncode for state in ("is-enabled", "is-active"))
+    return is_starting() or is_active() or not _systemctl("is-enabled", "--quiet", _UNIT).returncode
+
+
+def _replaceable_units() -> list[str]:
+    return replaceable(
+        WRITTEN_UNITS, (unit.name for unit in (files("tulle") / "systemd").iterdir()), PACKAGED
+    )
 
 
 def _remove_written_units() -> None:
-    for unit in (files("tulle") / "systemd").iterdir():
-        (WRITTEN_UNITS / unit.name).unlink(missing_ok=True)
+    for name in _replaceable_units():
+        (WRITTEN_UNITS / name).unlink(missing_ok=True)
 
 
 def _is_own_process(pid: int) -> bool:

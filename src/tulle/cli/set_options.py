@@ -162,10 +162,15 @@ def _is_in_effect(changes: Mapping[str, Value | None], variables: Mapping[str, s
     return all(is_same(field, options.get(field), value) for field, value in changes.items())
 
 
+def _is_run_by_hand(session: Session) -> bool:
+    """The service's daemon may start or exit meanwhile, so the same process must respond before and after."""
+    pid = session.client.pid()
+    return pid is not None and not service.runs_daemon(session) and pid == session.client.pid()
+
+
 def _apply(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     """Store the changes, and restart the service unless it runs with them."""
-    is_active = service.is_active()
-    if not service.SYSTEMD.exists() or (not is_active and session.client.pid() is not None):
+    if not service.SYSTEMD.exists() or _is_run_by_hand(session):
         raise UserError(
             "no service runs the daemon, so it would ignore this; give the option to the command that starts"
             " the daemon, or put it into that command's environment"
@@ -177,17 +182,23 @@ def _apply(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     )
     if not is_stored:
         service.change_settings(changed_variables(before, changes))
-    if not is_active:
+    # Only a daemon that starts after the write is sure to read it, so ask now, in the order of the states.
+    is_starting = service.is_starting()
+    if not (is_starting or service.is_active()):
         return _Outcome.UNCHANGED if is_stored else _Outcome.FOR_NEXT_START
     # The file may have been edited since the daemon started.
-    if _is_in_effect(changes, service.variables_in_use(session) or before):
+    if not is_starting and _is_in_effect(changes, service.variables_in_use(session) or before):
         return _Outcome.UNCHANGED if is_stored else _Outcome.SAVED
     try:
         service.restart()
     except UserError as error:
         service.restore_settings(before)
-        service.restart()
-        raise UserError(f"the former options were restored, because {error}") from None
+        text = f"the former options were restored, because {error}"
+        try:
+            service.restart()
+        except UserError as former_error:
+            text += f". Even with the former options, {former_error}"
+        raise UserError(text) from None
     return _Outcome.RESTARTED
 
 

@@ -63,9 +63,25 @@ def status(
     if check:
         if view is not None or as_json:
             raise click.UsageError("--check takes neither a view nor --json")
-        return health_check(session.client, ignore)
+        return health_check(session.client, ignore, lambda error: _explained(session, error))
     if ignore:
         raise click.UsageError("--ignore needs --check")
+    try:
+        _show_status(session, view, as_json, verbose)
+    except NotRunning as error:
+        raise NotRunning(_explained(session, error)) from None
+    return None
+
+
+def _explained(session: Session, error: UserError) -> str:
+    """The error's text, or the reason why the service has no daemon."""
+    from tulle.cli.service_failure import why_not_running
+
+    reason = why_not_running(session) if isinstance(error, NotRunning) else ""
+    return reason or str(error)
+
+
+def _show_status(session: Session, view: str | None, as_json: bool, verbose: bool) -> None:
     if not as_json:
         steps = ["status", *([view] if view else [])]
         query = _columns(session)
@@ -75,12 +91,11 @@ def status(
         if view == "members" and not text:
             note("note: hosts have keys only in an encrypted cluster")
         say(text)
-        return None
+        return
     part: Any = session.client.get_json("report")
     for key in VIEWS[view] if view else ():
         part = part[key]
     say_json(part)
-    return None
 
 
 def _columns(session: Session) -> dict[str, str | Sequence[str]]:

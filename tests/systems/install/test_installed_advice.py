@@ -110,6 +110,53 @@ def test_the_connection_limit(pair: Pair) -> None:
     third.tulle("cluster", "leave")
 
 
+def test_set_while_the_service_starts(pair: Pair) -> None:
+    one, two = pair
+    slow = "/etc/systemd/system/tulle.service.d/slow.conf"
+    environment = "cat /proc/$(systemctl show --value --property=MainPID tulle)/environ"
+    until_set = "until grep -q ^TULLE_PUBLISHED_PORTS /etc/default/tulle; do sleep 1; done; sleep 3"
+    one.sh(f"""printf '[Service]\\nExecStartPost=/bin/sh -c "{until_set}"\\n' >{slow}""")
+    one.sh("systemctl daemon-reload; systemctl stop tulle; systemctl start --no-block tulle")
+    wait_until(lambda: "TULLE_SETTINGS" in one.sh(environment, check=False).stdout, 60)
+    one.sh(f"tulle set --published-ports 443; rm {slow}; systemctl daemon-reload")
+    assert "TULLE_PUBLISHED_PORTS=443" in one.sh(environment).stdout
+    one.sh("tulle set --unset published-ports")
+    assert_traffic_flows(two)
+
+
+def test_a_crash_loop(pair: Pair) -> None:
+    one, two = pair
+    one.sh(
+        "echo TULLE_PORT=22 >>/etc/default/tulle; systemctl restart --no-block tulle"
+    )  # sshd has that port
+    wait_until(lambda: one.sh("tulle status 2>&1 | grep 'the service has failed: .*22'"), 60)
+    one.sh("tulle set --unset port; tulle up")
+    assert_traffic_flows(two)
+
+
+def test_a_masked_or_edited_unit(pair: Pair) -> None:
+    one, two = pair
+    unit = "/etc/systemd/system/tulle.service"
+    one.sh("systemctl stop tulle; systemctl mask tulle")
+    for command in ("up", "status"):
+        assert "`systemctl unmask tulle`" in one.sh(f"! tulle {command}").stderr
+    one.sh(f"test -L {unit}; systemctl unmask tulle")
+    one.sh(
+        f"sed 's#^ExecStart=#&/usr/bin/nice #' $(dpkg --listfiles tulle | grep system/tulle.service$) >{unit}"
+    )
+    one.sh(f"systemctl daemon-reload; tulle up; tulle down; tulle up; grep /usr/bin/nice {unit}")
+    one.sh(f"tulle down; rm {unit}; systemctl daemon-reload; tulle up")
+    assert_traffic_flows(two)
+
+
+def test_an_upgrade_with_a_full_disk(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    machine = installed(lab, debian_packages[0])
+    machine.sh("mkdir -p /var/lib/tulle; mount -t tmpfs -o size=8m state /var/lib/tulle; tulle init")
+    upgrade = f"tulle host upgrade {machine.put(debian_packages[1])}"
+    assert "the disk is full; free some space" in machine.sh(f"! {upgrade}", timeout=900).stderr
+    assert not machine.sh("find /var/lib/tulle -name '*.deb'").stdout
+
+
 def test_an_old_host(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     old, new = installed(lab, released_package("0.6.0")), installed(lab, debian_packages[0])
     can_log_in(new, old)

@@ -522,3 +522,100 @@ def test_an_unknown_setting_that_may_guard_security_blocks_the_start(systemd: Pa
     assert run(TULLE, ["enable"]) == 1
     assert run(TULLE, ["set", "--unset", name]) == 0
     assert run(TULLE, ["enable"]) == 0
+
+
+def starting(*shown: str) -> Callable[..., object]:
+    """A systemctl whose unit is activating. ``show`` prints these texts in turn, and repeats the last."""
+    texts = iter(shown)
+
+    def systemctl(*words: str) -> object:
+        text = next(texts, shown[-1]) if words[0] == "show" else "activating\n"
+        return answering(text, failing=("is-active", "is-enabled"))(*words)
+
+    return systemctl
+
+
+@pytest.mark.usefixtures("systemd")
+@pytest.mark.parametrize(("responding", "status"), [(None, 0), (7, 0), (8, 1)])
+def test_set_restarts_a_starting_service(
+    monkeypatch: pytest.MonkeyPatch, responding: int | None, status: int
+) -> None:
+    """Process 8 was started by hand."""
+    started_with = []
+    monkeypatch.setattr(service, "_systemctl", starting("MainPID=7"))
+    monkeypatch.setattr(service, "restart", lambda: started_with.append(service.variables()))
+    monkeypatch.setattr("tulle.api.client.Client.pid", lambda _: responding)
+    assert run(TULLE, ["set", "--published-ports", "443"]) == status
+    assert started_with == ([] if status else [{"TULLE_PUBLISHED_PORTS": "443"}])
+    assert service.is_in_use()
+
+
+@pytest.mark.usefixtures("systemd")
+@pytest.mark.parametrize("line", ["status", "status --check"])
+@pytest.mark.parametrize(
+    ("shown", "expected"),
+    [
+        (["ActiveState=failed\nStatusText=the port is in use"], "has failed: the port is in use; "),
+        (["ActiveState=activating\nNRestarts=3", "StatusText=the port is in use"], "the port is in use"),
+        (["ActiveState=activating\nResult=oom-kill"], "oom-kill"),
+        (["ActiveState=activating\nNRestarts=0"], "the service is starting"),
+        (["LoadState=masked"], "`systemctl unmask tulle`"),
+    ],
+)
+def test_status_says_why_the_service_has_no_daemon(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    line: str,
+    shown: list[str],
+    expected: str,
+) -> None:
+    monkeypatch.setattr(service, "_systemctl", starting(*shown))
+    assert run(TULLE, line.split()) != 0
+    assert expected in "".join(capsys.readouterr())
+
+
+def test_a_masked_service_is_refused(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(service, "_systemctl", answering("LoadState=masked"))
+    assert run(TULLE, ["enable", "--mtu", "1300"]) == 1
+    assert "`systemctl unmask tulle`" in capsys.readouterr().err
+    assert not list(systemd.parent.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("command", "is_kept"),
+    [
+        ("/usr/bin/tulle launch --foreground", True),
+        ("/usr/bin/nice -n 5 /usr/bin/tulle launch --foreground", True),
+        ("/opt/start-tulle.sh", True),
+        ("/opt/version-0.11/tulle launch --foreground", False),
+    ],
+)
+def test_the_package_removes_only_another_installations_units(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, command: str, is_kept: bool
+) -> None:
+    unit, mask = systemd.with_name("tulle.service"), systemd.with_name("tulle-drain.service")
+    unit.write_text(f"[Service]\nExecStart={command}\n")
+    mask.symlink_to("/dev/null")
+    monkeypatch.setattr(service, "_own_executable", lambda: str(service.PACKAGED))
+    monkeypatch.setattr(
+        service, "_systemctl", answering(unit.read_text(), failing=("is-enabled", "is-active"))
+    )
+    assert run(TULLE, ["enable"]) == 0
+    assert (unit.exists(), mask.is_symlink()) == (is_kept, True)
+    assert (service._executable_of_unit() == str(service.PACKAGED)) == is_kept
+
+
+def test_a_written_unit_is_kept_once_it_is_edited(systemd: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "_own_executable", lambda: "/opt/first/tulle")
+    assert run(TULLE, ["enable"]) == 0
+    unit = systemd.with_name("tulle.service")
+    edited = unit.read_text().replace("RestartSec=2", "RestartSec=9")
+    unit.write_text(edited)
+    monkeypatch.setattr(service, "_systemctl", answering(edited))
+    assert run(TULLE, ["enable"]) == 0
+    service.uninstall()
+    assert [file.read_text() for file in systemd.parent.glob("tulle*")] == [edited]
+    monkeypatch.setattr(service, "_own_executable", lambda: "/opt/second/tulle")
+    assert run(TULLE, ["enable"]) == 1

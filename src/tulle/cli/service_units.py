@@ -1,0 +1,43 @@
+"""Tells the unit files that tulle has written from an administrator's, which it never replaces or removes.
+
+Both are in /etc/systemd/system. The first line of a written unit has a checksum of the rest.
+"""
+
+import os
+import re
+import zlib
+from collections.abc import Iterable
+from pathlib import Path
+
+_HEADER = b"# Written by tulle, which leaves this file alone once it is edited. Checksum: "
+_LAUNCH = re.compile(rb"^ExecStart=(/\S+/(?:tulle|weave)) launch ", re.MULTILINE)
+
+
+def with_checksum(unit: bytes) -> bytes:
+    """The content of the file for this unit."""
+    return b"%s%08x\n%s" % (_HEADER, zlib.crc32(unit), unit)
+
+
+def replaceable(directory: Path, names: Iterable[str], packaged: Path) -> list[str]:
+    """The units that are missing, or as tulle wrote them. ``packaged``: the package's executable."""
+    is_legacy = _is_legacy(_content(directory / "tulle.service"), packaged)
+    return [name for name in sorted(names) if _is_replaceable(directory / name, is_legacy)]
+
+
+def _is_replaceable(file: Path, is_legacy: bool) -> bool:
+    content = _content(file)
+    if not content:
+        return not os.path.lexists(file)  # a mask is a link or an empty file
+    return is_legacy or content == with_checksum(content.partition(b"\n")[2])
+
+
+def _is_legacy(service: bytes, packaged: Path) -> bool:
+    """Up to 0.11, units had no checksum. Only installations other than the package wrote them."""
+    match = _LAUNCH.search(service)
+    if match is None or _HEADER in service:
+        return False
+    return os.path.realpath(match[1]) != bytes(packaged)
+
+
+def _content(file: Path) -> bytes:
+    return file.read_bytes() if file.is_file() and not file.is_symlink() else b""
