@@ -39,4 +39,6 @@ class InstalledModel(Model):
             found.host == host and found.project for found in self.on_shared_network
         ):
             possible.add("gateway-bypassed")  # its default route is on its project's network
+        if not all(map(self.named, effects.ports.values())):
+            possible.add("setting-unapplied")  # the operator has removed a port's last backend
         return required, possible
