@@ -37,9 +37,9 @@ class LossMeter:
         self._sample_start = now
         self._received = 0
         self._expected = 0
-        self._oversized = 0
+        self._excused = 0
         self._surplus = 0
-        """Credit for the next sample: reordered datagrams, and oversized probes that the other end's counters
+        """Credit for the next sample: reordered datagrams, and excused probes that the other end's counters
         did not show yet."""
         self._skipped_reports = 0
 
@@ -51,25 +51,25 @@ class LossMeter:
         """
         self._skipped_reports = 2
 
-    def report(self, received: int, expected: int, oversized: int, now: float) -> bool:
+    def report(self, received: int, expected: int, excused: int, now: float) -> bool:
         """Evaluate the other end's counters since the path was opened. Returns whether ``group`` has changed.
 
-        ``oversized``: probes that were lost because they were deliberately too large.
+        ``excused``: probes whose loss says nothing, because they were too large or took another underlay.
         """
         sent, came = expected - self._expected, received - self._received
         if sent < 0 or came < 0 or self._skipped_reports:
             if came and self._skipped_reports:
                 self._skipped_reports -= 1
-            self._start_sample(received, expected, oversized, now)
+            self._start_sample(received, expected, excused, now)
             return False
         if sent < _SAMPLE and (sent < _SMALL_SAMPLE or now - self._sample_start < _LONG_SAMPLE):
             return False
-        new_oversized = oversized - self._oversized
-        missing = sent - came - new_oversized - self._surplus
-        max_surplus = _MIN_LOST + max(0, new_oversized)
+        new_excused = excused - self._excused
+        missing = sent - came - new_excused - self._surplus
+        max_surplus = _MIN_LOST + max(0, new_excused)
         lost, self._surplus = max(0, missing), min(max(0, -missing), max_surplus)
         is_slow = sent < _SLOW_RATE * (now - self._sample_start)
-        self._start_sample(received, expected, oversized, now)
+        self._start_sample(received, expected, excused, now)
         share = min(1.0, lost / sent)
         self.loss = share if self.loss is None else self.loss + (share - self.loss) * _SMOOTHING
         self._choose_fast_group(share, lost)
@@ -79,9 +79,9 @@ class LossMeter:
         self.group = 1 if is_slow and is_lossy else self._fast_group
         return self.group != before
 
-    def _start_sample(self, received: int, expected: int, oversized: int, now: float) -> None:
+    def _start_sample(self, received: int, expected: int, excused: int, now: float) -> None:
         self._sample_start = now
-        self._received, self._expected, self._oversized = received, expected, oversized
+        self._received, self._expected, self._excused = received, expected, excused
 
     def _choose_fast_group(self, share: float, lost: int) -> None:
         """Reduce groups immediately, but increase them only when the loss is well below the limit."""

@@ -3,7 +3,8 @@
 Both ends send probes and answer them. A reply proves that the probed address works in both directions, and
 frames only go to such addresses. The peer's address may change at any time (a NAT loses its mapping, a host
 moves). A new address is probed, and used if it answers. If two addresses work, the initiator chooses and the
-other end follows, so that they do not switch back and forth.
+other end follows, so that they do not switch back and forth. The initiator prefers the control connection's
+address: while it uses another, it sends trial probes there, and returns once they get replies.
 
 NAT routers and stateful firewalls accept only replies from the address that was used, and a host can have
 several. So replies leave from the address that the probe was sent to. The initiator's other datagrams follow
@@ -18,6 +19,7 @@ import msgspec
 from tulle.datapath.echo import OVERLOADED, EchoMonitor
 from tulle.datapath.probe_schedule import IDLE_INTERVAL, INTERVAL, LONG_FAILURE, NAT_INTERVAL, ProbeSchedule
 from tulle.datapath.sleeve.commands import PathCounters, ReceivedMessage, SendMessage, UdpAddress, UsePath
+from tulle.datapath.sleeve.failback import Failback
 from tulle.datapath.sleeve.loss_meter import LossMeter
 from tulle.datapath.sleeve.mtu_search import PathSizeSearch
 from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathSilent, PathUp, Setup
@@ -57,6 +59,7 @@ class _Asked(msgspec.Struct, frozen=True):
     echo: int | None = None
     size: int | None = None
     follow: bool = False
+    is_trial: bool = False
 
 
 class NativePathMonitor:
@@ -71,6 +74,9 @@ class NativePathMonitor:
         self._echoes = EchoMonitor(now.mono, self._schedule)
         self._size = PathSizeSearch(now.mono)
         self._loss = LossMeter(now.mono)
+        self._failback = Failback()
+        self._trial_datagrams = 0
+        """Trial probes and replies that were sent. They take another underlay, so they are not loss."""
         self._count = PathCounters(0, 0, 0, 0)
         self._sent = self._received = 0
         self._standing_by = False
@@ -114,13 +120,16 @@ class NativePathMonitor:
             message = decode(arrival.message)
         except BadMessage:
             return
-        if isinstance(message, ProbeRequest):
+        if isinstance(message, ProbeReply):
+            self._handle_reply(message, arrival.source, now.mono)
+        elif message.is_trial:
+            self._trial_datagrams += 1
+            self._reply(message, arrival, now.mono)
+        else:
             self._reply(message, arrival, now.mono)
             if not self._setup.is_initiator:
                 self._addresses.set_local(arrival.source, arrival.local)
             self._request_from(arrival.source, message.here, now.mono)
-        else:
-            self._handle_reply(message, arrival.source, now.mono)
         self.tick(now)
 
     def add_addresses(self, endpoints: Iterable[UdpAddress], now: Instant) -> None:
@@ -239,10 +248,28 @@ class NativePathMonitor:
         self._echoes.min_retry = _LONG_PAUSE if probes_slowly else 0.0
         for number in [number for number, full in self._echoes.due_probes(now) if full]:
             self._echo = number
+            self._try_preferred_address(now)
             self._send_probe(now)
         if now + TIMER_SLACK >= self._repeat_at:
             self._echoes.asked_again(self._echo, now)
             self._send_probe(now)
+
+    def _try_preferred_address(self, now: float) -> None:
+        """Test the preferred address or return to it, if another address is in use and works.
+
+        The regular probe must come next. It makes the other end follow, and it restores the source address
+        of a 0.11 peer, which treats a trial probe like any other.
+        """
+        preferred = self._setup.preferred
+        if preferred is None or preferred == self._addresses.current:
+            return
+        if not self._established or self._echoes.unanswered:
+            return  # all addresses are probed
+        if self._failback.is_stable:
+            self._use_address(preferred, now)
+        elif self._failback.take_probe(now):
+            self._trial_datagrams += 1
+            self._ask(_Asked(preferred, is_trial=True), now)
 
     def _send_probe(self, now: float) -> None:
         for endpoint in self._probe_addresses(now):
@@ -271,7 +298,7 @@ class NativePathMonitor:
         # If the peer is silent, our address may have lost its uplink.
         is_silent = self._echoes.unanswered and now - self._heard_at > _RECENT
         local = "" if is_silent else self._addresses.local_for(asked.endpoint)
-        self._send(asked.endpoint, local, ProbeRequest(self._number, here).encode(), size)
+        self._send(asked.endpoint, local, ProbeRequest(self._number, here, asked.is_trial).encode(), size)
 
     def _send(self, endpoint: UdpAddress, local: str, message: bytes, size: int = 0) -> None:
         self._sent += 1
@@ -323,6 +350,9 @@ class NativePathMonitor:
         asked = self._asked.pop(reply.number, None)
         if asked is None or asked.endpoint != source:
             return
+        if asked.is_trial:
+            self._failback.replied(now)
+            return
         if self._seen not in (None, reply.seen) and source == self._addresses.current:
             self._events.append(Remapped())
         self._seen, self._kernel_path_failed = reply.seen, False
@@ -336,12 +366,14 @@ class NativePathMonitor:
             self._echoes.answered(asked.echo, now)
         if asked.size is not None and source == self._addresses.current:
             self._size.answered(asked.size, now)
-        self._loss.report(reply.received, reply.expected, self._size.unanswered_searches, now)
+        excused = self._size.unanswered_searches + self._trial_datagrams
+        self._loss.report(reply.received, reply.expected, excused, now)
         self._review(now)
 
     def _use_address(self, endpoint: UdpAddress, now: float) -> None:
         """Use this address of the other end; the network path to it may have another MTU."""
         self._addresses.current = endpoint
+        self._failback = Failback()
         self._size.restart(now)
 
     # Judging

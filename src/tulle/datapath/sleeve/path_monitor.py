@@ -29,6 +29,7 @@ class Setup(msgspec.Struct, frozen=True):
     the connection, so it sends first. ``encrypted``: the path has keys. ``candidates`` are possible addresses
     of the other end; without any, this end waits for its first datagram. ``mtu`` is the overlay's; ``port``
     is our UDP port, for messages. ``through_nat``: probes must keep a NAT mapping open.
+    ``preferred`` is the address that this end dialled for the control connection.
     """
 
     path: PathId
@@ -40,6 +41,7 @@ class Setup(msgspec.Struct, frozen=True):
     mtu: int
     port: int
     through_nat: bool = False
+    preferred: UdpAddress | None = None
 
 
 class PathUp(msgspec.Struct, frozen=True):

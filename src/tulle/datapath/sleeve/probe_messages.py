@@ -15,19 +15,23 @@ from tulle.errors import BadMessage
 
 _ASK, _ANSWER = 1, 2
 _REPLY = struct.Struct(">BBIQQ16sH")
-_REQUEST = struct.Struct(">BBI34x")
+_REQUEST = struct.Struct(">BBI?33x")
 assert _REQUEST.size == _REPLY.size
 
 
 class ProbeRequest(msgspec.Struct, frozen=True):
-    """A request. ``here``: the sender also sends its frames from this source address."""
+    """A request. ``here``: the sender also sends its frames from this source address.
+
+    ``is_trial``: it tests an address that is not in use, so the receiver only replies.
+    """
 
     number: int
     here: bool
+    is_trial: bool = False
 
     def encode(self) -> bytes:
         """The message without padding."""
-        return _REQUEST.pack(_ASK, self.here, self.number)
+        return _REQUEST.pack(_ASK, self.here, self.number, self.is_trial)
 
 
 class ProbeReply(msgspec.Struct, frozen=True):
@@ -56,8 +60,8 @@ def decode(data: bytes) -> Message:
     if len(data) < _REPLY.size:
         raise BadMessage("a message of a path is too short")
     if data[0] == _ASK:
-        _, here, number = _REQUEST.unpack_from(data)
-        return ProbeRequest(number, bool(here))
+        _, here, number, is_trial = _REQUEST.unpack_from(data)
+        return ProbeRequest(number, bool(here), is_trial)
     if data[0] == _ANSWER:
         _, _, number, received, expected, packed, port = _REPLY.unpack_from(data)
         return ProbeReply(number, UdpAddress(_address(packed), port), received, expected)

@@ -92,6 +92,7 @@ class SleeveTransport:
             mtu=self._mtu,
             port=self._port,
             through_nat=neighbour.translated,
+            preferred=candidates[0] if candidates else None,
         )
         if neighbour.native:
             path = self._open(setup, neighbour.peer, link_path(neighbour), now, neighbour.link)

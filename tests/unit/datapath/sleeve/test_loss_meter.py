@@ -84,8 +84,8 @@ def test_what_was_too_large_on_purpose_is_no_loss() -> None:
 
 def test_oversized_probes_are_no_loss_if_the_peer_counts_them_later() -> None:
     meter = LossMeter(0)
-    meter.report(received=30, expected=30, oversized=7, now=10)
-    meter.report(received=60, expected=67, oversized=7, now=20)
+    meter.report(received=30, expected=30, excused=7, now=10)
+    meter.report(received=60, expected=67, excused=7, now=20)
     assert meter.loss == 0
 
 
