@@ -39,7 +39,8 @@ def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.soc
             made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        allow_missing_address(made)
+        if address != "::":  # there, it would let replies come from an IPv6 address that the host has lost
+            allow_missing_address(made)
         made.bind(for_socket((address, port), family))
         if kind == socket.SOCK_STREAM:
             made.listen(_BACKLOG)
