@@ -32,6 +32,7 @@ from tulle.daemon.state.saved_targets import (
 )
 from tulle.features.membership.joining import Destination, departure, return_to_former
 from tulle.host.state.store import Record, Store
+from tulle.host_keys.records import FOLLOWING
 from tulle.mesh.peername import PeerName, bridge_mac
 
 
@@ -107,16 +108,18 @@ def test_only_changes_of_the_launch_peers_change_the_targets(
     assert list(restored_targets(records, peers).items()) == list(expected.items())
 
 
+OF_RELEASE = [Record("daemon", "targets", b'["connected", "a"]'), Record(FOLLOWING.kind, FOLLOWING.key, b"")]
 JOINED = [*targets_records({"a": 3, "b": 2}), launch_peers_record(["a", "b"]), seeds_record(["a"])]
 
 
 @pytest.mark.parametrize(
     ("records", "options", "seeds"),
     [
-        ([], LaunchOptions(peers=("a", "b")), ["a", "b"]),
-        ([], LaunchOptions(peers=("a", "b"), password="secret"), []),
-        ([], LaunchOptions(peers=("a", "b"), kubernetes=True), []),
-        ([Record("daemon", "targets", b'["connected", "a"]')], LaunchOptions(peers=("a",)), ["a"]),
+        ([], LaunchOptions(peers=("a", "b"), invitation=Mock()), ["a", "b"]),
+        ([], LaunchOptions(peers=("a", "b")), []),
+        (OF_RELEASE, LaunchOptions(peers=("a",)), ["a"]),
+        (OF_RELEASE, LaunchOptions(peers=("a",), password="secret"), []),
+        (OF_RELEASE, LaunchOptions(peers=("a",), kubernetes=True), []),
         (JOINED, LaunchOptions(peers=("new", "a", "b")), ["a"]),
         (JOINED, LaunchOptions(peers=("new", "b"), invitation=Mock()), ["new"]),
     ],

@@ -13,6 +13,7 @@ from tulle.config.options import LaunchOptions
 from tulle.core.record_kinds import LAUNCH_PEERS, SEEDS, SEEN_PREFERENCE, TARGET_PREFERENCES, TARGETS
 from tulle.errors import UserError
 from tulle.host.state.store import Record
+from tulle.host_keys.records import was_encrypted
 from tulle.mesh.peer_addresses import parse_target
 from tulle.node.records import saved_values
 
@@ -38,14 +39,13 @@ def seeds_record(seeds: Sequence[str]) -> Record:
 def restored_seeds(
     records: Sequence[Record], targets: Mapping[str, int | None], options: LaunchOptions
 ) -> list[str]:
-    """The ``restored_targets`` with which this host has joined, and which tulle may have picked.
-
-    ``host add`` and ``host invite`` pass no password. Version 0.11 did not save where a target came from.
-    """
+    """The ``restored_targets`` that came with a join token, so that tulle has picked them."""
     if options.kubernetes or options.plugin_v2:
         return []
     saved = _decoded(records, SEEDS, list[str])
-    is_joining = options.invitation is not None or (saved is None and not options.password)
+    # Version 0.11 saved no seeds. An encrypted host whose options lack the password has joined by token.
+    had_token = saved is None and was_encrypted(records) and not options.password
+    is_joining = options.invitation is not None or had_token
     new = {peer for peer in options.peers if saved is None or targets.get(peer) is None}
     return [target for target in targets if target in (saved or ()) or (is_joining and target in new)]
 

@@ -107,6 +107,8 @@ class TargetStatus:
         """Once the cluster is found, a failed seed matters only as the last address of an unreached host."""
         if configured is None or not configured.is_seed or target.error is None:
             return False
+        if target.failure in (DialFailure.REJECTED, DialFailure.HUNG):  # a daemon is there
+            return False
         hosts = self._book.searchable_hosts()
         is_last_host = not hosts and self._seen.highest > 0
         if not self._links.up and not is_last_host:

@@ -3,16 +3,17 @@
 from mesh.stage import Stage
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
+from tulle.mesh.views import DialFailure
 
 SEED = ("10.0.0.3", 6783)
 OWNER = PeerName(3)
 
 
-def with_failed_seed(stage: Stage) -> Stage:
+def with_failed_seed(stage: Stage, failure: DialFailure = DialFailure.SILENT) -> Stage:
     stage.mesh.connect([SEED[0]], False, stage.now)
     stage.mesh.set_seeds([SEED[0]])
     stage.pass_time(0)
-    stage.mesh.dial_failed(SEED, "timed out", stage.now)
+    stage.mesh.dial_failed(SEED, "failed", stage.now, failure)
     return stage
 
 
@@ -57,3 +58,9 @@ def test_the_last_host_of_a_cluster_needs_no_seed() -> None:
     assert is_needed(stage)
     stage.mesh.forget_peer(PeerName(2))
     assert not is_needed(stage)
+
+
+def test_a_seed_that_refuses_this_host_is_reported() -> None:
+    stage = with_failed_seed(Stage(), DialFailure.REJECTED)
+    linked(stage, 2)
+    assert is_needed(stage)
