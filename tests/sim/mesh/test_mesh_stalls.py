@@ -46,6 +46,7 @@ def stalls(cluster: Cluster) -> dict[int, set[PeerName]]:
 def reported(mesh: Mesh) -> list[Problem]:
     """The problems that an otherwise healthy daemon with this mesh puts into its status."""
     core = MagicMock()
+    core.options.host = None
     core.runner.node.mesh, core.runner.node.load.is_overloaded = mesh, False
     core.runner.node.storage_error = core.disk.problem = core.host_routes.problem = None
     for part in (core.kernel, core.networks):

@@ -31,7 +31,7 @@ class Stage:
         self.place: Address | None = PLACE
         self.tickets = Tickets(lambda ticket: None)
         self.role = Role.KEYLESS
-        hosts = SimpleNamespace(me=PeerName(1), others=list, all=self._hosts, resolve_address=str)
+        hosts = SimpleNamespace(me=PeerName(1), others=list, find_to_remove=self._find)
         ipam = SimpleNamespace(takeover_risks=lambda peer: self.risks, takeover=self._takeover)
         self.node = node = SimpleNamespace(
             hosts=hosts, ipam=ipam, remove_host=lambda peer: None, members=None
@@ -45,8 +45,8 @@ class Stage:
 
         monkeypatch.setattr("tulle.core.ipam.addresses.probe", probe)
 
-    def _hosts(self) -> list[Host]:
-        return [host_row(LOST, "h3", role=self.role, connected=LOST in self.reachable, address=self.place)]
+    def _find(self, text: str) -> Host:
+        return host_row(LOST, "h3", role=self.role, connected=LOST in self.reachable, address=self.place)
 
     def _takeover(self, ticket: int, peer: PeerName, now: object, force: bool) -> None:
         self.taken.append(force)
