@@ -111,6 +111,6 @@ def test_a_first_start_that_fails_leaves_nothing(lab: Lab) -> None:
     one.begin_launch("--http-addr", "192.0.2.1:80")
     status, said = one.wait_for_exit()
     assert status == 1
-    assert "cannot listen on 192.0.2.1:80" in said
+    assert "cannot listen on 192.0.2.1: this host has no such address" in said
     assert "tulle" not in one.run("ip", "-o", "link").stdout
     assert "tulle" not in one.run("nft", "list", "ruleset").stdout
