@@ -16,7 +16,7 @@ RESTART_TIME = 10.0
 """Seconds for which Podman may still be restarting a container."""
 
 _NETWORK_ERROR = re.compile('"tulle" failed|^starting some containers')
-"""Podman stores errors only as text: that of a plugin, and that of a sidecar whose owner did not start."""
+"""Podman stores errors only as text. This matches a failed plugin, and a sidecar's failed owner."""
 
 Stopped = Sequence[tuple[Config, State, Networks]]
 
