@@ -175,7 +175,7 @@ _DAEMON = {
     "run": Entry(
         "launch:launch", "Start the daemon without a service.", "--password-file password 192.0.2.7", _BOTH
     ),
-    "stop": Entry("lifecycle:stop", "Stop the daemon; containers stay connected.", "", _BOTH),
+    "stop": Entry("lifecycle:stop", "Stop the daemon, and with it DNS and sleeve traffic.", "", _BOTH),
     "wait": Entry("peers:prime", "Wait until addresses can be allocated."),
     "expose": Entry("containers:expose", "Give this host an address on the container network.", "-h h1"),
     "hide": Entry("containers:hide", "Remove that address again."),

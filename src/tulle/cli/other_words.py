@@ -22,7 +22,7 @@ INSTEAD = _table(
         "start boot install": "`tulle up` starts the service, `tulle init` a new cluster, and `tulle host"
         " add` installs tulle on another host",
         "restart reload": "`systemctl restart tulle` restarts the service; containers stay connected",
-        "shutdown halt kill quit exit": "`tulle down` stops the service; containers stay connected",
+        "shutdown halt kill quit exit": "`tulle down` stops the service; kernel tunnels keep forwarding",
         "run exec create": "start containers with their engine, as in `docker run --network tulle`, or"
         " connect one with `tulle container attach`",
         "remove rm delete del ls list show inspect": "the noun comes first, as in `tulle host ls` or"

@@ -232,7 +232,10 @@ def lost_state(state_dir: str) -> str:
 @json_option()
 @pass_session
 def disable(session: Session, as_json: bool) -> None:
-    """Stop the service, and do not start it at boot. Containers stay connected.
+    """Stop the service, and do not start it at boot.
+
+    Kernel tunnels keep forwarding. But this host's containers resolve no container names, and traffic over
+    sleeve stops.
 
     If no container is connected, interfaces and firewall rules are removed too. Addresses, names and settings
     are kept for `up`; `cluster leave` leaves the cluster for good.
@@ -538,7 +541,7 @@ def _must(*words: str) -> None:
 
 def _last_error() -> str:
     """What the daemon told systemd when it exited."""
-    return _systemctl("show", "--property=StatusText", "--value", _UNIT).stdout.strip().removesuffix(".")
+    return properties("StatusText").get("StatusText", "").removesuffix(".")
 
 
 def _systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
