@@ -5,28 +5,30 @@ VPN that starts late, does not keep the daemon from starting. Only an address th
 use must exist, because it may be a typo.
 """
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from ipaddress import ip_address
 
 import msgspec
 
 from tulle.api.listen import TcpAddress
 from tulle.config.options import LaunchOptions
+from tulle.daemon.state.saved_targets import has_run
 from tulle.errors import UserError
 from tulle.events import Save
 from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.host.state.store import Record
+from tulle.node.records import saved_values
 from tulle.problems import Code, Problem
 
 KEY = "listen-addresses"
 
 
-def refuse_mistyped_addresses(options: LaunchOptions, records: Iterable[Record]) -> None:
+def refuse_mistyped_addresses(options: LaunchOptions, records: Sequence[Record]) -> None:
     """Raise UserError if an option has a new address that this host lacks."""
-    saved = {record.key: record.value for record in records if record.kind == "daemon"}
-    if "targets" in saved and KEY not in saved:
+    saved = next(saved_values(records, "daemon", KEY), None)
+    if saved is None and has_run(records):
         return  # an upgrade from a version without the record must not fail either
-    used = msgspec.json.decode(saved.get(KEY, b"[]"), type=list[tuple[str, str]])
+    used = msgspec.json.decode(saved or b"[]", type=list[tuple[str, str]])
     for flag, address in _missing(options):
         if (flag, address) not in used:
             raise UserError(
