@@ -161,7 +161,10 @@ def group(text: str) -> int:
     try:
         return grp.getgrnam(text).gr_gid
     except (KeyError, ValueError):
-        raise UserError(f"there is no group {text[:40]!r}; make it with `groupadd`") from None
+        # The package's libraries can keep a name service module from loading, but a number needs no lookup.
+        raise UserError(
+            f"cannot find the group {text[:40]!r}; create it with `groupadd`, or specify its number"
+        ) from None
 
 
 def log_level(text: str) -> str:
