@@ -35,7 +35,7 @@ def measure_in_guest(module: str, program: Path) -> dict[str, Any]:
         guest = subprocess.Popen(
             [ROOT / "scripts" / "kernel", "trixie", *in_guest],
             cwd=ROOT,
-            env=os.environ | {"CPUS": "1", "CLOCK": "instructions", "TIMEOUT": "1500", "SHARED": shared},
+            env=os.environ | {"CPUS": "1", "CLOCK": "instructions", "TIMEOUT": "2400", "SHARED": shared},
             stdout=subprocess.DEVNULL,
         )
         for line in _follow(Path(shared, "output"), guest):

@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 MAX_CORES = 0.15
-_SECONDS, _ATTEMPTS = 3, 3
+_SECONDS, _ATTEMPTS = 3, 10
 
 
 def is_idle() -> bool:
