@@ -118,7 +118,7 @@ def interfaces(path: TracedPath) -> Iterator[Step]:
 def _again(end: End) -> str:
     """How to connect a container again."""
     if end.engine:
-        return f"run `{end.engine} restart {end}` on {end.location.host}"
+        return f"run `{end.engine} restart {end.own_name}` on {end.location.host}"
     if end.location.container.startswith("netns:"):
         return (
             f"run `tulle container attach {end.location.container}` on {end.location.host}, which repairs it"
@@ -246,7 +246,7 @@ def networks(path: TracedPath) -> Iterator[Step]:
     joins, network = path.joining
     hostname = f" --hostname {joins}" if joins.location.names else ""  # each network has its own DNS names
     command = path.join or (
-        f"{joins.engine} network connect {network} {joins}"
+        f"{joins.engine} network connect {network} {joins.own_name}"
         if joins.engine
         else f"tulle attach --network {network}{hostname} {joins.location.container}"
     )
@@ -369,7 +369,7 @@ def health(path: TracedPath) -> Iterator[Step]:
     end, location = path.end, path.end.location
     if location.readiness is Readiness.NOT_READY:
         cause = _NOT_READY.get(location.reason, "it is not ready")
-        advice = f"see `{location.engine or 'docker'} inspect {end}` on {location.host}"
+        advice = f"see `{location.engine or 'docker'} inspect {end.own_name}` on {location.host}"
     elif location.readiness is Readiness.DRAINED:
         cause, advice = "its host is drained", f"`tulle drain --undo {location.host}` ends that"
     else:
@@ -381,7 +381,7 @@ def paused(path: TracedPath) -> Iterator[Step]:
     """The kernel still replies for paused processes."""
     for end, _ in path.ends:
         if end.interface is not None and end.interface.paused:
-            command = f"run `{end.engine} unpause {end}`"
+            command = f"run `{end.engine} unpause {end.own_name}`"
             advice = command if end.engine else f"continue the processes in {end}"
             yield end.step(
                 "problem", "is paused: its processes are frozen", f"{advice} on {end.location.host}"

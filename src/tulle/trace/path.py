@@ -45,9 +45,16 @@ class End:
     seen: Sightings | None = None
     silence: Silence | None = None
     verdict: PolicyVerdict | None = None
+    alias_of: str = ""
+    """The container's own name, if ``location`` has the DNS name that the user gave."""
 
     def __str__(self) -> str:
         return self.location.name
+
+    @property
+    def own_name(self) -> str:
+        """The name for its engine's commands, which accept no service names or aliases."""
+        return self.alias_of or self.location.name
 
     @property
     def is_connected(self) -> bool:
@@ -71,7 +78,10 @@ class End:
         )
         location, host = self.location, self.location.host
         name = qualified_name(location.name, location.network, location.names) or location.name
-        advice = f"run `tulle policy add {name} {missing}` on {host}, or add that to its label {LABEL}"
+        advice = (
+            f"add {missing} to its label {LABEL}, or run `tulle policy add {name} {missing}` on {host},"
+            " which lasts until the container is recreated"
+        )
         return self.step("problem", text, advice)
 
     @property

@@ -304,3 +304,10 @@ def test_why_a_name_resolves_to_other_containers(changes: dict[str, Any], cause:
     found = diagnose(replace(HEALTHY, end=end, names=names))
     assert not problems(found)
     assert f"note: {cause}, so its name resolves to others" in "".join(lines(found))
+
+
+@pytest.mark.parametrize(("fault", "command"), [({"paused": True}, "unpause"), ({"name": ""}, "restart")])
+def test_the_advice_for_a_service_names_its_container(fault: dict[str, Any], command: str) -> None:
+    service = msgspec.structs.replace(DB, container="ab" * 32)
+    path = replace(HEALTHY, end=End(service, interface(DB.address, **fault), alias_of="shop-db-1"))
+    assert f"`docker {command} shop-db-1`" in "".join(step.advice for step in diagnose(path).steps)

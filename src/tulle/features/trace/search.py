@@ -91,6 +91,16 @@ class Search:
         replies = await asyncio.gather(*(self._rpc.try_call(peer, "find", text, Found) for peer in peers))
         return [location for found, _ in replies if found is not None for location in found.locations]
 
+    async def with_other_networks(self, locations: Sequence[Location]) -> list[Location]:
+        """These locations, and then the others of their containers. An alias exists only on some networks."""
+        containers = sorted({(location.peer, location.container) for location in locations})
+        asked = (self._rpc.try_call(peer, "find", container, Found) for peer, container in containers)
+        replies = [found for found, _ in await asyncio.gather(*asked) if found is not None]
+        return [
+            *locations,
+            *(other for found in replies for other in found.locations if other not in locations),
+        ]
+
     async def _first(self, peers: Collection[str], text: str, denials: dict[str, Found]) -> Found | None:
         """The response of the first of these hosts that has such a container. ``denials`` gets the others."""
 

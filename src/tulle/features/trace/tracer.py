@@ -122,7 +122,10 @@ class Tracer:
                     text, found, [] if found.problem else await search.others(), search.similar(text)
                 )
         sources, targets = starts.locations, ends.locations
-        if not share_network(sources, targets) and _dns_name(targets[0], end) and not sources[0].is_host:
+        seem_isolated = not share_network(sources, targets) and not sources[0].is_host
+        if seem_isolated and _dns_name(sources[0], start):
+            sources = await search.with_other_networks(sources)
+        if seem_isolated and _dns_name(targets[0], end):
             # The hosts that replied first may have the containers of another project.
             namesakes, all_targets = await asyncio.gather(search.everywhere(start), search.everywhere(end))
             is_alias = targets[0].name != end and bool(targets[0].network)
@@ -133,19 +136,19 @@ class Tracer:
         location, other = _on_one_network(sources, targets)
         if (location.peer, location.address) == (other.peer, other.address):
             raise UserError(f"{start} and {end} are the same; name two containers or hosts")
-        trace = await self._between_locations(
-            report, _as_written(location, start), _as_written(other, end), end, port, udp
+        path = TracedPath(
+            start=_as_written(location, start),
+            end=_as_written(other, end),
+            port=port,
+            udp=udp,
+            wanted_name=_dns_name(other, end),
         )
+        trace = await self._follow(report.router.name, path)
         return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, location, sources)])
 
-    async def _between_locations(
-        self, report: Report, location: Location, other: Location, end: str, port: int | None, udp: bool
-    ) -> Trace:
-        """``end`` is what the user has called ``other``."""
-        path = TracedPath(
-            start=End(location), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end)
-        )
-        me = report.router.name
+    async def _follow(self, me: str, path: TracedPath) -> Trace:
+        """Collect the facts about a path of which only the ends are known, and diagnose it."""
+        location, other = path.start.location, path.end.location
         path, (hops, drops), join = await asyncio.gather(
             self._test(me, path), self._between(me, location, other), self._join(path)
         )
@@ -204,7 +207,7 @@ class Tracer:
         joins, network = path.joining
         if path.on_one_network or joins.engine != "docker":
             return ""
-        body = [joins.location.name, network]
+        body = [joins.own_name, network]
         return (await self._rpc.try_call(joins.location.peer, "join", body, str))[0] or ""
 
     async def _look_up(self, report: Report, start: Location, name: str) -> Trace:
@@ -230,7 +233,9 @@ class Tracer:
         )
         egress, ingress = await asyncio.gather(self._verdict(path, "Egress"), self._verdict(path, "Ingress"))
         path = replace(
-            path, start=End(start, at_start, verdict=egress), end=End(end, at_end, verdict=ingress)
+            path,
+            start=replace(path.start, interface=at_start, verdict=egress),
+            end=replace(path.end, interface=at_end, verdict=ingress),
         )
         path, start_silence, end_silence = await asyncio.gather(
             self._send(path, there, back),
@@ -375,9 +380,11 @@ def _dns_name(location: Location, text: str) -> str:
     return text if not location.is_host and begins_name(location.names, text) else ""
 
 
-def _as_written(location: Location, text: str) -> Location:
+def _as_written(location: Location, text: str) -> End:
     """A container may have several names: show the name that the user gave."""
-    return msgspec.structs.replace(location, name=_dns_name(location, text) or location.name)
+    if not _dns_name(location, text):
+        return End(location)
+    return End(msgspec.structs.replace(location, name=text), alias_of=location.name)
 
 
 def _is_outside_address(report: Report, text: str) -> bool:

@@ -1,0 +1,24 @@
+"""Traces between aliases, such as Compose's service names, which Docker's commands do not accept."""
+
+import re
+
+from lab import wait_until
+from lab.engines import Engine
+
+
+def test_the_advice_for_aliases_works(joined: list[Engine]) -> None:
+    one, two = joined
+    for engine, network, alias in ((one, "shop", "web"), (two, "store", "db")):
+        engine.docker("network", "create", "--driver", "tulle", network)
+        engine.run(f"{network}-{alias}-1", options=["--network", network, "--network-alias", alias])
+    one.wait_network("store")
+
+    def advised_command(end: str) -> list[str]:
+        def commands() -> list[str]:
+            return re.findall(r"run `docker (.*?)`", two.host.refuses("trace", "web", end).stdout)
+
+        return wait_until(commands, what="a Docker command")[0].split()
+
+    one.docker(*advised_command("store-db-1"))  # on its new network, the container has no alias
+    for engine in joined:
+        assert "finds the name db" in wait_until(lambda host=engine.host: host.tulle("trace", "web", "db"))
