@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from tulle.deploy.package import Package
-from tulle.deploy.ssh import Failed, Shell
+from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import Survey, check, version_numbers
 from tulle.deploy.workplace import workplace
 from tulle.errors import UserError
@@ -56,7 +56,12 @@ def upgrade(
         # A version that does not start must not replace the package of the last version that did.
         kept = shell.run(f"keep_package {KEPT}").strip() if host.report else ""
         report_step("installs it, and connects again")
-        shell.run(f"install_package {place}/new.{package.format}")
+        try:
+            shell.run(f"install_package {place}/new.{package.format}")
+        except Lost as error:
+            raise Lost(
+                f"{error}; the installation may go on, so check the version in `tulle host ls`"
+            ) from None
     if host.report is None:  # the package does not restart a failed service
         shell.run("systemctl start --no-block tulle.service")
     if problem := _wait(shell, host.report):

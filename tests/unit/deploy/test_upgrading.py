@@ -9,7 +9,7 @@ import pytest
 
 from deploy.test_survey import GOOD, PACKAGE
 from tulle.deploy import upgrading
-from tulle.deploy.ssh import Shell
+from tulle.deploy.ssh import Lost, Shell
 from tulle.errors import UserError
 
 KEPT = "/var/lib/tulle/tulle_0.4_amd64.deb"
@@ -55,3 +55,15 @@ def test_a_service_that_does_not_start_is_rolled_back(monkeypatch: pytest.Monkey
         upgrading.upgrade(shell, PACKAGE, failing, print)
     assert upgrading.upgrade(shell, PACKAGE, failing, print, allow_downgrade=True).modified
     assert not any(call.args[0].startswith("keep_package") for call in shell.run.call_args_list)
+
+
+def test_a_connection_that_breaks_during_the_installation(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(script: str) -> str:
+        if script.startswith("install_package"):
+            raise Lost("the connection broke")
+        return ""
+
+    monkeypatch.setattr(type(PACKAGE), "file", lambda package: package.path)
+    host = replace(GOOD, version="0.4", report=report(1, "h2"))
+    with pytest.raises(UserError, match=r"the connection broke.*`tulle host ls`"):
+        upgrading.upgrade(Mock(Shell, run=run), PACKAGE, host, print)
