@@ -28,7 +28,7 @@ OWN = (
     "/usr/local/bin",
 )
 """Folders that the commands write to; each host gets empty ones."""
-ELSEWHERE = re.compile(r"# on another|# on the other one")
+ELSEWHERE = re.compile(r"# on another|# on the second host")
 STAND_INS = {
     "apt install": "true",
     "scp": "true",
