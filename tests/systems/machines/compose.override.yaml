@@ -7,4 +7,4 @@ x-service: &service
 services:
   db: {<<: *service, command: [sh, /services.sh, db]}
   web: {<<: *service, command: [sh, /services.sh, web], labels: {tulle.publish: "80:8080"}}
-  intruder: {<<: *service, command: [sh, /services.sh, intruder], image: adminer}
+  intruder: {<<: *service, command: [sh, /services.sh, intruder], image: adminer, environment: {PROBE_PAUSE: "${PROBE_PAUSE:?}"}}

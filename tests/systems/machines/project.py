@@ -10,7 +10,7 @@ from pathlib import Path
 
 from lab import wait_until
 from lab.debian import REPOSITORY
-from systems.machines.qemu import TIMEOUT, Lan, Machine
+from systems.machines.qemu import PROBE_PAUSE, TIMEOUT, Lan, Machine
 
 README = (REPOSITORY / "README.md").read_text()
 
@@ -43,7 +43,7 @@ class Project:
         (compose_file,) = re.findall(r"^```yaml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
         for machine, service in ((self.first, "DB"), (self.second, "WEB")):
             machine.write("shop/compose.yaml", compose_file.encode())
-            machine.write("shop/.env", b"DB_PASSWORD=unused\n")
+            machine.write("shop/.env", f"DB_PASSWORD=unused\nPROBE_PAUSE={PROBE_PAUSE}\n".encode())
             for name in ("compose.override.yaml", "services.sh"):
                 machine.write(f"shop/{name}", Path(__file__).with_name(name).read_bytes())
             machine.sh(f"cd shop; {readme_command(f'echo {service}_REPLICAS')}; sync")

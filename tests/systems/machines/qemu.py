@@ -15,6 +15,9 @@ HAS_KVM = os.access("/dev/kvm", os.W_OK) and bool(
 )
 TIMEOUT = 120 if HAS_KVM else 900
 """Seconds for a boot or a command."""
+PROBE_PAUSE = 0.5 if HAS_KVM else 3
+"""Seconds between continuous probes. More frequent probes would take most of an emulated CPU, on which any
+gap in the policy or the traffic also lasts more than ten times as long."""
 KERNEL_PARAMETERS = (
     *("root=/dev/nvme0n1", "rootwait", "rw", "console=ttyS0", "loglevel=4", "no_timer_check", "tsc=reliable"),
     # These save time in emulation.
@@ -116,9 +119,11 @@ class Machine:
             lambda: re.search(pattern.encode(), self.console.read_bytes()), TIMEOUT, pattern, interval=1
         )
 
-    def sh(self, script: str, check: bool = True) -> "subprocess.CompletedProcess[str]":
+    def sh(
+        self, script: str, check: bool = True, timeout: float = TIMEOUT
+    ) -> "subprocess.CompletedProcess[str]":
         """Run a shell script in root's home directory."""
-        return self._lan.run(*self._ssh(), f"set -e\n{script}", check=check, text="", timeout=TIMEOUT)
+        return self._lan.run(*self._ssh(), f"set -e\n{script}", check=check, text="", timeout=timeout)
 
     def write(self, path: str, content: bytes) -> None:
         command = ["nsenter", f"--net={self._lan.path}", *self._ssh(), f"install -D /dev/stdin {path}"]

@@ -43,7 +43,7 @@ intruder)
 	(collect_targets &) # in a subshell, or probe would wait for it
 	while :; do
 		probe
-		sleep 0.5
+		sleep "$PROBE_PAUSE"
 	done
 	;;
 esac

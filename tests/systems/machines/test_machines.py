@@ -51,7 +51,7 @@ def test_a_rolling_upgrade_and_downgrade_with_ports(without_tulle: Project, pack
         project.check()
 
     with Traffic(project, port=8081) as of_old_containers:
-        project.first.sh(f"cd /tmp; {documented_steps(f'Upgrade from {old}')}")
+        project.first.sh(f"cd /tmp; {documented_steps(f'Upgrade from {old}')}", timeout=2 * TIMEOUT)
         check(new)
         assert of_old_containers.failures() == []
         with Traffic(project, port=8082) as of_new_containers:
@@ -74,7 +74,9 @@ def test_tulle_is_upgraded_from_0_8(without_tulle: Project, package: Path) -> No
     for machine in project.machines:
         machine.sh(f"rm -f {SLOW_START}")
     project.first.write(f"/tmp/{package.name}", package.read_bytes())
-    upgraded = project.first.sh(f"tulle host upgrade /tmp/{package.name} root@{project.second.address}")
+    upgraded = project.first.sh(
+        f"tulle host upgrade /tmp/{package.name} root@{project.second.address}", timeout=2 * TIMEOUT
+    )
     assert upgraded.stdout.count("instead of 0.8.0") == 2
     project.check()
 

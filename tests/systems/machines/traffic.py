@@ -7,7 +7,7 @@ from typing import Self
 
 from lab import wait_until
 from systems.machines.project import Project
-from systems.machines.qemu import TIMEOUT
+from systems.machines.qemu import PROBE_PAUSE, TIMEOUT
 
 RELAY = "nc -ll -p 80 -e nc {} 81"
 SERVER = "mkdir /www; echo served >/www/index.html; httpd -f -p 81 -h /www"
@@ -51,7 +51,7 @@ class Traffic:
         return list(self._failures)
 
     def _repeat(self) -> None:
-        while not self._stopped.wait(1):
+        while not self._stopped.wait(PROBE_PAUSE):
             self._failures += self._request_both()
             self._rounds += 1
 
