@@ -51,6 +51,7 @@ def calls(driver: Driver) -> Mapping[str, Call]:
     """All calls of Docker with their handlers. Those that need no state get the responder's responses."""
     table = {name: _constant(FIXED.get(name, {})) for name in (*FIXED, *ACCEPTED)}
     table |= {
+        "Plugin.Activate": (Ignored, driver.activate),
         "NetworkDriver.GetCapabilities": (Ignored, driver.capabilities),
         "NetworkDriver.AllocateNetwork": _constant({}),
         "NetworkDriver.CreateNetwork": (plugin_messages.NetworkCreation, driver.create_network),

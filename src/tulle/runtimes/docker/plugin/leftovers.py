@@ -4,7 +4,6 @@ They remain after a crash of Docker or of the daemon. This needs no engine.
 """
 
 from collections.abc import Awaitable, Callable
-from ipaddress import IPv4Address
 
 from tulle.networks.endpoints import Endpoint
 from tulle.runtimes.docker.plugin.network_driver import Driver
@@ -32,7 +31,7 @@ class Leftovers:
         running, held = await self._driver.running(), self._ipam.held()
         self._unclaimed = {endpoint.veth for endpoint in running if endpoint.addresses[0].ip not in held}
         self.claim(running)
-        self._ipam.set_idle(self._needed(running))
+        self._ipam.set_idle(self._driver.needed_addresses(running))
 
     async def remove(self) -> float:
         """Check once. Returns the seconds until the next check. Raises OSError and UserError."""
@@ -40,7 +39,8 @@ class Leftovers:
             self._unused = set()
         running = await self._driver.running()
         self.claim(running)
-        veths, needed = {endpoint.veth for endpoint in running}, self._needed(running) | self._ipam.idle
+        veths = {endpoint.veth for endpoint in running}
+        needed = self._driver.needed_addresses(running) | self._ipam.idle
         endpoints = [endpoint for endpoint in self._driver.endpoints() if endpoint.veth not in veths]
         addresses = {ident: address for address, ident in self._ipam.held().items() if address not in needed}
         before, self._unused = self._unused, {*(endpoint.veth for endpoint in endpoints), *addresses}
@@ -50,14 +50,12 @@ class Leftovers:
         for ident, address in addresses.items():
             if self._ipam.holder(address) != ident:
                 continue  # Docker has released it meanwhile
-            if ident in (before or ()) and address not in self._needed(self._driver.endpoints()):
+            is_needed = address in self._driver.needed_addresses(self._driver.endpoints())
+            if ident in (before or ()) and not is_needed:
                 await self._ipam.free(address)
             else:
                 await self._ipam.remove_names(ident)
         return RECHECK_DELAY if before is None else INTERVAL
-
-    def _needed(self, endpoints: list[Endpoint]) -> set[IPv4Address]:
-        return {endpoint.addresses[0].ip for endpoint in endpoints} | self._driver.networks.reserved()
 
     def claim(self, running: list[Endpoint]) -> None:
         """Allocate the addresses of these containers again, as soon as their networks are known."""

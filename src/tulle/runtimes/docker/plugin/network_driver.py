@@ -56,6 +56,7 @@ from tulle.runtimes.docker.plugin.protocol.plugin_messages import (
     veth_of,
 )
 from tulle.runtimes.docker.plugin.protocol.pools import Pool
+from tulle.runtimes.docker.plugin.socket.responder import FIXED
 
 NOBODY = Container("", "", "")
 """Docker does not say for which container an endpoint is, and its namespace only when the container joins."""
@@ -174,6 +175,17 @@ class Driver:
         """The endpoints whose interface is in a container, according to the kernel."""
         taken = await self.containers.veths.in_containers() if self.endpoints() else ()
         return [endpoint for endpoint in self.endpoints() if endpoint.veth in taken]
+
+    def needed_addresses(self, endpoints: Sequence[Endpoint]) -> set[IPv4Address]:
+        """The addresses of these endpoints, and those that networks reserve."""
+        return {endpoint.addresses[0].ip for endpoint in endpoints} | self.networks.reserved()
+
+    async def activate(self, _request: Ignored) -> Response:
+        """The first call of each Docker process. The previous process may have exited without releasing
+        addresses, which Docker now requests again for its restarting containers.
+        """
+        self.ipam.set_idle(self.needed_addresses(await self.running()))
+        return FIXED["Plugin.Activate"]
 
     async def capabilities(self, _request: Ignored) -> Response:
         """The scope of networks: this host, or a swarm."""

@@ -259,10 +259,10 @@ class Ipam:
         return self.holder(address) == ident and not is_idle
 
     def set_idle(self, used: Container[IPv4Address]) -> None:
-        """After a restart, find the chosen addresses that are not ``used``, and remove their names.
+        """Find the chosen addresses that are not ``used``, and remove their names.
 
-        Their containers exited while no daemon was running. This does not wait for the disk, because the
-        daemon must start even if it is full.
+        A restart of the daemon or of Docker can lose their release. This does not wait for the disk, because
+        the daemon must start even if it is full.
         """
         held = self.held()
         self.idle = {

@@ -1,0 +1,42 @@
+"""Docker deletes an endpoint from its store before it tells the drivers, and may exit in between."""
+
+import json
+
+import pytest
+
+from lab import wait_until
+from lab.engines import Engine
+
+
+def call_driver(engine: Engine, call: str, **body: object) -> None:
+    curl = ("curl", "-sS", "--fail-with-body", "--unix-socket", "/run/docker/plugins/tulle.sock")
+    engine.host.run(*curl, "--data", json.dumps(body), f"http://localhost/{call}")
+
+
+@pytest.mark.parametrize(
+    ("network", "options"), [("shop", []), ("tulle", ["--ip", "10.32.9.9"])], ids=["dockers-ipam", "static"]
+)
+def test_a_container_returns_despite_its_former_endpoint(
+    joined: list[Engine], network: str, options: list[str]
+) -> None:
+    one, two = joined
+    server, client = f"db-{network}", f"web-{network}"
+    if network != "tulle":
+        one.docker("network", "create", "--driver", "tulle", network)
+        two.wait_network(network)
+    one.run(server, options=["--network", network, "--restart", "always", *options])
+    two.run(client, options=["--network", network])
+    former = one.inspect(server)["NetworkSettings"]["Networks"][network]
+    one.stop()
+
+    # The moment is too short to hit with a signal, so this restores the endpoint that Docker would leave.
+    endpoint = {key: former[key] for key in ("NetworkID", "EndpointID")}
+    interface = {"Address": f"{former['IPAddress']}/{former['IPPrefixLen']}"}
+    call_driver(one, "NetworkDriver.CreateEndpoint", **endpoint, Interface=interface)
+    one.start()
+    state = one.inspect(server)["State"]
+    assert state["Running"], state["Error"]
+    assert former["IPAddress"] in wait_until(lambda: two.inside(client, "ping", "-c", "1", "-W", "1", server))
+
+    call_driver(one, "NetworkDriver.DeleteEndpoint", **endpoint)  # as the garbage collection does later
+    assert " 0% packet loss" in two.inside(client, "ping", "-c", "2", server)
