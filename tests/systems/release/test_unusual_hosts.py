@@ -16,6 +16,11 @@ pytestmark = pytest.mark.timeout(3600)
 DAEMON = "systemctl is-active tulle; systemctl show --property=MainPID tulle"
 MOVED_STATE = "TULLE_STATE_DIR=/srv/state"
 FILL = "mount -t tmpfs -o size=4k full {0}; echo >{0}/filler"
+NO_WATCHDOG = (
+    r"printf '[Service]\nWatchdogSec=0\n' |"
+    " install -D /dev/stdin /run/systemd/system/tulle.service.d/test.conf"
+)
+"""systemd ignores the notifications of a masked service, so its watchdog would kill the daemon in 15 s."""
 
 
 class Manager(NamedTuple):
@@ -41,6 +46,7 @@ def manager(request: pytest.FixtureRequest, lab: Lab, release: Path) -> Manager:
 
 def test_upgrades_respect_the_administrator(manager: Manager) -> None:
     machine, install, verify, purge = manager
+    machine.sh(NO_WATCHDOG)
     machine.sh(f"{install}; echo {MOVED_STATE} >>/etc/default/tulle; {MOVED_STATE} tulle init")
     settings = machine.sh("echo '# edited' >>/etc/default/tulle; cat /etc/default/tulle").stdout
     daemon = machine.sh(DAEMON).stdout
