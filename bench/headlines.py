@@ -94,7 +94,7 @@ def _headlines(merged: Figures) -> Iterator[Headline]:
         traffic = "Relayed, on an emulated CPU" if relay["emulated"] else "Relayed"
         yield Headline("kernel_relay", traffic, "Nebula", _ratios(relay["nebula"]))
     if relay := merged.get("relay"):
-        traffic = "Relayed without WireGuard, on a fast CPU and a WAN with 1 % loss"
+        traffic = "Relayed without WireGuard, on a WAN with 1 % loss"
         yield Headline("relay", traffic, "Nebula", _ratios(relay["wan"]["1"]))
     if overlay := merged.get("overlay"):
         # Throughput comes from the realistic wire. Connections are measured only on the other wire.
