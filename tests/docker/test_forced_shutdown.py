@@ -14,7 +14,9 @@ def call_driver(engine: Engine, call: str, **body: object) -> None:
 
 
 @pytest.mark.parametrize(
-    ("network", "options"), [("shop", []), ("tulle", ["--ip", "10.32.9.9"])], ids=["dockers-ipam", "static"]
+    ("network", "options"),
+    [("shop", []), ("tulle", ["--ip", "10.32.9.9", "--mac-address", "02:00:00:00:09:09"])],
+    ids=["dockers-ipam", "static"],
 )
 def test_a_container_returns_despite_its_former_endpoint(
     joined: list[Engine], network: str, options: list[str]
@@ -31,12 +33,17 @@ def test_a_container_returns_despite_its_former_endpoint(
 
     # The moment is too short to hit with a signal, so this restores the endpoint that Docker would leave.
     endpoint = {key: former[key] for key in ("NetworkID", "EndpointID")}
-    interface = {"Address": f"{former['IPAddress']}/{former['IPPrefixLen']}"}
+    interface = {
+        "Address": f"{former['IPAddress']}/{former['IPPrefixLen']}",
+        "MacAddress": former["MacAddress"],
+    }
     call_driver(one, "NetworkDriver.CreateEndpoint", **endpoint, Interface=interface)
     one.start()
     state = one.inspect(server)["State"]
     assert state["Running"], state["Error"]
     assert former["IPAddress"] in wait_until(lambda: two.inside(client, "ping", "-c", "1", "-W", "1", server))
+    assert one.inside(server, "cat", "/sys/class/net/eth0/address") == former["MacAddress"]
+    assert f"finds the name {client}" in one.host.tulle("trace", server, client)
 
     call_driver(one, "NetworkDriver.DeleteEndpoint", **endpoint)  # as the garbage collection does later
     assert " 0% packet loss" in two.inside(client, "ping", "-c", "2", server)

@@ -251,7 +251,10 @@ class Driver:
         # Portainer and others repeat the MAC address of a container that they recreate, or that still runs.
         # Docker sets that address in any case, and the ``Finisher`` replaces it.
         mac = given.mac_address or ""
-        repeated = bool(mac) and any(mac == endpoint.mac for endpoint in self.endpoints())
+        leftovers = self.containers.endpoints.with_address(address.ip)
+        repeated = bool(mac) and any(
+            mac == other.mac and other not in leftovers for other in self.endpoints()
+        )
         repeated |= network.isolated and could_be_dockers(mac)
         wiring = Wiring(
             network,
