@@ -218,7 +218,7 @@ screenshot: ## the picture of the map in the README
 	@scripts/setup test
 	@cd tests && PYTHONPATH=.:unit ../$(VENV_PYTHON) -m browser.screenshot ../docs/images/map.png
 
-bench: ## docs/measurements.md and the README's figures: one more run, in 45 minutes; it resumes. PARTS=sleeve SMOKE=1 (as root, on an idle machine)
+bench: ## docs/measurements.md and the README's figures: one more run, in over an hour; it resumes. PARTS=sleeve SMOKE=1 (as root, on an idle machine)
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m bench $(PARTS)
 

@@ -10,7 +10,7 @@ from bench.rows import Rates, dns_ratios, intact, successes
 from bench.spread import Spread
 
 BEGIN, END = "<!-- benchmarks -->", "<!-- /benchmarks -->"
-_HEAD = f"| Traffic | Compared with | Faster, or within {100 * NOISE:.0f} % | Slower |\n|---|---|---|---|\n"
+_HEAD = "| Traffic{runs} | Compared with | Faster, or within {noise:.0f} % | Slower |\n|---|---|---|---|\n"
 _RESTART_TIME = re.compile(r"A restart takes .*?\.(?=\s)")
 _MEASURES = {"stream": "throughput", "cubic": "throughput", "connections": "new connections"}
 
@@ -27,9 +27,9 @@ class Headline(NamedTuple):
 def with_headlines(readme: str, entries: Entries) -> str:
     if BEGIN not in readme or END not in readme:
         raise SystemExit(f"bench: README.md lacks the markers {BEGIN} and {END}; add both")
-    rows = "".join(_row(line, len(entries[line.part]["runs"])) for line in _headlines(figures(entries)))
+    measured = figures(entries)
     before, after = readme[: readme.index(BEGIN)], readme[readme.index(END) :]
-    return f"{before}{BEGIN}\n{_HEAD}{rows}{_compose(figures(entries))}{_partitions(figures(entries))}{after}"
+    return f"{before}{BEGIN}\n{_table(entries)}{_compose(measured)}{_partitions(measured)}{after}"
 
 
 def with_restart_time(limits: str, entries: Entries) -> str:
@@ -72,13 +72,22 @@ def _partitions(measured: Figures) -> str:
     )
 
 
-def _row(headline: Headline, runs: int) -> str:
+def _table(entries: Entries) -> str:
+    """A note on too few runs is in the heading if it applies to all rows."""
+    headlines = list(_headlines(figures(entries)))
+    notes = [_few_runs(len(entries[headline.part]["runs"])) for headline in headlines]
+    common = notes[0] if len(set(notes)) == 1 else ""
+    rows = (_row(line, note.removeprefix(common)) for line, note in zip(headlines, notes, strict=True))
+    return _HEAD.format(runs=common, noise=100 * NOISE) + "".join(rows)
+
+
+def _row(headline: Headline, note: str) -> str:
     wins: list[str] = []
     losses: list[str] = []
     for title, ratio in headline.ratios.items():
         column = losses if round(1 - ratio.median, 2) > NOISE else wins
         column.append(f"{title} {ratio:.2f}×")
-    cells = headline.traffic + _few_runs(runs), headline.rival, ", ".join(wins), ", ".join(losses)
+    cells = headline.traffic + note, headline.rival, ", ".join(wins), ", ".join(losses)
     return f"| {' | '.join(cells)} |\n"
 
 
@@ -94,8 +103,8 @@ def _headlines(merged: Figures) -> Iterator[Headline]:
         traffic = "Relayed, on an emulated CPU" if relay["emulated"] else "Relayed"
         yield Headline("kernel_relay", traffic, "Nebula", _ratios(relay["nebula"]))
     if relay := merged.get("relay"):
-        traffic = "Relayed without WireGuard, on a WAN with 1 % loss"
-        yield Headline("relay", traffic, "Nebula", _ratios(relay["wan"]["1"]))
+        ratios = _ratios(relay["wan"]["0"]) | {"with 1 % loss": relay["wan"]["1"]["cubic"]["ratio"]}
+        yield Headline("relay", "Relayed without WireGuard, on a WAN", "Nebula", ratios)
     if overlay := merged.get("overlay"):
         # Throughput comes from the realistic wire. Connections are measured only on the other wire.
         rates = overlay["offloaded"] | overlay["segmented"]

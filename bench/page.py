@@ -64,9 +64,8 @@ Otherwise the traffic passes all three daemons (`sleeve`), and **the ratios depe
 wire is between the client's host and the relay. The measurement begins after the first attempt at a direct
 path has failed. Connections from before that keep a larger MSS, and need two datagrams per segment.
 
-On a fast CPU, headers limit the throughput on the WAN wire. One run on a slower machine, with 2.0 GHz, gave
-only 0.62 to 0.82× there, and without a limit 0.30× the round trips and 0.27× the new connections. The
-developer pages have [the analysis](dev/performance.md#relayed-traffic).
+On a fast CPU, only the headers limit the throughput on the WAN wire: version 0.11 had 0.85 to 0.97× there.
+The developer pages have [the analysis](dev/performance.md#relayed-traffic).
 
 {relay}
 ## Unencrypted traffic
@@ -154,7 +153,7 @@ An overloaded daemon handles changes in batches, so the CPU time need not grow w
 
 ## Repeat the measurements
 
-Run `make bench` as root on an idle machine; it takes about 45 minutes, and resumes after an interruption.
+Run `make bench` as root on an idle machine; it takes over an hour, and resumes after an interruption.
 Each call adds one run to the results of the same source and machine. A timed run is discarded if the machine
 is busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
 daemons, and needs 10 GB.
