@@ -467,8 +467,11 @@ def port(path: TracedPath) -> Iterator[Step]:
         yield end.step("unknown", f"{what} can only be tested from {path.start}")
     elif path.port_is_open:
         yield end.step("ok", f"{what} is open")
-    elif listens == "closed" or (path.replies.port == "closed" and not listens):
+    elif listens == "closed":
         yield end.step("problem", f"{what} is closed: nothing listens", f"start the application in {end}")
+    elif not listens and path.replies.port == "closed":  # its host has not told why
+        text = f"{what} is closed: nothing listens, or a policy or firewall rejects it"
+        yield end.step("problem", text, f"check the application in {end}, and its allow rules")
     elif listens == "elsewhere":
         text = f"{what} is closed: the application listens only on {listens_on}"
         yield end.step("problem", text, "let it listen on 0.0.0.0")

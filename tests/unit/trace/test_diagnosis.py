@@ -126,6 +126,7 @@ def test_packets_for_the_mac_address_of_somebody_else() -> None:
     ("use", "listens_on", "answer", "problem"),
     [
         ("closed", [], "closed", "port 80 is closed: nothing listens"),
+        ("", [], "closed", "port 80 is closed: nothing listens, or a policy or firewall rejects it"),
         (
             "elsewhere",
             ["127.0.0.1"],
