@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab.engines import Engine, joined_engines
+from lab.engines import Engine, swarm_managers
 from lab.lab import Lab
 from lab.namespace import Namespace
 
@@ -28,11 +28,6 @@ class DockerContainer(Namespace):
 
 
 def swarm_with_tulle(lab: Lab, managers: int) -> list[Engine]:
-    first, *others = engines = joined_engines(lab, managers)
-    first.docker("swarm", "init", "--advertise-addr", first.host.address)
-    token = first.docker("swarm", "join-token", "--quiet", "manager").stdout.strip()
-    for engine in others:
-        own = ("--advertise-addr", engine.host.address)
-        engine.docker("swarm", "join", "--token", token, *own, f"{first.host.address}:2377")
-    first.docker("network", "create", "--driver", "overlay", "--attachable", NETWORKS["rival"])
+    engines = swarm_managers(lab, managers)
+    engines[0].docker("network", "create", "--driver", "overlay", "--attachable", NETWORKS["rival"])
     return engines

@@ -92,6 +92,17 @@ def joined_engines(lab: "Lab", count: int, *arguments: object) -> "list[Engine]"
     return made
 
 
+def swarm_managers(lab: "Lab", count: int) -> "list[Engine]":
+    """Joined engines that also manage one swarm. The first is its leader."""
+    first, *others = managers = joined_engines(lab, count)
+    first.docker("swarm", "init", "--advertise-addr", first.host.address)
+    token = first.docker("swarm", "join-token", "--quiet", "manager").stdout.strip()
+    for engine in others:
+        own = ("--advertise-addr", engine.host.address)
+        engine.docker("swarm", "join", "--token", token, *own, f"{first.host.address}:2377")
+    return managers
+
+
 class EngineHost(Host):
     """A host with mounts and a host name of its own, for whatever runs on it, tulle's daemon included.
 

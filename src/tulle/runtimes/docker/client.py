@@ -25,6 +25,9 @@ DEFAULT_SOCKET = "/var/run/docker.sock"
 TIMEOUT = 10.0
 """Seconds for a small request."""
 
+SWARM_TIMEOUT = 25.0
+"""Seconds for a request that a swarm manager passes to its leader. It waits 20 for an unreachable leader."""
+
 LIST_TIMEOUT = 1.0
 """Seconds for a list of containers while a user waits for it."""
 
@@ -336,9 +339,11 @@ class DockerClient:
             async with asyncio.timeout(timeout), await self._send(method, path, query, body) as response:
                 return await response.read()
 
-    async def get(self, path: str, kind: type[T], query: Mapping[str, str] | None = None) -> T:
+    async def get(
+        self, path: str, kind: type[T], query: Mapping[str, str] | None = None, timeout: float = TIMEOUT
+    ) -> T:
         """The decoded response. Raises EngineRefused, even if the response cannot be understood."""
-        return _decoded(await self.request("GET", path, query=query), kind)
+        return _decoded(await self.request("GET", path, query=query, timeout=timeout), kind)
 
     async def inspect(self, container: str) -> Inspected:
         """A container by id, id prefix or name. EngineRefused with 404: there is none."""
@@ -381,9 +386,7 @@ class DockerClient:
 
     async def containers(self, timeout: float = TIMEOUT) -> list[Summary]:
         """All containers, running or not."""
-        return _decoded(
-            await self.request("GET", "/containers/json", query={"all": "1"}, timeout=timeout), list[Summary]
-        )
+        return await self.get("/containers/json", list[Summary], {"all": "1"}, timeout)
 
     async def startable_containers(self, name: str = "") -> list[Summary]:
         """The containers that do not run, including those that are starting. ``name`` is a pattern."""

@@ -19,11 +19,11 @@ from pathlib import Path
 
 from tulle.host.concurrency import failures
 from tulle.problems import Code
-from tulle.runtimes.docker.plugin.networks.engine_networks import CREATION_TIMEOUT
+from tulle.runtimes.docker.client import SWARM_TIMEOUT
 
 log = logging.getLogger(__name__)
 
-MAX_DELAY = CREATION_TIMEOUT
+MAX_DELAY = SWARM_TIMEOUT
 """Seconds after which Docker continues in any case."""
 MAX_IMAGES = 256
 """Each lease takes a file descriptor, so only the newest images get one."""

@@ -8,16 +8,13 @@ from typing import Any
 import msgspec
 
 from tulle.networks.network import HOST_ADDRESS
-from tulle.runtimes.docker.client import DockerClient, Summary, unless_missing
+from tulle.runtimes.docker.client import SWARM_TIMEOUT, TIMEOUT, DockerClient, Summary, unless_missing
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, make_network
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import IpamData, NetworkCreation
 from tulle.runtimes.docker.plugin.protocol.pools import SPACE
 
 log = logging.getLogger(__name__)
-
-CREATION_TIMEOUT = 25.0
-"""Seconds. A swarm manager without quorum takes up to 20 to create a network."""
 
 
 class IpamConfig(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
@@ -110,13 +107,13 @@ def networks_of(containers: Sequence[Summary]) -> set[str]:
 async def create_network(engine: DockerClient, settings: Mapping[str, object]) -> None:
     """Raises as ``list_networks``."""
     body = {**settings, "CheckDuplicate": True}
-    await engine.request("POST", "/networks/create", body=body, timeout=CREATION_TIMEOUT)
+    await engine.request("POST", "/networks/create", body=body, timeout=SWARM_TIMEOUT)
     log.info("created the network %s in Docker", settings["Name"])
 
 
-async def inspect_network(engine: DockerClient, ident: str) -> ListedNetwork | None:
+async def inspect_network(engine: DockerClient, ident: str, timeout: float = TIMEOUT) -> ListedNetwork | None:
     """One network; None if the engine does not have it (yet). Raises as ``list_networks``."""
-    return await unless_missing(engine.get(f"/networks/{ident}", ListedNetwork))
+    return await unless_missing(engine.get(f"/networks/{ident}", ListedNetwork, timeout=timeout))
 
 
 def _with_length(address: str, subnet: str) -> str:

@@ -125,7 +125,7 @@ class IsolatedNetworkSync:
         is_duplicate = not channel.owns_name(network) and not channel.is_superseded(network)
         if network.range != record.subnet or (is_duplicate and not self.networks.used(network.id)):
             raise UserError(
-                f"other hosts have a network {network.name}, which is being created here; try again", 503
+                f"tulle is replacing the network {network.name} to match the cluster; try again", 503
             )
         return network
 

@@ -15,13 +15,13 @@ from ipaddress import IPv4Network
 import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
-from tulle.errors import UserError
+from tulle.errors import Kind, UserError
 from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.definitions import check_change, differences, is_same_file
 from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts
 from tulle.networks.network import SWARM_ENGINE, Network, with_subnet, without_subnet
 from tulle.networks.subnets import PREFIX
-from tulle.runtimes.docker.client import DockerClient, Info
+from tulle.runtimes.docker.client import SWARM_TIMEOUT, TIMEOUT, DockerClient, EngineUnreachable, Info
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_settings import definition
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, inspect_network
@@ -37,6 +37,9 @@ log = logging.getLogger(__name__)
 
 CREATION_TIMEOUT, PAUSE = 15.0, 0.005
 """Seconds to wait for a network that the engine is still creating, and between two requests."""
+
+FIRST_INSPECT_TIMEOUT = 1.0
+"""Seconds until a hanging request for a new network is repeated, with the usual timeout."""
 
 MIN_DIVIDED_SIZE = 64
 """In a smaller subnet, a host's share is too small to start a project while other hosts are unreachable. Such
@@ -56,11 +59,16 @@ class NetworkPublisher:
         self._engine, self._networks, self._records = engine, networks, records
         self._links, self._ipam, self._is_given_up = links, ipam, is_given_up
         self.engine_info = Info()
+        self._covered_by_info: set[str] = set()
+        """The Docker IDs of the networks that existed when ``engine_info`` was last read here."""
 
     async def read_engine_info(self, ident: str) -> Info:
         """That is slow, so it is repeated only for a subnet that may be from a new pool. Raises UserError."""
+        if ident in self._covered_by_info:
+            return self.engine_info
         if not self.engine_info.docker_root_dir or self._records.get(ident).subnet not in DOCKER:
-            self.engine_info = await self._engine.get("/info", Info)
+            self.engine_info = await self._engine.get("/info", Info, timeout=SWARM_TIMEOUT)
+            self._covered_by_info = self._records.idents()
         return self.engine_info
 
     def may_need_replacement(self, ident: str) -> bool:
@@ -136,12 +144,24 @@ class NetworkPublisher:
         return is_taken or is_left_to_hosts(subnet, channel.taken())
 
     async def find(self, ident: str) -> ListedNetwork:
-        """The engine's description of a network that it is still creating."""
+        """The engine's description of a network that it is still creating.
+
+        If a request comes too early, a swarm manager passes it to its leader, which may be unreachable. That
+        request hangs, whereas the next one finds the network locally.
+        """
+        timeout = FIRST_INSPECT_TIMEOUT
 
         async def inspect() -> ListedNetwork | None:
+            nonlocal timeout
             if self._records.find(ident) is None:
                 raise UserError(f"Docker has removed its new network {ident[:12]}", 404)
-            return await inspect_network(self._engine, ident)
+            try:
+                return await inspect_network(self._engine, ident, timeout)
+            except EngineUnreachable as error:
+                if error.kind is not Kind.SILENT or timeout == TIMEOUT:
+                    raise
+                timeout = TIMEOUT
+                return None
 
         found = await wait_until(inspect, CREATION_TIMEOUT, PAUSE)
         if found is not None:

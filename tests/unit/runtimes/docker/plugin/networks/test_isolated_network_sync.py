@@ -18,7 +18,7 @@ from tulle.core.networks.creation_lock import CreationLock
 from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.core.networks.local_needs import LocalNeeds
 from tulle.core.networks.unseen_removals import UnseenRemovals
-from tulle.errors import StorageError, UserError
+from tulle.errors import Kind, StorageError, UserError
 from tulle.host.concurrency import grace_period
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
@@ -33,7 +33,7 @@ from tulle.networks.host_advertisements import (
 )
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code, Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.client import TIMEOUT, DockerClient, EngineRefused, EngineUnreachable
 from tulle.runtimes.docker.plugin.networks import (
     isolated_network_sync,
     network_lifecycle,
@@ -233,7 +233,7 @@ async def test_a_network_that_others_use_is_only_removed_here(engine: FakeEngine
 
     ident = engine.make("shop", "172.18.0.0/16")  # created by the user again: it is the same network
     await engine.ours.publish(ident)
-    with pytest.raises(UserError, match="being created here"):
+    with pytest.raises(UserError, match="is replacing the network"):
         await engine.ours.of(engine.known.get(ident))
     await engine.synchronize()
     (record,) = engine.known.all()
@@ -1084,3 +1084,32 @@ async def test_a_replacement_does_not_wait_for_a_slow_list(
     await listing
     assert (names(engine), engine.problems()) == (["bridge", "shop"], [])
     assert [record.own_ipam for record in engine.known.all()] == [True]
+
+
+@pytest.mark.parametrize(
+    ("path", "delays"),
+    [("/networks/0shop", [40, 0]), ("/networks/0shop", [9, 9]), ("/info", [20])],
+    ids=["the swarm is asked for an unknown network", "the engine is overloaded", "the swarm delays info"],
+)
+async def test_a_slow_engine_gets_its_replacement(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch, path: str, delays: list[int]
+) -> None:
+    cast(Here, engine.ours.networks).creation_lock.is_held.return_value = False
+    request, seconds = engine.request, iter(delays)
+
+    async def slow(method: str, requested: str, timeout: float = TIMEOUT, **more: Any) -> bytes:
+        if (method, requested) == ("GET", path) and next(seconds) > timeout:
+            raise EngineUnreachable(engine.socket, "no answer in time", Kind.SILENT)
+        return await request(method, requested, **more)
+
+    monkeypatch.setattr(engine, "request", slow)
+    await engine.ours.follow_creation(engine.make("shop", "172.18.0.0/16"), Mock())
+    assert [record.own_ipam for record in engine.known.all()] == [True]
+
+
+async def test_the_first_container_does_not_wait_for_info_again(engine: FakeEngine) -> None:
+    ident = engine.make("shop", "10.9.0.0/24")
+    await engine.ours.publisher.read_engine_info(ident)
+    with patch.object(engine, "request", wraps=engine.request) as request:
+        assert (await engine.ours.of(engine.known.get(ident))).name == "shop"
+    assert [call.args for call in request.call_args_list] == [("GET", f"/networks/{ident}")]
