@@ -358,7 +358,8 @@ class Code(Enum):
     DOCKER_NETWORK_REFUSED = (
         Severity.WARNING,
         "Docker containers on this host cannot join one of the cluster's networks.",
-        "Remove or change the local Docker network that conflicts with it.",
+        "Remove or change the local Docker network that conflicts with it."
+        " If Docker reports active endpoints of containers that no longer exist, restart Docker.",
     )
     DOCKER_SUBNETS_EXHAUSTED = (
         Severity.WARNING,

@@ -48,7 +48,11 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import (
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_plan import Action, Copy, Create, Remove, State
-from tulle.runtimes.docker.plugin.networks.network_problems import renamed_network, subnet_shortage
+from tulle.runtimes.docker.plugin.networks.network_problems import (
+    refused_removal,
+    renamed_network,
+    subnet_shortage,
+)
 from tulle.runtimes.docker.plugin.networks.network_publisher import NetworkPublisher
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
@@ -386,7 +390,10 @@ class IsolatedNetworkSync:
             await self._engine.request("DELETE", f"/networks/{record.ident}")
         except EngineRefused as error:
             log.debug("Docker keeps the network %s: %s", name, error)
-            return not self.networks.channel.hosts.uses(record.network_id)
+            if self.networks.channel.hosts.uses(record.network_id):
+                return False
+            self.status.report_if_lasting(record.ident, refused_removal(name, error))
+            return True
         finally:
             self._removing.discard(record.ident)
         log.info("the network %s was removed", name)

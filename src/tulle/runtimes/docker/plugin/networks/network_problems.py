@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 
 from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free
 from tulle.problems import Code, Problem
-from tulle.runtimes.docker.client import DockerClient, Info
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import IGNORED
 
@@ -22,6 +22,22 @@ def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> 
         f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}.",
         f"To join that, run {first}`docker network connect {here} CONTAINER`",
     )
+
+
+def refused_removal(name: str, error: EngineRefused) -> Problem:
+    """Docker keeps a copy that no container uses, and so cannot get its replacement.
+
+    Since version 28.1, Docker caches a deleted endpoint again if it lists the network's endpoints at that
+    moment. It then forbids the removal until it restarts.
+    """
+    facts = f"Docker here refuses to remove its outdated copy of the network {name}: {error}"
+    remedy = "remove that cause; tulle tries again by itself"
+    if error.status == 403:
+        remedy = (
+            f"stop the containers that `docker network inspect {name}` lists. If there are none, run"
+            " `systemctl restart docker`, which stops all containers unless live-restore is on"
+        )
+    return Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
 
 
 async def subnet_shortage(engine: DockerClient, subnets: Collection[IPv4Network]) -> list[Problem]:

@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from tulle.errors import StorageError, UserError
-from tulle.host.concurrency.checks import RETRY_DELAY
+from tulle.host.concurrency.checks import REPORT_DELAY, RETRY_DELAY
+from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import EngineUnreachable
 
@@ -29,6 +30,9 @@ class NetworkStatus:
     def __init__(self) -> None:
         self._failures: dict[str, _Failure] = {}
         self._attempted: set[str] = set()
+        self._suspected: dict[str, Problem] = {}
+        self._grace_period = GracePeriod(REPORT_DELAY)
+        self._lasting: list[Problem] = []
 
     async def attempt(
         self, key: str, name: str, work: Callable[[], Awaitable[object]], remedy: str = ""
@@ -52,6 +56,10 @@ class NetworkStatus:
         else:
             self._failures.pop(key, None)
 
+    def report_if_lasting(self, key: str, problem: Problem) -> None:
+        """Report a problem once every pass has found it for ``REPORT_DELAY``."""
+        self._suspected[key] = problem
+
     def retry_now(self) -> None:
         """A network has come or gone, which may have ended a conflict."""
         for failure in self._failures.values():
@@ -61,8 +69,10 @@ class NetworkStatus:
         """Forget the networks that needed no work. Returns the seconds until the next retry."""
         self._failures = {key: failure for key, failure in self._failures.items() if key in self._attempted}
         self._attempted.clear()
+        self._lasting = [self._suspected[key] for key in sorted(self._grace_period.expired(self._suspected))]
+        self._suspected.clear()
         now = time.monotonic()
         return min((max(failure.retry_at - now, 0) for failure in self._failures.values()), default=None)
 
     def problems(self) -> list[Problem]:
-        return [failure.problem for failure in self._failures.values()]
+        return [failure.problem for failure in self._failures.values()] + self._lasting

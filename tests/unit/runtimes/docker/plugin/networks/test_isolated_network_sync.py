@@ -20,6 +20,7 @@ from tulle.core.networks.local_needs import LocalNeeds
 from tulle.core.networks.unseen_removals import UnseenRemovals
 from tulle.errors import Kind, StorageError, UserError
 from tulle.host.concurrency import grace_period
+from tulle.host.concurrency.checks import REPORT_DELAY
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
@@ -107,6 +108,7 @@ class FakeEngine(DockerClient):
         super().__init__()
         self.there: dict[str, dict[str, Any]] = {}
         self.busy = 0
+        self.refusal = "has active endpoints", 403
         self.pruning = False
         self.is_leaving = False
         self.is_full = False
@@ -173,7 +175,7 @@ class FakeEngine(DockerClient):
             return json.dumps(self.there[ident]).encode()
         if self.busy:
             self.busy -= 1
-            raise EngineRefused("has active endpoints", 403)
+            raise EngineRefused(*self.refusal)
         await self.ours.removed(self.known.get(ident))
         self.known.remove(ident)
         del self.there[ident]
@@ -268,6 +270,45 @@ async def test_what_others_make_comes_and_goes(engine: FakeEngine) -> None:
     while await engine.synchronize():
         assert names(engine) == ["shop"]
     assert names(engine) == []
+
+
+async def replace_while_docker_refuses(engine: FakeEngine) -> None:
+    """Another host replaces a network, whose copy Docker refuses to remove for ``REPORT_DELAY``."""
+    here = engine.ours.networks
+    former = here.create(Network(name="shop", subnet="10.9.0.0/24"))
+    await engine.synchronize()
+    here.remove(former)
+    here.create(Network(name="shop", subnet="10.9.1.0/24"))
+    engine.busy = 2
+    await engine.synchronize()
+    assert engine.problems() == []  # its last container may be exiting
+    later = SimpleNamespace(monotonic=lambda: time.monotonic() + REPORT_DELAY)
+    with patch.object(grace_period, "time", later):
+        await engine.synchronize()
+    assert engine.busy == 0
+
+
+@pytest.mark.parametrize(
+    ("message", "status", "needs_restart"),
+    [("has active endpoints", 403, True), ("no space left on device", 500, False)],
+)
+async def test_an_unused_copy_that_docker_keeps_is_a_problem(
+    engine: FakeEngine, message: str, status: int, needs_restart: bool
+) -> None:
+    engine.refusal = message, status
+    await replace_while_docker_refuses(engine)
+    (problem,) = engine.problems()
+    assert problem.code is Code.DOCKER_NETWORK_REFUSED
+    assert problem.facts.endswith(f"shop: {message}")
+    assert ("systemctl restart docker" in problem.remedy) == needs_restart
+    await engine.synchronize()
+    assert engine.problems() == []
+
+
+async def test_docker_may_keep_a_copy_for_its_containers(engine: FakeEngine) -> None:
+    with patch.object(engine.ours.networks.channel.hosts, "uses", return_value=True):
+        await replace_while_docker_refuses(engine)
+    assert engine.problems() == []
 
 
 async def test_a_network_that_another_host_replaces_is_never_missing(engine: FakeEngine) -> None:
