@@ -29,7 +29,7 @@ def with_headlines(readme: str, entries: Entries) -> str:
         raise SystemExit(f"bench: README.md lacks the markers {BEGIN} and {END}; add both")
     measured = figures(entries)
     before, after = readme[: readme.index(BEGIN)], readme[readme.index(END) :]
-    return f"{before}{BEGIN}\n{_table(entries)}{_compose(measured)}{_partitions(measured)}{after}"
+    return f"{before}{BEGIN}\n{_table(entries)}{_compose(entries)}{_partitions(measured)}{after}"
 
 
 def with_restart_time(limits: str, entries: Entries) -> str:
@@ -46,8 +46,8 @@ def with_restart_time(limits: str, entries: Entries) -> str:
     return text
 
 
-def _compose(measured: Figures) -> str:
-    if not (projects := measured.get("compose", {}).get("projects")):
+def _compose(entries: Entries) -> str:
+    if not (projects := figures(entries).get("compose", {}).get("projects")):
         return ""
     cases = [project[host] for project in projects for host in ("creating", "joining")]
 
@@ -58,7 +58,8 @@ def _compose(measured: Figures) -> str:
     sizes = " or ".join(f"{project['services']}" for project in projects)
     return (
         f"\nWith {sizes} services, `docker compose up` takes {ratios('up')} as long as on a bridge."
-        f" Restarting, recreating and removing them takes {ratios('restart', 'recreate', 'down')} as long.\n"
+        f" Restarting, recreating and removing them takes {ratios('restart', 'recreate', 'down')} as long."
+        f" These ranges cover the sizes and commands{_few_runs(len(entries['compose']['runs']))}.\n"
     )
 
 

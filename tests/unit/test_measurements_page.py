@@ -101,6 +101,7 @@ def test_compose_is_in_the_summary_and_the_readme() -> None:
     readme = with_headlines(f"{BEGIN}\n{END}", entries)
     assert "With 20 services, `docker compose up` takes 1.20 to 1.30× as long" in readme
     assert "removing them takes 0.90 to 1.40× as long" in readme
+    assert "the sizes and commands (only 1 run)." in readme
 
 
 def test_repeating_a_run_changes_only_the_counts() -> None:
