@@ -357,9 +357,9 @@ class Code(Enum):
     )
     DOCKER_NETWORK_REFUSED = (
         Severity.WARNING,
-        "Docker containers on this host cannot join one of the cluster's networks.",
+        "Docker refuses a change to one of the cluster's networks, so containers here may fail to join it.",
         "Remove or change the local Docker network that conflicts with it."
-        " If Docker reports active endpoints of containers that no longer exist, restart Docker.",
+        " For active endpoints without containers, restart Docker, which by default stops all containers.",
     )
     DOCKER_SUBNETS_EXHAUSTED = (
         Severity.WARNING,

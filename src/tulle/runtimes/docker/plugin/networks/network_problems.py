@@ -27,15 +27,16 @@ def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> 
 def refused_removal(name: str, error: EngineRefused) -> Problem:
     """Docker keeps a copy that no container uses, and so cannot get its replacement.
 
-    Since version 28.1, Docker caches a deleted endpoint again if it lists the network's endpoints at that
-    moment. It then forbids the removal until it restarts.
+    Since version 28.1, Docker can cache an endpoint again while it deletes it, if another request lists the
+    network's endpoints. It then forbids the removal until it restarts.
     """
     facts = f"Docker here refuses to remove its outdated copy of the network {name}: {error}"
     remedy = "remove that cause; tulle tries again by itself"
     if error.status == 403:
         remedy = (
-            f"stop the containers that `docker network inspect {name}` lists. If there are none, run"
-            " `systemctl restart docker`, which stops all containers unless live-restore is on"
+            f"stop the containers that `docker network inspect {name}` lists. If none of them runs, use"
+            " `systemctl restart docker`, which stops all containers unless live-restore is on."
+            " That can wait until a container fails to start on this network, or you need its subnet"
         )
     return Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
 

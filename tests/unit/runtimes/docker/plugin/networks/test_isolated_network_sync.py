@@ -107,6 +107,7 @@ class FakeEngine(DockerClient):
     def __init__(self) -> None:
         super().__init__()
         self.there: dict[str, dict[str, Any]] = {}
+        self.has_unique_names = False
         self.busy = 0
         self.refusal = "has active endpoints", 403
         self.pruning = False
@@ -160,6 +161,11 @@ class FakeEngine(DockerClient):
                 for state, networks in places
             ]
             return json.dumps(summaries).encode()
+        if self.has_unique_names:
+            ids_by_name = {network["Name"]: network["Id"] for network in self.there.values()}
+            if method == "POST" and body["Name"] in ids_by_name:
+                raise EngineRefused("already exists", 409)
+            ident = ids_by_name.get(ident, ident)
         if method == "POST":
             more = {key: body[key] for key in ("IPAM", "EnableIPv6", "Attachable")}
             created = self.make(body["Name"], body["IPAM"]["Config"][0]["Subnet"], **more)
@@ -272,20 +278,24 @@ async def test_what_others_make_comes_and_goes(engine: FakeEngine) -> None:
     assert names(engine) == []
 
 
-async def replace_while_docker_refuses(engine: FakeEngine) -> None:
-    """Another host replaces a network, whose copy Docker refuses to remove for ``REPORT_DELAY``."""
+async def replace_on_another_host(engine: FakeEngine) -> Network:
+    """Returns the former network, which the engine still has."""
     here = engine.ours.networks
+    engine.has_unique_names = True
     former = here.create(Network(name="shop", subnet="10.9.0.0/24"))
     await engine.synchronize()
     here.remove(former)
     here.create(Network(name="shop", subnet="10.9.1.0/24"))
-    engine.busy = 2
-    await engine.synchronize()
-    assert engine.problems() == []  # its last container may be exiting
-    later = SimpleNamespace(monotonic=lambda: time.monotonic() + REPORT_DELAY)
-    with patch.object(grace_period, "time", later):
-        await engine.synchronize()
+    return former
+
+
+async def refused_pass(engine: FakeEngine, at: float) -> bool:
+    """A pass in which Docker refuses a removal. Returns whether another is due."""
+    engine.busy = 1
+    with patch.object(grace_period, "time", SimpleNamespace(monotonic=lambda: at)):
+        is_due = await engine.synchronize()
     assert engine.busy == 0
+    return is_due
 
 
 @pytest.mark.parametrize(
@@ -296,18 +306,26 @@ async def test_an_unused_copy_that_docker_keeps_is_a_problem(
     engine: FakeEngine, message: str, status: int, needs_restart: bool
 ) -> None:
     engine.refusal = message, status
-    await replace_while_docker_refuses(engine)
+    await replace_on_another_host(engine)
+    assert await refused_pass(engine, at=0)
+    assert engine.problems() == []  # its last container may be exiting
+    assert await refused_pass(engine, at=REPORT_DELAY)
     (problem,) = engine.problems()
     assert problem.code is Code.DOCKER_NETWORK_REFUSED
     assert problem.facts.endswith(f"shop: {message}")
     assert ("systemctl restart docker" in problem.remedy) == needs_restart
     await engine.synchronize()
     assert engine.problems() == []
+    assert [record.subnet_text for record in engine.known.all()] == ["10.9.1.0/24"]
 
 
-async def test_docker_may_keep_a_copy_for_its_containers(engine: FakeEngine) -> None:
-    with patch.object(engine.ours.networks.channel.hosts, "uses", return_value=True):
-        await replace_while_docker_refuses(engine)
+async def test_a_container_on_a_kept_copy_restarts_the_grace_period(engine: FakeEngine) -> None:
+    former = await replace_on_another_host(engine)
+    await refused_pass(engine, at=0)
+    with patch.object(engine.ours.networks.channel.hosts, "uses", lambda ident: ident == former.id):
+        await refused_pass(engine, at=REPORT_DELAY)
+    assert engine.problems() == []
+    await refused_pass(engine, at=2 * REPORT_DELAY)
     assert engine.problems() == []
 
 
