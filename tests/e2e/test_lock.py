@@ -154,6 +154,8 @@ def test_a_host_that_cannot_be_a_member_is_named(lab: Lab) -> None:
     lab.switch.rules()
     wait_until(lambda: "6783" not in str(one.refuses("lock", "--yes")), what="the port is open again")
     one.tulle("lock", "--yes", "--force", "--without", guest.short, "--trusted-subnets", "10.99.0.0/16")
+    wait_until(lambda: lab.sees_all(one, [two]), 60, "both daemons have restarted")
+    two.wait_ready()  # it connects to its peers before it opens its control socket
     wait_until(lambda: "unencrypted fastdp" in two.view("connections"), 60, "unencrypted in trusted subnets")
     wait_until(lambda: "the peer uses a password" in guest.view("connections"), what="the guest is refused")
     names = [line.split()[0] for line in one.view("members").splitlines()]
