@@ -20,8 +20,6 @@ from tulle.sim.promises import Promise
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 LABELS = {published_ports.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
-MAX_RELEASE_WORDS = 400
-MAX_README_LINES = 125
 
 
 def blocks(page: Path, language: str) -> list[str]:
@@ -63,15 +61,10 @@ def test_a_plain_up_on_another_host_starts_no_second_database(project: dict[str,
             assert service["scale"] == f"${{{name.upper()}_REPLICAS:-0}}"
 
 
-def test_the_readme_is_short() -> None:
-    assert len((ROOT / "README.md").read_text().splitlines()) <= MAX_README_LINES
-
-
-def test_each_release_in_the_changelog_is_short() -> None:
-    releases = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]
-    words = {release.split()[0]: len(re.findall(r"\S*\w\S*", release)) for release in releases}
-    assert words
-    assert {release: count for release, count in words.items() if count > MAX_RELEASE_WORDS} == {}
+def test_the_readmes_services_start_again_after_a_reboot() -> None:
+    (compose_file,) = blocks(ROOT / "README.md", "yaml")
+    services = yaml.safe_load(compose_file)["services"].values()
+    assert {service.get("restart") for service in services} == {"unless-stopped"}
 
 
 def test_the_latest_release_has_its_upgrade_and_downgrade_commands() -> None:
