@@ -190,7 +190,8 @@ def _catch_signals(outlook: str) -> threading.Event:
         note(f"interrupted; {outlook}")
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, cancel)
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
+            signal.signal(number, cancel)
     return cancelled
 
 

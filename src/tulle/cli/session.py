@@ -141,8 +141,11 @@ def text_output(as_json: bool) -> AbstractContextManager[object]:
 
 
 def note(text: str) -> None:
-    """Print a message to standard error."""
-    click.echo(text, err=True)
+    """Print a message to standard error. A closed terminal must not stop a command between two steps."""
+    try:
+        click.echo(text, err=True)
+    except OSError:
+        discard(sys.stderr)
 
 
 def say_addresses(response: dict[str, list[str]], as_json: bool, modified: bool) -> None:

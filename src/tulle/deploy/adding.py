@@ -3,12 +3,16 @@
 The steps: install the package, write the peers and a join token to /etc/default/tulle, start the service,
 wait until the host is reachable, and remove the token from the file. A host that already runs a daemon of
 this cluster is only upgraded; a host of another cluster is refused.
+
+Stopping after any step is safe: the service is enabled only while the file has the token or the state has the
+credentials, and the undo script disables it first.
 """
 
 import json
 import threading
 import time
 from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 
 import msgspec
 
@@ -29,6 +33,8 @@ from tulle.report.schema import Report
 
 CONNECT_TIMEOUT = 60.0
 """Seconds to wait until a new host is connected."""
+LOCK_TIMEOUT = 600.0
+"""Seconds to wait for apt, which installs updates on a new cloud server."""
 PAUSE = 0.3
 
 _UPGRADES = threading.Lock()
@@ -89,9 +95,14 @@ class Cluster:
             return f"run `tulle join {address}` there"
         return f"run `tulle join --invitation TOKEN {address}` there, with a token from `tulle host invite`"
 
-    def invite(self, caller: str) -> dict[str, str | None]:
-        """The settings with which a new host joins; None removes a setting. ``caller``: see Survey."""
+    def invite(self, caller: str, on_failure: ExitStack | None = None) -> dict[str, str | None]:
+        """The settings with which a new host joins; None removes a setting. ``caller``: see Survey.
+
+        ``on_failure`` gets the cancellation of the join token.
+        """
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
+        if on_failure is not None and response.get("id"):
+            on_failure.callback(self._cancel_token, response["id"])
         own = self.address(caller)
         peers = (
             [own, *(target for target in response["peers"] if _may_reach(own, target))]
@@ -105,6 +116,10 @@ class Cluster:
             "TULLE_PASSWORD_FILE": None,
             **as_settings(dict(zip(response["options"][::2], response["options"][1::2], strict=True))),
         }
+
+    def _cancel_token(self, token_id: str) -> None:
+        with suppress(UserError):  # it has been used, or it expires within the hour
+            self._client.request("DELETE", ["join-tokens", token_id])
 
 
 def _may_reach(target: str, other: str) -> bool:
@@ -126,48 +141,65 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
         return _update(shell, package, cluster, host, report_step)
     package = package.for_host(host.machine, host.format)
     check(host, package)
+    cluster.check()
+    if host.version != package.version:
+        _wait_for_dpkg(shell, cluster, report_step)
     with workplace(shell, _undo_script(host)) as place:
+        shell.run(f"copy_atomically $settings {place}/settings")
         try:
             return Outcome(_join(shell, package, cluster, host, place, report_step), modified=True)
         except Exception as error:
             raise UserError(f"{error}. {_undone(shell, place, host)}") from None
 
 
-_RESTORE = """
-tulle disable >/dev/null 2>&1 || true
-for file in $place/tulle_*.deb $place/tulle-*.rpm; do
-  [ ! -e "$file" ] || install_package "$file"
-done
-[ ! -e $place/settings ] || cp -p $place/settings /etc/default/tulle"""
+def _wait_for_dpkg(shell: Shell, cluster: Cluster, report_step: ReportStep) -> None:
+    """The installation waits for the lock too, but cannot be interrupted."""
+    probe = "! is_dpkg_busy || echo busy"
+    if not shell.run(probe):
+        return
+    report_step("waits until apt or dpkg has finished there")
+    deadline = time.monotonic() + LOCK_TIMEOUT
+    while shell.run(probe):
+        cluster.check()
+        if time.monotonic() > deadline:
+            raise UserError(f"apt or dpkg is still running there after {LOCK_TIMEOUT:.0f} s; try again later")
 
 
 def _undo_script(host: Survey) -> str:
     """The script that restores a host to its surveyed state."""
-    if host.version:
-        return _RESTORE
-    if host.has_state:
-        return f"{_RESTORE}\nremove_program"
-    return "remove_package"
+    if not (host.version or host.has_state or host.has_settings):
+        return "remove_package"
+    steps = [] if host.has_state else ["remove_state"]
+    steps += [
+        "disable_service",
+        "copy_atomically $place/settings $settings" if host.has_settings else "rm -f $settings",
+        "restore_package $place" if host.version else "remove_program",
+    ]
+    if host.version and host.is_enabled:
+        steps.append("systemctl enable --quiet tulle.service")
+    return "\n".join(steps)
 
 
 def _join(
     shell: Shell, package: Package, cluster: Cluster, host: Survey, place: str, report_step: ReportStep
 ) -> str:
-    shell.run(f"[ ! -e /etc/default/tulle ] || cp -p /etc/default/tulle {place}/settings")
     if host.version != package.version:
         report_step("receives the package")
         shell.put(package.file(), f"{place}/new.{package.format}")
+        cluster.check()
         report_step("installs it")
         shell.run(f"keep_package {place}; install_package {place}/new.{package.format}")
     for line in shell.run("missing_features").splitlines():
         report_step(line)
     cluster.check()
     report_step("starts, and connects")
-    _change_settings(shell, cluster.invite(host.caller))
-    shell.run("/usr/bin/tulle enable >/dev/null")
-    report = json.loads(shell.run("tulle report"))
-    if not cluster.wait_for(report["Router"]["Name"]):
-        raise UserError(_why_not_connected(shell))
+    with ExitStack() as on_failure:
+        _change_settings(shell, cluster.invite(host.caller, on_failure))
+        shell.run("/usr/bin/tulle enable >/dev/null")
+        report = json.loads(shell.run("tulle report"))
+        if not cluster.wait_for(report["Router"]["Name"]):
+            raise UserError(_why_not_connected(shell))
+        on_failure.pop_all()
     _change_settings(shell, {"TULLE_INVITATION": None})  # the join token has been used
     return f"connected, as {report['Router']['NickName']}"
 
@@ -190,6 +222,7 @@ def _update(
     if host.program != PROGRAM:
         return Outcome("connected already", modified=False)
     with _UPGRADES:
+        cluster.check()
         done = upgrade(shell, package, host, report_step)
     return done._replace(text=f"connected already; {done.text}" if done.text else "connected already")
 
@@ -207,7 +240,7 @@ def _undone(shell: Shell, place: str, before: Survey) -> str:
         return f"Not everything could be undone there: {error}"
     if version != before.version:  # old versions cannot make a copy of their package
         return (
-            f"The service is disabled there, but the package was not restored: it has {version or 'none'}"
+            f"The service is stopped there, but the package was not restored: it has {version or 'none'}"
             f" instead of {before.version or 'none'}"
         )
     return "Everything was undone there"

@@ -3,6 +3,9 @@ export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=
 umask 022
 metadata=/usr/lib/tulle/package
 python=/usr/lib/tulle/bin/python3
+packaged=/usr/bin/tulle
+settings=/etc/default/tulle
+lock_timeout=300
 
 has_dpkg() { dpkg-query --show libc6 >/dev/null 2>&1; } # not as a tool on another distribution
 has_rpm() { ! has_dpkg && rpm --quiet --query glibc 2>/dev/null; }
@@ -16,13 +19,26 @@ installed_version() {
 	fi
 }
 
+executable() { # /usr/sbin may be a link to /usr/bin
+	if [ "$(command -v tulle)" -ef $packaged ]; then echo $packaged; else command -v tulle; fi
+}
+
+may_have_state() {
+	for trace in /var/lib/tulle/tulle.db /var/lib/tulle/password /etc/tulle/encrypted /sys/class/net/tulle; do
+		[ ! -e $trace ] || return 0
+	done
+	grep -qsE '^[^#]*(TULLE_STATE_DIR|--state-dir)' $settings /etc/systemd/system/tulle.service.d/*.conf
+}
+
 survey() { # what is known about this host, and the report of its daemon at the end
 	echo "machine $(uname -m)"
 	echo "libc $(getconf GNU_LIBC_VERSION 2>/dev/null | cut -d ' ' -f 2)"
 	echo "systemd $([ ! -d /run/systemd/system ] || echo yes)"
-	echo "program $(command -v tulle)"
+	echo "program $(executable)"
 	echo "version $(installed_version)"
-	echo "state $([ ! -e /var/lib/tulle/tulle.db ] || echo yes)"
+	echo "state $(! may_have_state || echo yes)"
+	echo "settings $([ ! -e $settings ] || echo yes)"
+	echo "boot $(systemctl is-enabled tulle.service 2>/dev/null)"
 	echo "daemon $(grep ' @tulle-daemon$' /proc/net/unix | head -n 1 | cut -d : -f 1)"
 	echo "service $(systemctl is-active tulle.service 2>/dev/null)"
 	echo "caller ${SSH_CONNECTION%% *}"
@@ -32,7 +48,9 @@ survey() { # what is known about this host, and the report of its daemon at the 
 	tulle report 2>/dev/null || true
 }
 
-keep_package() { # DIRECTORY: write the installed package there, if this version can, and print the name of the file
+# Write the installed package to DIRECTORY, if this version can, and print its path. Other packages there are deleted,
+# except NAME: a rollback still sends that file to other hosts.
+keep_package() { # DIRECTORY [NAME]
 	[ -e $metadata/files ] || return 0
 	mkdir -p -m 700 "$1"
 	file=$1/tulle_$(installed_version)_$(sed -n 's/^Architecture: //p' $metadata/control).deb
@@ -48,15 +66,17 @@ keep_package() { # DIRECTORY: write the installed package there, if this version
 		echo "nothing was installed, because the current package cannot be saved in $1 for a rollback: $reason" >&2
 		return 1
 	fi
-	rm -f "$1"/tulle_*.deb "$1"/tulle-*.rpm
 	mv "$unfinished" "$file"
+	for other in "$1"/tulle_*.deb "$1"/tulle-*.rpm; do
+		[ "$other" = "$file" ] || [ "$other" = "$1/$2" ] || rm -f "$other"
+	done
 	echo "$file"
 }
 
 install_package() { # FILE
 	case $1 in
 	*.rpm) rpm_install "$1" ;;
-	*) if has_dpkg; then dpkg_install "$1"; else unpack "$1"; fi ;;
+	*) if has_dpkg; then run_dpkg --install "$1"; else unpack "$1"; fi ;;
 	esac
 }
 
@@ -67,11 +87,13 @@ signature_option() {
 	grep -Eqsi '^localpkg_gpgcheck *= *(1|yes|true|on)' /etc/dnf/dnf.conf || echo --nosignature
 }
 
-rpm_install() { # as soon as no other program installs anything: without a terminal, rpm does not wait
+rpm_install() { when_rpm_is_free rpm --upgrade --oldpackage --replacepkgs $(signature_option) "$1"; }
+
+when_rpm_is_free() { # COMMAND...: without a terminal, rpm does not wait for its lock, and it cannot inherit the lock
 	tries=0
-	until said=$(rpm --upgrade --oldpackage --replacepkgs $(signature_option) "$1" 2>&1); do
+	until said=$("$@" 2>&1); do
 		case $said in *"transaction lock"*"temporarily unavailable"*) tries=$((tries + 1)) ;; *) tries=1000 ;; esac
-		if [ $tries -gt 150 ]; then
+		if [ $tries -gt $((lock_timeout / 2)) ]; then
 			echo "rpm: $(echo "$said" | tail -n 3 | tr -s '\n\t' ' ')" >&2
 			return 1
 		fi
@@ -79,18 +101,28 @@ rpm_install() { # as soon as no other program installs anything: without a termi
 	done
 }
 
-dpkg_install() { # as soon as no other program installs anything
-	tries=0
-	until said=$(dpkg --install "$1" 2>&1); do
-		case $said in *"locked by another process"*) tries=$((tries + 1)) ;; *) tries=1000 ;; esac
-		if [ $tries -gt 150 ]; then
-			# The reason why an archive is refused is in the line after the error.
-			echo "$said" | grep 'No space left' >&2 ||
-				echo "$said" | sed '/error processing archive/{N;s/.*\n */dpkg: error: /;}' | grep -E 'error|depends on' | tail -n 1 >&2
-			return 1
-		fi
-		sleep 2
-	done
+# Holds the frontend lock, as apt does. flock(1) takes another kind of lock, and perl-base is an essential package.
+with_dpkg_lock() { # SECONDS COMMAND...
+	DPKG_FRONTEND_LOCKED=1 perl -MFcntl -e '
+		my ($path, $seconds, @command) = @ARGV;
+		$SIG{ALRM} = sub { warn "error: apt or dpkg is still running after $seconds s; try again later\n"; exit 75 };
+		alarm $seconds;
+		my ($lock, $whole_file) = (undef, pack("s x62", F_WRLCK));
+		sysopen($lock, $path, O_RDWR | O_CREAT, 0640) && fcntl($lock, F_SETLKW, $whole_file)
+			or die "error: cannot lock $path: $!\n";
+		alarm 0;
+		exit(system(@command) ? 1 : 0);
+	' "${DPKG_ADMINDIR:-/var/lib/dpkg}/lock-frontend" "$@"
+}
+
+is_dpkg_busy() { has_dpkg && { with_dpkg_lock 2 true 2>/dev/null; [ $? = 75 ]; }; }
+
+run_dpkg() { # ARGUMENT...
+	said=$(with_dpkg_lock $lock_timeout dpkg "$@" 2>&1) && return
+	# The reason why an archive is refused is in the line after the error.
+	echo "$said" | grep 'No space left' >&2 ||
+		echo "$said" | sed '/error processing archive/{N;s/.*\n */dpkg: error: /;}' | grep -E 'error|depends on' | tail -n 1 >&2
+	return 1
 }
 
 unpack() { # and run the scripts of the package, as dpkg would
@@ -145,21 +177,43 @@ files() { # the archive of files in a package, which follows its version and the
 
 size_at() { echo $(($(tail -c "+$(($2 + 49))" "$1" | head -c 10))); } # FILE OFFSET: of the member with its header there
 
-remove_package() { # with settings and state
+remove_state() {
+	systemctl disable --quiet tulle.service 2>/dev/null || true # first: it must not boot without its credentials
 	tulle reset --force >/dev/null 2>&1 || true
+}
+
+remove_package() { # with settings and state
+	remove_state
+	remove_program --purge
+}
+
+remove_program() { # [--purge]: otherwise settings and state stay
 	if has_dpkg; then
-		dpkg --purge tulle >/dev/null 2>&1
+		! dpkg-query --show tulle >/dev/null 2>&1 || run_dpkg "${1:---remove}" tulle
+	elif is_rpm_installed; then
+		when_rpm_is_free sh $metadata/uninstall "$@"
 	elif [ -e $metadata/uninstall ]; then
-		sh $metadata/uninstall --purge >/dev/null
+		sh $metadata/uninstall "$@" >/dev/null
 	fi
 }
 
-remove_program() { # settings and state stay
-	if has_dpkg; then
-		dpkg --remove tulle >/dev/null 2>&1
-	elif [ -e $metadata/uninstall ]; then
-		sh $metadata/uninstall >/dev/null
-	fi
+disable_service() { # the command fails if the installation is incomplete
+	tulle disable >/dev/null 2>&1 || ! systemctl is-enabled --quiet tulle.service 2>/dev/null ||
+		systemctl disable --quiet --now tulle.service
+}
+
+copy_atomically() { # SOURCE TARGET, if the source exists
+	[ -e "$1" ] || return 0
+	target=$(readlink -f "$2")
+	cp -p "$1" "$target.unfinished" && sync "$target.unfinished" && mv "$target.unfinished" "$target" && return
+	rm -f "$target.unfinished"
+	return 1
+}
+
+restore_package() { # DIRECTORY of keep_package
+	for file in "$1"/tulle_*.deb "$1"/tulle-*.rpm; do
+		[ ! -e "$file" ] || install_package "$file"
+	done
 }
 
 change_settings() { # of the service, given as JSON on standard input
@@ -170,4 +224,9 @@ missing_features() { # one line for each; up to 0.9, nothing
 	$python -I -m tulle.host.kernel_features
 }
 
-is_connected() { [ "$(tulle report -f '{{len .Router.Peers}}' 2>/dev/null || echo 0)" -gt 1 ]; } # to other hosts
+report_count() { tulle report -f "{{len $1}}" 2>/dev/null || echo 0; }
+
+is_set_up_since() { # FILE: whether this host has joined or started a cluster, even if it is not connected now
+	[ /var/lib/tulle/password -nt "$1" ] || [ "$(report_count .Router.Peers)" -gt 1 ] ||
+		[ "$(report_count .IPAM.Entries)" -gt 0 ]
+}

@@ -33,6 +33,9 @@ class Survey:
     """The package that it takes. A host with neither dpkg nor rpm unpacks the Debian package."""
     is_failing: bool = False
     """Whether the service has failed, or systemd is still trying to start it."""
+    has_settings: bool = False
+    is_enabled: bool = False
+    """Whether the service starts at boot."""
 
     @property
     def name(self) -> str:
@@ -57,6 +60,8 @@ def survey(shell: Shell) -> Survey:
         can_unpack=bool(lines["unpacker"]),
         format="rpm" if lines["rpm"] else "deb",
         is_failing=lines["service"] in ("failed", "activating"),
+        has_settings=bool(lines["settings"]),
+        is_enabled=lines["boot"] == "enabled",
     )
 
 

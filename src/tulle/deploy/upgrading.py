@@ -1,6 +1,7 @@
 """Brings one host to the version of a package, and waits until it is connected again."""
 
 import json
+import shlex
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -47,6 +48,11 @@ def upgrade(
     if host.report is None and (keeps_newer or host.version == package.version):
         raise UserError(f"its daemon does not start with version {host.version}; see `tulle logs` there")
     if host.version == package.version:
+        running = host.report["Version"] if host.report else host.version
+        if version_numbers(running)[:3] < version_numbers(host.version)[:3]:
+            raise UserError(
+                f"it has {host.version}, but its daemon still runs {running}: run `tulle up` there"
+            )
         return Outcome("", modified=False)
     if keeps_newer:
         return Outcome(f"it has the newer version {host.version}", modified=False)
@@ -54,7 +60,8 @@ def upgrade(
         report_step(f"receives version {package.version}")
         shell.put(package.file(), f"{place}/new.{package.format}")
         # A version that does not start must not replace the package of the last version that did.
-        kept = shell.run(f"keep_package {KEPT}").strip() if host.report else ""
+        keep = f"keep_package {KEPT} {shlex.quote(package.path.name)}"
+        kept = shell.run(keep).strip() if host.report else ""
         report_step("installs it, and connects again")
         try:
             shell.run(f"install_package {place}/new.{package.format}")

@@ -8,6 +8,8 @@ from tulle.deploy.ssh import FUNCTIONS, Failed, Shell
 
 CLEANUP_TIMEOUT = 1800
 """Seconds after which a host cleans up by itself, because the connection to it broke for good."""
+LATEST = "/run/tulle-deploy"
+"""A link to the most recent directory. An earlier attempt must not undo the work of a later attempt."""
 
 
 @contextmanager
@@ -15,13 +17,15 @@ def workplace(shell: Shell, undo: str = ":") -> Generator[str]:
     """Make a directory, and remove it at the end. ``undo`` becomes the script ``undo`` there, with
     ``$place``.
 
-    If this process never removes the directory, the host does. Unless it is connected to others by then, it
-    first runs that script. Raises Failed.
+    If this process never removes the directory, the host does. It first runs that script, unless it has
+    been set up by then. Raises Failed.
     """
     name = f"tulle-{secrets.token_hex(8)}"
     place = f"/tmp/{name}"
+    remove = f"[ ! {LATEST} -ef {place} ] || rm {LATEST}; rm -rf {place}"
     start = f"""
         mkdir -m 700 {place}
+        ln -sfn {place} {LATEST}
         cat >{place}/undo <<'END'
 {FUNCTIONS}
 set -e
@@ -30,8 +34,8 @@ place={place}
 END
         cat >{place}/abandoned <<'END'
 {FUNCTIONS}
-is_connected || sh {place}/undo
-rm -rf {place}
+[ ! {LATEST} -ef {place} ] || is_set_up_since {place}/undo || sh {place}/undo
+{remove}
 END
         systemd-run --quiet --unit={name} --on-active={CLEANUP_TIMEOUT} sh {place}/abandoned"""
     try:
@@ -39,4 +43,4 @@ END
         yield place
     finally:
         with suppress(Failed):  # the connection is gone, which is reported
-            shell.run(f"systemctl stop {name}.timer 2>/dev/null || true; rm -rf {place}")
+            shell.run(f"systemctl stop {name}.timer 2>/dev/null || true; {remove}")

@@ -1,5 +1,8 @@
 """``add`` and ``join``: what a new host is told, and what the user sees."""
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 from threading import Event
 from unittest.mock import Mock
@@ -74,3 +77,20 @@ def test_a_move_to_another_network(tulle: Run, daemon: FakeDaemon, tmp_path: Pat
     got = tulle("join", "192.0.2.1")
     assert (got.status, got.out) == (1, "")
     assert "nothing has changed: 10.0.0.1:6783: timed out" in got.err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("handler", "is_cancelled"), [("SIG_DFL", True), ("SIG_IGN", False)])
+def test_a_closed_terminal_does_not_interrupt_a_step(handler: str, is_cancelled: bool) -> None:
+    """Writes to it fail. ``nohup`` ignores the signal, so that the command continues."""
+    script = (
+        f"import signal; from tulle.cli import hosts; signal.signal(signal.SIGHUP, signal.{handler});"
+        "cancelled = hosts._catch_signals(''); signal.raise_signal(signal.SIGHUP); print(cancelled.is_set())"
+    )
+    master, terminal = os.openpty()
+    os.close(master)
+    with open(terminal, "wb") as closed:
+        assert (
+            subprocess.check_output([sys.executable, "-c", script], stderr=closed, text=True)
+            == f"{is_cancelled}\n"
+        )

@@ -1,10 +1,16 @@
 """A failed ``tulle add`` reports what the host really has afterwards."""
 
+import threading
 from dataclasses import replace
+from unittest.mock import Mock
 
-from deploy.test_survey import GOOD
+import pytest
+
+from deploy.test_survey import GOOD, PACKAGE
+from tulle.deploy import adding
 from tulle.deploy.adding import _undone
 from tulle.deploy.ssh import Shell
+from tulle.errors import UserError
 
 
 class HostWithVersion(Shell):
@@ -21,3 +27,17 @@ def test_a_package_that_could_not_be_restored_is_reported() -> None:
     message = _undone(HostWithVersion("0.7.0"), "/place", before)
     assert "it has 0.7.0 instead of 0.3.3" in message
     assert "Everything" not in message
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+def test_no_further_host_is_changed_after_an_interruption(
+    is_member: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    report = {"IPAM": None, "Members": [{"Name": "h2"}], "Router": {"Name": "h2", "Peers": []}}
+    member = replace(GOOD, has_daemon=True, program="/usr/bin/tulle", version="0.4", report=report)
+    monkeypatch.setattr(adding, "survey", lambda _: member if is_member else GOOD)
+    shell, cancelled = Mock(Shell), threading.Event()
+    shell.run.side_effect = AssertionError
+    cancelled.set()
+    with pytest.raises(UserError, match="interrupted"):
+        adding.add(shell, PACKAGE, adding.Cluster(Mock(get_json=lambda _: report), cancelled), print)

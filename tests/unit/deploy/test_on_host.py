@@ -1,7 +1,10 @@
 """The shell functions of ``on_host.sh``, with the real rpm."""
 
+import fcntl
+import os
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
@@ -63,3 +66,40 @@ def test_a_kept_package_is_replaced_only_by_a_complete_one(tmp_path: Path) -> No
     assert list(kept.iterdir()) == [kept / "tulle_1_amd64.deb"]
     file = Shell().run(f"{host} python=works; keep_package {kept}").strip()
     assert list(kept.iterdir()) == [Path(file)] == [kept / "tulle_2_amd64.deb"]
+    rollback = kept / "tulle-1-1.x86_64.rpm"
+    rollback.touch()
+    Shell().run(f"{host} python=works; keep_package {kept} {rollback.name}")
+    assert rollback.exists(), "a rollback sends this file to the next hosts"
+
+
+@pytest.mark.skipif(shutil.which("dpkg") is None or os.geteuid() != 0, reason="needs dpkg and root")
+@pytest.mark.slow
+def test_dpkg_waits_for_its_lock(tmp_path: Path) -> None:
+    """With the real dpkg, and a database of its own."""
+    (tmp_path / "files/DEBIAN").mkdir(parents=True)
+    (tmp_path / "files/DEBIAN/control").write_text(
+        "Package: tulle\nVersion: 1\nArchitecture: all\nMaintainer: -\nDescription: -\n"
+    )
+    host = f"cd {tmp_path}; export DPKG_ADMINDIR=$PWD; has_dpkg() {{ true; }};"
+    Shell().run(
+        f"{host} mkdir info updates; touch status; chmod -R g-s,go=rx files; dpkg-deb -b files new.deb"
+    )
+    for command, version in ("install_package new.deb", "1"), ("remove_program", ""):
+        with ThreadPoolExecutor() as pool, (tmp_path / "lock-frontend").open("w") as lock:
+            fcntl.lockf(lock, fcntl.LOCK_EX)
+            waiting = pool.submit(Shell().run, f"{host} {command}; installed_version")
+            assert not wait([waiting], timeout=1).done
+            with pytest.raises(Failed, match="apt or dpkg is still running"):
+                Shell().run(f"{host} with_dpkg_lock 1 true")
+        assert waiting.result() == version
+    with pytest.raises(Failed, match=r"missing\.deb"):
+        Shell().run(f"{host} install_package missing.deb")
+
+
+def test_the_executable_is_recognized_where_sbin_is_a_link_to_bin(tmp_path: Path) -> None:
+    """As on Fedora 42 and Arch Linux."""
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "sbin").symlink_to("bin")
+    (tmp_path / "bin/tulle").touch(0o755)
+    survey = Shell().run(f"PATH={tmp_path}/sbin:$PATH; packaged={tmp_path}/bin/tulle; survey")
+    assert f"program {tmp_path}/bin/tulle" in survey.splitlines()

@@ -17,7 +17,12 @@ KEPT = "/var/lib/tulle/tulle_0.4_amd64.deb"
 
 def report(pid: int, *reachable: str) -> dict[str, Any]:
     routes = [{"Dest": name} for name in reachable]
-    return {"Pid": pid, "Ready": True, "Router": {"Name": "h1", "UnicastRoutes": routes, "Targets": []}}
+    return {
+        "Version": "0.4",
+        "Pid": pid,
+        "Ready": True,
+        "Router": {"Name": "h1", "UnicastRoutes": routes, "Targets": []},
+    }
 
 
 @pytest.mark.parametrize(("has_daemon", "advice"), [(False, "`tulle host add`"), (True, "in a container")])
@@ -67,3 +72,8 @@ def test_a_connection_that_breaks_during_the_installation(monkeypatch: pytest.Mo
     host = replace(GOOD, version="0.4", report=report(1, "h2"))
     with pytest.raises(UserError, match=r"the connection broke.*`tulle host ls`"):
         upgrading.upgrade(Mock(Shell, run=run), PACKAGE, host, print)
+
+
+def test_a_host_that_still_runs_the_former_version_is_not_upgraded() -> None:
+    with pytest.raises(UserError, match=r"still runs 0\.4"):
+        upgrading.upgrade(Mock(Shell), PACKAGE, replace(GOOD, version="0.5", report=report(1)), print)
