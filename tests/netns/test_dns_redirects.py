@@ -24,6 +24,7 @@ from netns.support import Run, setting
 from testlib.problem_codes import provoked_alone
 from tulle.host.concurrency import failures
 from tulle.host.containers.bridge_endpoints import Veths
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, Wiring
@@ -126,9 +127,9 @@ async def daemon(
     queries = RedirectedQueries(DEFAULT_RESOLVER, resolver, upstream, redirects)
     over_ipv6 = RedirectedQueries(RESOLVER_6, resolver, upstream, redirects)
     veths = Veths(wiring)
-    veths.prepare_with(redirects.prepare)
-    veths.listeners.append(redirects.changed)
-    veths.wait_prepared = redirects.wait_installed
+    veths.events.configured.subscribe(Subscriber.DNS_REDIRECTS, redirects.prepare)
+    veths.events.changed.subscribe(Subscriber.DNS_REDIRECTS, redirects.changed)
+    veths.events.starting.subscribe(Subscriber.DNS_REDIRECTS, redirects.wait_installed)
     await queries.start()
     await over_ipv6.start()
     await redirects.start()

@@ -12,11 +12,14 @@ from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import Run, has_filter_hooks, link, setting, shown
 from tulle.errors import UserError
+from tulle.host.concurrency import checks, failures, waiting
+from tulle.host.containers import bridge_endpoints
 from tulle.host.containers.bridge import Bridge
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.netns_lookup import find_container
-from tulle.host.containers.veth import MULTICAST, VethConfig, Wiring
-from tulle.host.netlink.requests import on_link_route
+from tulle.host.containers.veth import MULTICAST, VethConfig, Wiring, is_completed
+from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.netlink.requests import main_default_route, on_link_route
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
 
 ADDRESS = IPv4Interface("10.32.0.1/12")
@@ -188,3 +191,46 @@ def test_links_that_are_no_ports_stay(life: Life, host: Namespace, bridge: Bridg
     host.run("ip", "link", "set", "tulle", "alias", text)
     life(nothing)
     assert link(host, "tulle")["ifalias"] == text
+
+
+async def move_into(veths: Veths, host: Namespace, container: Space) -> Endpoint:
+    await veths.connect(NOBODY, [ADDRESS], WIRING)
+    await veths.moved(PORT, replace(await find_container(f"/run/netns/{container.name}"), id=""))
+    host.ip(f"link set {INNER} netns {container.name}")
+    return next(iter(veths.endpoints))
+
+
+def test_an_interface_is_completed_however_late_the_engine_sets_it_up(
+    life: Life, host: Namespace, container: Space, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bridge_endpoints, "_SETUP_TIMEOUT", 0)
+    monkeypatch.setattr(bridge_endpoints, "RETRY_DELAY", 0.02)
+
+    async def work(veths: Veths) -> None:
+        endpoint = await move_into(veths, host, container)
+        await veths.complete(PORT)
+        await veths.finish()
+        container.ip(f"link set {INNER} up")
+        assert await waiting.wait_until(lambda: is_completed(endpoint, DEFAULT_RESOLVER), 30, 0.02)
+
+    life(work)
+
+
+def test_a_refused_request_is_reported_and_repeated(
+    life: Life, host: Namespace, container: Space, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "RETRY_DELAY", 0.02)
+    monkeypatch.setattr(checks, "REPORT_DELAY", 0)
+    failures.clear()
+
+    async def work(veths: Veths) -> None:
+        endpoint = await move_into(veths, host, container)
+        container.ip(f"link set {INNER} up")
+        await veths.send_inside(endpoint, lambda index: main_default_route(index, ADDRESS.ip + 1))
+        (problem,) = await waiting.wait_until(failures.problems, 30, 0.02)
+        assert PORT in problem.facts
+        container.ip(f"address add {ADDRESS} dev {INNER}")
+        assert await waiting.wait_until(lambda: not failures.problems(), 30, 0.02)
+        assert "default" in [route["dst"] for route in shown(container, "route")]
+
+    life(work)

@@ -15,6 +15,7 @@ from lab.namespace import Namespace
 from netns.support import Run, link, shown
 from tulle.errors import UserError
 from tulle.host.containers.bridge_endpoints import Veths
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig, Wiring, attach, waiting_name
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
@@ -40,7 +41,7 @@ def life(run: Run, wiring: VethConfig) -> Life:
                     gone.append(change.before)
                     veths.forget(change.before.veth)
 
-            veths.listeners.append(forget)
+            veths.events.changed.subscribe(Subscriber.ATTACHMENTS, forget)
             await veths.start()
             try:
                 await work(veths)

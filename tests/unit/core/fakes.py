@@ -11,10 +11,11 @@ from tulle.core.dns.names import Names
 from tulle.core.requests import AttachRequest, Published
 from tulle.errors import UserError
 from tulle.host.concurrency.keyed_lock import KeyedLock
+from tulle.host.containers.endpoint_events import EndpointEvents
 from tulle.host.containers.veth import Wiring
 from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAddress
 from tulle.networks.container_reference import is_engine_id
-from tulle.networks.endpoints import DOCKER, Change, Container, Endpoint, Endpoints
+from tulle.networks.endpoints import DOCKER, Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED
 
 DEFAULT = IPv4Network("10.40.0.0/16")
@@ -145,9 +146,7 @@ class FakeVeths:
 
     def __init__(self) -> None:
         self.endpoints = Endpoints()
-        self.listeners: list[Callable[[Change], None]] = []
-        self.move_listeners: list[Callable[[Endpoint], None]] = []
-        self.interference_listeners: list[Callable[[Endpoint], None]] = []
+        self.events = EndpointEvents()
         self.locks = KeyedLock()
         self.refusal: Exception | None = None
         self.routes: list[bool | None] = []
@@ -213,7 +212,7 @@ class FakeVeths:
     def lose_interface(self, endpoint: Endpoint) -> None:
         """The kernel reports that an interface is gone."""
         change = self.endpoints.put(replace(endpoint, index=0))
-        for listener in self.listeners:
+        for listener in self.events.changed:
             listener(change)
 
     async def describe(self, endpoint: Endpoint) -> None:

@@ -105,7 +105,7 @@ async def test_a_slow_host_delays_only_one_start(monkeypatch: pytest.MonkeyPatch
     creator = Creator()
     for _ in range(2):
         creator.reuse_address()
-        await creator.core.kernel.veths.wait_quarantine("veth")
+        await creator.feature.before_start("veth")
     assert is_satisfied == [False, True]
 
 

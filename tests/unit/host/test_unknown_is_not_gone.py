@@ -82,3 +82,4 @@ async def test_a_container_that_cannot_be_looked_for_is_there(monkeypatch: pytes
 def test_which_errors_say_that_a_container_is_gone() -> None:
     assert netns_lookup.means_gone(UserError("it is not there", 404))
     assert not netns_lookup.means_gone(UserError("too many open files", 503))
+    assert not netns_lookup.means_gone(UserError("the kernel says no", 500))

@@ -30,6 +30,7 @@ from tulle.errors import UserError
 from tulle.host.concurrency.tasks import Tasks, uncancelled
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.bridge_endpoints import Veths
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.reconcile.reconciler import Difference
 from tulle.names.catalog import Kind
 from tulle.networks.container_reference import is_engine_id
@@ -80,7 +81,7 @@ class AttachmentReconciler:
         self._looks = Tasks()
         self.exit_listeners: list[Callable[[str], None]] = []
         """Called for each container of an engine that seems to have exited."""
-        veths.listeners.append(self._endpoint_changed)
+        veths.events.changed.subscribe(Subscriber.ATTACHMENTS, self._endpoint_changed)
 
     async def reconcile(
         self, container_id: str, records: Iterable[Attachment], repaired: str | None = None

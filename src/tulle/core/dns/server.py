@@ -18,6 +18,7 @@ from tulle.core.requests import DnsService
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers.applied_settings import AppliedSettings
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.dns import kept_sockets
 from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.redirected_queries import RedirectedQueries
@@ -132,9 +133,9 @@ async def redirect_dns(
         )
         for resolver in ((address, RESOLVER_6) if has_ipv6(options.mtu) else (address,))
     ]
-    kernel.veths.prepare_with(redirects.prepare)
-    kernel.veths.listeners.append(redirects.changed)
-    kernel.veths.wait_prepared = redirects.wait_installed
+    kernel.veths.events.configured.subscribe(Subscriber.DNS_REDIRECTS, redirects.prepare)
+    kernel.veths.events.changed.subscribe(Subscriber.DNS_REDIRECTS, redirects.changed)
+    kernel.veths.events.starting.subscribe(Subscriber.DNS_REDIRECTS, redirects.wait_installed)
     for port in ports:
         await port.start()
         _hold_until_views_start(filter(None, (port.udp, port.tcp)), views)
@@ -150,7 +151,7 @@ async def redirect_dns(
     probed = [port for port in (*server.ports, *(pair.udp for pair in ports)) if isinstance(port, UdpPort)]
     domain = node.names.domain if options.dns_listen_address is None else None
     probes = ContainerProbes(redirects, probed, views.name_of, domain, is_unprivileged)
-    kernel.veths.listeners.append(probes.changed)
+    kernel.veths.events.changed.subscribe(Subscriber.DNS_PROBES, probes.changed)
     server.probes = probes
     tasks.spawn(probes.run())
 

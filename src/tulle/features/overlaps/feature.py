@@ -47,6 +47,8 @@ class OverlappingNetworks(Feature):
         self._written: list[nft.Command] | None = None
         """None: the table may have anything, such as the rules of a previous daemon."""
         self._was_overlapping = False
+        self._is_started = False
+        """False during the takeover, which cannot wait for the check."""
         self._check = Check("the separation of overlapping networks", self._reconcile, pace=PACE)
         self._kernel.routed.by_address = self._egress
 
@@ -56,7 +58,7 @@ class OverlappingNetworks(Feature):
     async def start(self) -> None:
         self._kernel.reconciler.add(self)
         self._core.runner.spawn(self._check.run())
-        self._kernel.veths.reserve_addresses = self._reserve
+        self._is_started = True
 
     def networks_changed(self) -> None:
         before, channel = self._overlaps, self._node.networks
@@ -73,12 +75,14 @@ class OverlappingNetworks(Feature):
         self.shared_state_changed()
 
     @asynccontextmanager
-    async def _reserve(self, network: Network, addresses: Sequence[IPv4Address]) -> AsyncIterator[None]:
+    async def reserve_addresses(
+        self, network: Network, addresses: Sequence[IPv4Address]
+    ) -> AsyncIterator[None]:
         """Take these addresses from other networks before a local container gets them. Raises UserError."""
         claims = [Claim(address, network) for address in addresses if address in self._overlaps]
         self._connecting += claims
         try:
-            if claims and (reason := await self._catch_up()):
+            if claims and self._is_started and (reason := await self._catch_up()):
                 raise UserError(
                     f"the network {network.name} overlaps another network, and this host cannot keep them"
                     f" apart: {reason}; try again, or {remedies.OVERLAP}",

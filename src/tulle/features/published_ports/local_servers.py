@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from tulle.host.containers.bridge_endpoints import Veths
-from tulle.host.netlink.requests import delete_replies_of_server, replies_of_server
+from tulle.host.containers.reply_routing import delete_replies_of_server, replies_of_server
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.system.processes import socket_owners
 from tulle.resources.published_ports import Port, Service

@@ -60,7 +60,6 @@ class Quarantine(Feature):
             "the list of former containers", self._confirm_in_advance, debounce=ADVANCE_DELAY
         )
         self._stops = 0
-        core.kernel.veths.wait_quarantine = self._before_start
         core.runner.subscribe(HostsChanged, lambda _: self._changed())
 
     @property
@@ -101,7 +100,7 @@ class Quarantine(Feature):
         if self._reused or (isinstance(path, KernelPath) and path.container_maps.quarantined):
             self._check.request()
 
-    async def _before_start(self, veth: str) -> None:
+    async def before_start(self, veth: str) -> None:
         """Usually all hosts confirm in time for the first packet. Raises OSError and StorageError."""
         reuse = next((reuse for endpoint, reuse in self._quarantined() if endpoint.veth == veth), None)
         if reuse is None:

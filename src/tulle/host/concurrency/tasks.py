@@ -33,10 +33,13 @@ class Tasks:
         if self._running:
             await asyncio.wait(self._running, timeout=within)
 
-    async def stop(self) -> None:
-        """Cancel all, and wait for their end."""
+    def cancel(self) -> None:
         for task in self._running:
             task.cancel()
+
+    async def stop(self) -> None:
+        """Cancel all, and wait for their end."""
+        self.cancel()
         await self.finish()
 
     def _finished(self, task: "asyncio.Task[None]") -> None:

@@ -2,8 +2,7 @@
 
 The kernel removes a veth pair when its container exits; that is noticed here.
 
-Changes hold the container's lock, and are passed on to the
-``listeners``.
+Changes hold the container's lock, and are passed on as ``endpoint_events``.
 """
 
 import asyncio
@@ -12,35 +11,37 @@ import os
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Interface, IPv4Network
 
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
+from tulle.host.concurrency.checks import RETRY_DELAY
 from tulle.host.concurrency.keyed_lock import KeyedLock
+from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.concurrency.tasks import Tasks, uncancelled
-from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import alias, ipv6_addresses, netns_lookup, veth, veth_events
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
+from tulle.host.containers.endpoint_events import EndpointEvents
 from tulle.host.containers.existing_veths import DELLINK, removed_links, take_over
+from tulle.host.containers.interface_requests import InterfaceRequests, MakeRequest
 from tulle.host.containers.reannounce import Announcement
-from tulle.host.containers.veth import USUAL, Guard, VethConfig, Wiring
+from tulle.host.containers.veth import USUAL, VethConfig, Wiring
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.arp import Announcer
-from tulle.host.netlink.links import Link, find_link, list_links
+from tulle.host.netlink.links import Link, list_links
 from tulle.host.netlink.notifications import LATER, LINKS, PROGRAMS, ROUTING, Notifications
 from tulle.host.netlink.own_interfaces import bridge_index
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
-from tulle.networks.network import Network
 from tulle.problems import Code
 
-_SETUP_CHECKS, _SETUP_PAUSE = 100, 0.05
-"""How often, and after how many seconds, to check whether an engine has set up an interface."""
+_SETUP_TIMEOUT, _SETUP_PAUSE = 5.0, 0.05
+"""Seconds for which a caller waits until an engine has set up an interface, and between two checks."""
 
 _NAMESPACE_TIMEOUT, _NAMESPACE_PAUSE = 5.0, 0.005
 """Seconds to watch for a namespace that an engine is about to create, and between two checks."""
@@ -60,24 +61,10 @@ class Veths:
     def __init__(self, config: VethConfig, transport: str = "") -> None:
         """``transport``: see ``Announcer``."""
         self.endpoints = Endpoints()
-        self.listeners: list[Callable[[Change], None]] = []
-        """Called with each change of ``endpoints``. One whose interface disappears stays in the list, without
-        an ``index``, until ``forget``."""
-        self.wait_prepared: Callable[[str], Awaitable[None]] | None = None
-        """Waits until a listener has prepared the container at a veth for its first process."""
-        self.reserve_addresses: Callable[
-            [Network, Sequence[IPv4Address]], AbstractAsyncContextManager[None]
-        ] = lambda _network, _addresses: nullcontext()
-        """Entered while a container gets new addresses. It may refuse them (UserError)."""
-        self.wait_quarantine: Callable[[str], Awaitable[None]] | None = None
-        """Waits briefly for the end of the quarantine at a veth, and enforces what remains of it."""
-        self.move_listeners: list[Callable[[Endpoint], None]] = []
-        """Called when an engine has moved an interface into its container, and may still be setting it up."""
-        self.interference_listeners: list[Callable[[Endpoint], None]] = []
-        """Called when another process has set an interface down and up, or changed its veth's programs."""
+        self.events = EndpointEvents()
         self.up_to_date = False
         """Whether all containers had the current settings at the start, so that nothing changes in them."""
-        self._config = config
+        self._config = replace(config, events=self.events)
         self._applied = AppliedSettings()
         self._transport = transport
         self._announcer: Announcer | None = None
@@ -86,6 +73,8 @@ class Veths:
         endpoints.
         """
         self._tasks = Tasks()
+        self._rechecks = Rechecks("the interface of the container at")
+        self._requests = InterfaceRequests(self.endpoints, self._rechecks)
         self._since: dict[str, float] = {}
         """When each endpoint received its last address, by veth."""
         self._up_counts: dict[str, int] = {}
@@ -133,14 +122,6 @@ class Veths:
             else:
                 await do(veth_name)
 
-    def guard_with(self, guard: Guard) -> None:
-        """See ``VethConfig.guard``."""
-        self._config = replace(self._config, guard=guard)
-
-    def prepare_with(self, prepare: Callable[[Endpoint, bool], None]) -> None:
-        """See ``VethConfig.prepare``."""
-        self._config = replace(self._config, prepare=prepare)
-
     # -- start and end -------------------------------------------------------------------------------------
 
     async def start(
@@ -157,17 +138,19 @@ class Veths:
         self._veth_changes = Notifications(ROUTING, (LINKS, PROGRAMS), self._veths_changed, self.check, LATER)
         self._veth_changes.ignore_bridge_containers()
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
-        for endpoint in await self._with_ipv6(found.connected):  # so that the listeners hear of each once
+        for endpoint in await self._with_ipv6(found.connected):  # so that subscribers hear of each once
             self.put(endpoint)
         self._announcer = Announcer(self.bridge, self._transport)
         for endpoint in found.unbridged:
-            await self._connect_again(endpoint)
+            if await self._rejoin(endpoint) is not None:
+                self.put(endpoint)  # it keeps its addresses
         for endpoint in self.endpoints:
             await self._find_namespace(endpoint.veth)
         self.check()
 
     def stop(self) -> None:
         """Stop watching. Containers stay attached."""
+        self._rechecks.cancel()
         for notifications in filter(None, (self._notifications, self._veth_changes)):
             notifications.close()
         self._notifications = self._veth_changes = None
@@ -197,7 +180,9 @@ class Veths:
         If the engine moves the interface, it waits on this host, and ``moved`` tells its container.
         """
         new = [address.ip for address in addresses if known is None or address not in known.addresses]
-        async with self.reserve_addresses(wiring.network, new):
+        async with AsyncExitStack() as reservations:
+            for reserve in self.events.reserving:
+                await reservations.enter_async_context(reserve(wiring.network, new))
             return await uncancelled(self._connect(container, addresses, wiring, known))
 
     async def moved(self, veth_name: str, container: Container) -> None:
@@ -213,12 +198,10 @@ class Veths:
         Before version 28, Docker creates the namespace only after its last request, so nothing can wait. The
         earliest sign is then the namespace file, which precedes Docker's resolver and the interface.
         """
-        if self.wait_quarantine is not None:
-            await self.wait_quarantine(veth_name)
+        for handler in self.events.starting:
+            await handler(veth_name)
         if self._without_namespace(veth_name) is not None:
             self._tasks.spawn(self._watch_for_namespace(veth_name))
-        elif self.wait_prepared is not None:
-            await self.wait_prepared(veth_name)
 
     async def describe(self, endpoint: Endpoint) -> None:
         """Replace what is known of an endpoint, also at its veth. Raises OSError and UserError."""
@@ -269,20 +252,9 @@ class Veths:
         self._up_counts.pop(veth_name, None)
         self._tell(self.endpoints.remove(veth_name))
 
-    async def send_inside(self, endpoint: Endpoint, *requests: Callable[[int], Request]) -> None:
-        """Send requests about the interface with this index, inside the container. Ignored if the container
-        has exited.
-        """
-
-        def work() -> None:
-            with Rtnl() as host:
-                link = find_link(host, endpoint.veth)
-            if link is not None and endpoint.container.reference:
-                with netns_lookup.inside(endpoint.container), Rtnl() as inside:
-                    inside.send([request(link.peer) for request in requests])
-
-        with suppress(OSError, UserError):
-            await run_in_new_thread(work)
+    async def send_inside(self, endpoint: Endpoint, *requests: MakeRequest) -> None:
+        """Send requests inside the container. Failed ones are repeated and reported until it exits."""
+        await self._requests.send(endpoint, requests)
 
     # -- all endpoints -------------------------------------------------------------------------------------
 
@@ -299,22 +271,23 @@ class Veths:
         failed: list[UserError | OSError] = []
 
         async def connect(endpoint: Endpoint) -> None:
-            try:
-                await self._connect_again(endpoint)
-            except (UserError, OSError) as error:
+            if (error := await self._rejoin(endpoint)) is not None:
                 failed.append(error)
-                if not (isinstance(error, UserError) and netns_lookup.means_gone(error)):
-                    effect = f"the container at {endpoint.veth} lacks the bridge's current settings"
-                    failures.report(
-                        "rejoin", Code.REPAIR_FAILED, effect, error, "restart it", of=endpoint.veth
-                    )
-            else:
-                failures.cured("rejoin", of=endpoint.veth)
 
         await self.each([endpoint.veth for endpoint in self.endpoints], connect)
         if not failed:
             self._applied.put(INTERFACES, veth.fingerprint(self._config))
         return failed
+
+    async def _rejoin(self, endpoint: Endpoint) -> UserError | OSError | None:
+        try:
+            await self._connect_again(endpoint)
+        except (UserError, OSError) as error:
+            effect = f"the container at {endpoint.veth} lacks the bridge's current settings"
+            failures.report("rejoin", Code.REPAIR_FAILED, effect, error, "restart it", of=endpoint.veth)
+            return error
+        failures.cured("rejoin", of=endpoint.veth)
+        return None
 
     async def in_containers(self) -> set[str]:
         """The veths of those endpoints whose interface is in a container, according to the kernel."""
@@ -367,8 +340,8 @@ class Veths:
         """Connect an existing endpoint to the bridge, with its current settings. Raises UserError,
         OSError."""
         if endpoint.engine.moves_interface:
-            veth_name = [("IFLA_MASTER", bridge_index(self.bridge))]
-            request = netlink.set_named_link(endpoint.veth, veth_name, up=True)
+            on_bridge = [("IFLA_MASTER", bridge_index(self.bridge))]
+            request = netlink.set_named_link(endpoint.veth, on_bridge, up=True)
             await asyncio.to_thread(_send, [request])
             self.put(endpoint)
             if endpoint.container.reference:
@@ -395,8 +368,8 @@ class Veths:
                 if self._announcer is not None and after.index:
                     self._announcer.announce(new, after.mac, after.index)
         if before != after:
-            for listener in self.listeners:
-                listener(change)
+            for handler in self.events.changed:
+                handler(change)
 
     async def turn_off_ipv6(self, veth_name: str) -> None:
         """Keep IPv6 off at a veth, because the user of its container wants that. Raises OSError, UserError.
@@ -438,8 +411,8 @@ class Veths:
         for index, name in removed_links(data):
             endpoint = self.endpoints.at(veth.veth_of_waiting(name))
             if endpoint is not None and endpoint.container.reference:
-                for listener in self.move_listeners:
-                    listener(endpoint)
+                for handler in self.events.moved:
+                    handler(endpoint)
                 self._tasks.spawn(self.complete(endpoint.veth))
             self._gone(index)
 
@@ -452,8 +425,8 @@ class Veths:
             self.report_interference(endpoint)
 
     def report_interference(self, endpoint: Endpoint) -> None:
-        for listener in self.interference_listeners:
-            listener(endpoint)
+        for handler in self.events.disturbed:
+            handler(endpoint)
 
     async def _restore_routes(self, endpoint: Endpoint) -> None:
         """A link that goes down loses its routes. As on a bridge, the IPv4 default route stays lost."""
@@ -468,26 +441,45 @@ class Veths:
 
     async def complete(self, veth_name: str) -> None:
         """An engine has moved the interface of this endpoint: find the container's namespace, and complete
-        the interface as soon as the engine has set it up."""
+        the interface as soon as the engine has set it up.
+
+        After an error or a timeout, a check continues in the background, and reports a lasting error.
+        """
+        try:
+            if await self._complete(veth_name, _SETUP_TIMEOUT) is None:
+                return
+        except (OSError, UserError) as error:
+            log.debug("the interface of the container at %s is completed later: %s", veth_name, error)
+        self._rechecks.request(self._complete, veth_name)
+
+    async def _complete(self, veth_name: str, wait: float = 0.0) -> float | None:
+        """Returns when to repeat this. Raises OSError and UserError, unless the container has exited."""
         try:
             await self._find_namespace(veth_name)
-            await self._limit_arp(veth_name)
-            for _ in range(_SETUP_CHECKS):
-                index, endpoint = await veth.index_inside(veth_name), self.endpoints.at(veth_name)
-                if index is None or endpoint is None or not endpoint.container.reference:
-                    return
-                if index:
-                    config = self._config
-                    completed = await veth.complete(endpoint, index, config)
-                    if veth_name in self._config.without_ipv6 - config.without_ipv6:
-                        continue  # this may have turned IPv6 on after ``turn_off_ipv6``
-                    if self.endpoints.at(veth_name) == endpoint:
-                        self.put(completed)
-                    self._check_ipv6_later(veth_name)  # even if the endpoint has changed meanwhile
-                    return
-                await asyncio.sleep(_SETUP_PAUSE)
-        except (OSError, UserError) as error:  # mostly because the container has exited
-            log.info("the interface of the container at %s was not completed: %s", veth_name, error)
+            if wait or await veth.index_inside(veth_name):  # no announcements while it stays down
+                await self._limit_arp(veth_name)
+            if not await wait_until(lambda: self._complete_if_up(veth_name), wait, _SETUP_PAUSE):
+                return RETRY_DELAY
+        except UserError as error:
+            if not netns_lookup.means_gone(error):
+                raise
+        return None
+
+    async def _complete_if_up(self, veth_name: str) -> bool:
+        """Returns whether nothing is left to do."""
+        index, endpoint = await veth.index_inside(veth_name), self.endpoints.at(veth_name)
+        if index is None or endpoint is None or not endpoint.container.reference:
+            return True
+        if not index:
+            return False
+        config = self._config
+        completed = await veth.complete(endpoint, index, config)
+        if veth_name in self._config.without_ipv6 - config.without_ipv6:
+            return False  # this may have turned IPv6 on after ``turn_off_ipv6``
+        if self.endpoints.at(veth_name) == endpoint:
+            self.put(completed)
+        self._check_ipv6_later(veth_name)  # even if the endpoint has changed meanwhile
+        return True
 
     async def resume(self, endpoint: Endpoint) -> None:
         """``complete`` an interface, if its container started or set it down while no daemon ran."""
@@ -497,8 +489,9 @@ class Veths:
         try:
             if not await veth.is_completed(endpoint, resolver):
                 await self._restore_routes(endpoint)
-        except (OSError, UserError) as error:  # mostly because the container has exited
-            log.info("the interface of the container at %s was not checked: %s", endpoint.veth, error)
+        except (OSError, UserError) as error:
+            if not netns_lookup.means_gone(error):
+                await self._restore_routes(endpoint)
 
     async def _limit_arp(self, veth_name: str) -> None:
         """Apply ``veth.OWN_ADDRESSES`` if the container has several interfaces. Raises OSError, UserError.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 
-from tulle.host.containers import ipv6_addresses
+from tulle.host.containers import ipv6_addresses, reply_routing
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request
 from tulle.networks.network import Network
@@ -40,12 +40,12 @@ class InterfaceSetup:
         if self.resolver is None:
             return requests
         sources = [address.ip for address in self.addresses]
-        requests += netlink.reach_host_through(self.index, self.resolver, sources)
+        requests += reply_routing.reach_host_through(self.index, self.resolver, sources)
         if not self.serves_external_clients:
-            return [*requests, netlink.reply_route(self.index, self.resolver)]
-        requests += netlink.reply_through(self.index, self.resolver, sources)
+            return [*requests, reply_routing.reply_route(self.index, self.resolver)]
+        requests += reply_routing.reply_through(self.index, self.resolver, sources)
         if not self.network.isolated:
-            requests += netlink.follow_own_default_route(self.index, sources)
+            requests += reply_routing.follow_own_default_route(self.index, sources)
         return requests
 
     def ipv4_default_route(self) -> list[Request]:

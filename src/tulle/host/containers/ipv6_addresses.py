@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Interface, IPv6Network
 
+from tulle.host.containers import reply_routing
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.links import Link, find_link
@@ -71,9 +72,9 @@ def added(
     if gateway_mac is None:
         return requests
     sources = [address.ip for address in there]
-    requests += [*_gateway(index, gateway_mac), *netlink.reach_host_through(index, RESOLVER_6, sources)]
+    requests += [*_gateway(index, gateway_mac), *reply_routing.reach_host_through(index, RESOLVER_6, sources)]
     if responses:
-        requests += netlink.reply_through(index, RESOLVER_6, sources)
+        requests += reply_routing.reply_through(index, RESOLVER_6, sources)
     return requests
 
 

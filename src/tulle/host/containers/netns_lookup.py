@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
+from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
 
@@ -123,9 +124,9 @@ async def may_exist(reference: str) -> bool:
     return True
 
 
-def means_gone(error: UserError) -> bool:
-    """Whether this error of ``find_container`` means that there is none, not that it cannot be checked."""
-    return error.status < _SHORTAGE
+def means_gone(error: UserError | OSError) -> bool:
+    """Whether this error means that there is no such container, not that it cannot be checked or changed."""
+    return isinstance(error, UserError) and error.status < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def gone_error(target: Container) -> UserError:

@@ -21,6 +21,7 @@ from tulle.core.containers import Containers
 from tulle.core.containers.attachments import Attachment
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.host.concurrency.checks import Check
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.names.short_names import short_id
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
@@ -79,7 +80,7 @@ class PodmanInventory:
         self.check = Check(
             "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
         )
-        containers.veths.listeners.append(self._endpoint_changed)
+        containers.veths.events.changed.subscribe(Subscriber.PODMAN_INVENTORY, self._endpoint_changed)
         self._inventory.unlisted.add(Runtime.PODMAN)
 
     async def take_over(self) -> None:

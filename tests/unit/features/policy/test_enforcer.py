@@ -18,6 +18,7 @@ from tulle.errors import UserError
 from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.features.policy.store import PolicyStore
 from tulle.host.containers import netns_lookup
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.veth import Wiring
 from tulle.host.maps.anti_spoofing import RuleState
 from tulle.host.vxlan.device import KernelPath
@@ -53,7 +54,7 @@ class Veths(FakeVeths):
         self._tell(self.endpoints.remove(veth))
 
     def _tell(self, change: object) -> None:
-        for listener in self.listeners:
+        for listener in self.events.changed:
             listener(change)
 
 
@@ -65,7 +66,7 @@ class Rig(test_containers.Rig):
         self.start_daemon()
         self.rules = PolicyEnforcer(Mock(), self.containers, Mock, PolicyStore((), lambda record: None))
         self.rules.senders = Mock(short=str)
-        self.veths.listeners.append(self.rules.changed)
+        self.veths.events.changed.subscribe(Subscriber.FEATURES, self.rules.changed)
         networks: Any = self.containers.networks
         networks.get.return_value = SHOP
         networks.with_id.side_effect = lambda ident: SHOP if ident else SHARED

@@ -15,6 +15,7 @@ from tulle.core.containers.attachments import Attachment, Attachments
 from tulle.core.requests import AttachRequest, DetachRequest
 from tulle.errors import StorageError, UserError
 from tulle.events import Save
+from tulle.host.containers.endpoint_events import EndpointEvents
 from tulle.host.state.store import Record
 from tulle.networks.address_arguments import ManualAddress
 from tulle.networks.container_reference import ContainerRef
@@ -101,7 +102,7 @@ class Rig:
             self.veths,
             Mock(**SHARED_ONLY),
         )
-        self.veths.listeners.clear()
+        self.veths.events = EndpointEvents()
         attachments = Attachments(self.disk.load(), self.disk.keep, self.disk.saved)
         self.containers = Containers(*cast(Any, parts), attachments, cast(Any, FakePublished()))
         self.reconciler: ContainerReconciler = ContainerReconciler(

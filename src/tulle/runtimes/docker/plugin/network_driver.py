@@ -22,6 +22,7 @@ from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.containers import docker_routes, interface_names
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.veth import MULTICAST, Wiring, container_mtu, waiting_name
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import RESOLVER_6
@@ -118,7 +119,7 @@ class Driver:
         self._gwbridge = gwbridge
         self.finisher = Finisher(containers, networks, wire.prefix, wire.resolver, names)
         self._naming = self.finisher.naming
-        containers.veths.move_listeners.append(self._interface_moved)
+        containers.veths.events.moved.subscribe(Subscriber.DOCKER_FINISHER, self._interface_moved)
 
     async def start(self) -> None:
         """Apply the current settings to the endpoints that a previous daemon created."""

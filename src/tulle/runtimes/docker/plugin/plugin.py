@@ -25,6 +25,7 @@ from tulle.core.networks.local_needs import LocalNeeds
 from tulle.core.node.runner import NodeRunner
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.state.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change
 from tulle.problems import Problem
@@ -87,7 +88,7 @@ class Plugin:
         self._containers, isolated = containers, containers.networks
         former = FormerAddresses(containers.inventory, containers.endpoints, records, keep, isolated.all)
         self.former_addresses = former
-        containers.veths.listeners.append(former.endpoint_changed)
+        containers.veths.events.changed.subscribe(Subscriber.DOCKER_FORMER_ADDRESSES, former.endpoint_changed)
         requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
         self._ipam = Ipam(containers, options.ipalloc_range, on_idle, former, requester)
@@ -139,7 +140,7 @@ class Plugin:
         if self._networks.all() or engine_runs:
             with suppress(UserError):  # ``_reconcile`` tries again, and logs it
                 await self._listen()
-        self._containers.veths.listeners.append(self._endpoint_changed)
+        self._containers.veths.events.changed.subscribe(Subscriber.DOCKER_PLUGIN, self._endpoint_changed)
         if engine_runs or self.problem:
             self._request_reconcile()
         if engine_runs and not self.problem:

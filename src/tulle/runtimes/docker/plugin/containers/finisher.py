@@ -14,6 +14,7 @@ from tulle.core.containers.renumbering import renumber
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import RETRY_DELAY
 from tulle.host.containers import netns_lookup, veth
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.mac_change import change_mac
 from tulle.host.netlink.requests import on_link_route, prepend_route
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
@@ -46,8 +47,9 @@ class Finisher:
         """The routes to the host that Docker would refuse as duplicates, by host-side veth."""
         self._rechecks = Rechecks("the interface at")
         containers.inventory.listeners.append(lambda _before, after: self.finish_container(after))
-        containers.veths.interference_listeners.append(
-            lambda endpoint: self._rechecks.request(self._restore_gateway_route, endpoint.veth)
+        containers.veths.events.disturbed.subscribe(
+            Subscriber.DOCKER_FINISHER,
+            lambda endpoint: self._rechecks.request(self._restore_gateway_route, endpoint.veth),
         )
 
     async def stop(self) -> None:

@@ -15,6 +15,7 @@ from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import netns_lookup, port_redirect
+from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.dns.container_probes import SAMPLE
 from tulle.host.netlink.conntrack import forget_udp_from
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Container, Endpoint
@@ -43,8 +44,8 @@ class PortRedirects:
         self._ports: dict[str, PortRanges] = {}
         self._joining: set[str] = set()
         """The host-side veths whose interfaces Docker is setting up."""
-        containers.veths.interference_listeners.append(self._request)
-        containers.veths.listeners.append(self._endpoint_changed)
+        containers.veths.events.disturbed.subscribe(Subscriber.DOCKER_PORTS, self._request)
+        containers.veths.events.changed.subscribe(Subscriber.DOCKER_PORTS, self._endpoint_changed)
 
     async def stop(self) -> None:
         await self._rechecks.stop()

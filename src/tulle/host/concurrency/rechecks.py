@@ -1,0 +1,48 @@
+"""Runs one check for each subject, as long as that subject has work left."""
+
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import TypeVarTuple
+
+from tulle.host.concurrency.checks import Check
+from tulle.host.concurrency.tasks import Tasks
+
+About = TypeVarTuple("About")
+
+MAX_PAUSE = 60.0
+"""The longest pause after errors, in seconds."""
+
+
+class Rechecks:
+    """``what`` names the checks in the log and in ``status``. ``expected``: see ``Check``."""
+
+    def __init__(self, what: str, expected: tuple[type[Exception], ...] = ()) -> None:
+        self._what = what
+        self._expected = expected
+        self._checks: dict[Hashable, Check] = {}
+        self._tasks = Tasks()
+        self._stopped = False
+
+    def request(self, work: Callable[[*About], Awaitable[float | None]], *about: *About) -> None:
+        """Call ``work(*about)`` now: see ``Check``."""
+        if (work, about) in self._checks:
+            self._checks[work, about].request()
+        elif not self._stopped:
+            what = " ".join(map(str, [self._what, *about]))
+            check = Check(what, partial(work, *about), longest=MAX_PAUSE, expected=self._expected)
+            self._checks[work, about] = check
+            self._tasks.spawn(self._finish((work, about)))
+
+    def cancel(self) -> None:
+        """Cancel all checks, and begin no more."""
+        self._stopped = True
+        self._tasks.cancel()
+
+    async def stop(self) -> None:
+        """``cancel``, and wait for their end."""
+        self.cancel()
+        await self._tasks.finish()
+
+    async def _finish(self, key: Hashable) -> None:
+        await self._checks[key].finish()
+        del self._checks[key]

@@ -1,0 +1,76 @@
+"""The events in the life of an endpoint, and the order in which their subscribers are called."""
+
+from bisect import insort
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
+from enum import IntEnum, auto
+from ipaddress import IPv4Address
+from typing import Generic, TypeVar
+
+from tulle.networks.endpoints import Change, Endpoint
+from tulle.networks.network import Network
+
+Handler = TypeVar("Handler")
+Reserve = Callable[[Network, Sequence[IPv4Address]], AbstractAsyncContextManager[None]]
+
+
+class Subscriber(IntEnum):
+    """Each event calls its subscribers in this order, whenever they have subscribed."""
+
+    # An endpoint is restricted before other hosts and containers learn of it.
+    NETWORKS = auto()
+    ANTI_SPOOFING = auto()
+    FAILURES = auto()
+    PROJECT_NAMES = auto()
+    FEATURES = auto()
+    ADVERTISER = auto()
+    DNS_VIEWS = auto()
+    ATTACHMENTS = auto()
+    DEFAULT_GATEWAY = auto()
+    SHARED_RANGE = auto()
+    PODMAN_INVENTORY = auto()
+    DNS_REDIRECTS = auto()
+    DNS_PROBES = auto()
+    DOCKER_INVENTORY = auto()
+    DOCKER_FORMER_ADDRESSES = auto()  # after the quarantine feature has read an address's former holder
+    DOCKER_PORTS = auto()
+    DOCKER_FINISHER = auto()
+    DOCKER_PLUGIN = auto()
+
+
+class Event(Generic[Handler]):
+    """Iterating yields the handlers in the order of ``Subscriber``."""
+
+    def __init__(self) -> None:
+        self._subscriptions: list[tuple[Subscriber, Handler]] = []
+
+    def subscribe(self, subscriber: Subscriber, handler: Handler) -> None:
+        insort(self._subscriptions, (subscriber, handler), key=lambda subscription: subscription[0])
+
+    def __iter__(self) -> Iterator[Handler]:
+        return iter([handler for _, handler in self._subscriptions])
+
+
+class EndpointEvents:
+    """In the order in which they first occur. Features get them as ``Feature`` hooks.
+
+    An error of a handler skips the later ones, and fails the request that has caused the event.
+    """
+
+    def __init__(self) -> None:
+        self.reserving: Event[Reserve] = Event()
+        """Entered while a container gets new addresses. It may refuse them (UserError)."""
+        self.configured: Event[Callable[[Endpoint, bool], None]] = Event()
+        """tulle has set up a new interface; not for Docker's networks. Called in a thread in the container,
+        with ``Wiring.redirect_dns``."""
+        self.veth_created: Event[Callable[[Endpoint], None]] = Event()
+        """A new host-side veth is about to be set up. Called in a thread."""
+        self.changed: Event[Callable[[Change], None]] = Event()
+        """An endpoint was added, changed or removed. If its interface disappears, it stays in the list
+        without an ``index`` until ``Veths.forget``."""
+        self.starting: Event[Callable[[str], Awaitable[None]]] = Event()
+        """Docker is about to move the interface of this host-side veth, and waits for the handlers."""
+        self.moved: Event[Callable[[Endpoint], None]] = Event()
+        """Docker has moved an interface into its container, and may still be setting it up."""
+        self.disturbed: Event[Callable[[Endpoint], None]] = Event()
+        """Another process has set an interface down and up, or changed its veth's eBPF programs."""

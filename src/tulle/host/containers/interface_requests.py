@@ -1,0 +1,63 @@
+"""Sends netlink requests about a container's interface, and repeats those that fail."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from tulle.errors import UserError
+from tulle.host.concurrency.checks import RETRY_DELAY
+from tulle.host.concurrency.rechecks import Rechecks
+from tulle.host.concurrency.threads import run_in_new_thread
+from tulle.host.containers import netns_lookup, veth
+from tulle.host.netlink.links import find_link
+from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
+from tulle.networks.endpoints import Endpoint, Endpoints
+
+MakeRequest = Callable[[int], Request]
+"""Gets the index of the interface in the container."""
+
+
+class InterfaceRequests:
+    """A refusal in one container never reaches the caller, which may serve many. ``rechecks`` reports it."""
+
+    def __init__(self, endpoints: Endpoints, rechecks: Rechecks) -> None:
+        self._endpoints, self._rechecks = endpoints, rechecks
+        self._failed: dict[str, list[MakeRequest]] = {}
+        """By host-side veth."""
+
+    async def send(self, endpoint: Endpoint, requests: Sequence[MakeRequest]) -> None:
+        if errors := await _attempt(endpoint, requests):
+            self._failed.setdefault(endpoint.veth, []).extend(errors)
+            self._rechecks.request(self._retry, endpoint.veth)
+
+    async def _retry(self, veth_name: str) -> float | None:
+        index, endpoint = await veth.index_inside(veth_name), self._endpoints.at(veth_name)
+        if endpoint is not None and index == 0:  # a link that is down can have no routes
+            return RETRY_DELAY
+        requests = self._failed.pop(veth_name, [])
+        if endpoint is not None and (errors := await _attempt(endpoint, requests)):
+            self._failed[veth_name] = [*errors, *self._failed.get(veth_name, ())]
+            raise next(iter(errors.values()))
+        return None
+
+
+async def _attempt(endpoint: Endpoint, requests: Sequence[MakeRequest]) -> dict[MakeRequest, Exception]:
+    """Returns the requests that have failed; none if the container has exited."""
+    try:
+        return await run_in_new_thread(partial(_send, endpoint, requests))
+    except (OSError, UserError) as error:
+        return {} if netns_lookup.means_gone(error) else dict.fromkeys(requests, error)
+
+
+def _send(endpoint: Endpoint, requests: Sequence[MakeRequest]) -> dict[MakeRequest, Exception]:
+    with Rtnl() as host:
+        link = find_link(host, endpoint.veth)
+    if link is None or link.peer_namespace is None or not endpoint.container.reference:
+        return {}
+    errors: dict[MakeRequest, Exception] = {}
+    with netns_lookup.inside(endpoint.container), Rtnl() as inside:
+        for request in requests:
+            try:
+                inside.send([request(link.peer)])
+            except KernelRefused as error:
+                errors[request] = error
+    return errors

@@ -1,0 +1,144 @@
+"""The policy routing in a container that sends each reply through the interface of its request.
+
+Each interface has a routing table, which rules select by the source address or port.
+"""
+
+import errno
+import socket
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from typing import Any
+
+from tulle.host.netlink.requests import (
+    CREATE,
+    DELRULE,
+    EXCL,
+    FAMILY,
+    MAIN_TABLE,
+    NEWROUTE,
+    NEWRULE,
+    PROTO_BOOT,
+    REPLACE,
+    TABLE_IN_ATTRIBUTE,
+    UNICAST,
+    Request,
+    on_link_route,
+    set_link,
+)
+
+_ON_LINK = 4
+_NO_IPV6 = frozenset({errno.EAFNOSUPPORT})
+_EPHEMERAL_PORTS = "32768:60999"
+_REPLY_TABLE = 6784
+"""The first routing table in a container for replies, and the priority of the rules."""
+
+
+def reply_route(
+    index: int, gateway: IPv4Address | IPv6Address, destination: IPv4Network | None = None
+) -> Request:
+    """Add a route for packets from the addresses of this link; without ``destination``, the default route."""
+    route = [("RTA_OIF", index), ("RTA_GATEWAY", str(gateway)), ("RTA_TABLE", _REPLY_TABLE + index)]
+    family = FAMILY[gateway.version]
+    fields = {"family": family, "table": TABLE_IN_ATTRIBUTE, "proto": PROTO_BOOT, "type": UNICAST}
+    fields["flags"] = _ON_LINK  # the route to the gateway may use another interface
+    if destination is not None:
+        fields["dst_len"] = destination.prefixlen
+        route.append(("RTA_DST", str(destination.network_address)))
+    return Request(NEWROUTE, CREATE | REPLACE, fields, route)
+
+
+def reply_through(
+    index: int,
+    gateway: IPv4Address | IPv6Address,
+    sources: Iterable[IPv4Address | IPv6Address],
+) -> list[Request]:
+    """Send packets from these addresses through this gateway instead of any other default route.
+
+    Over IPv6, an application without a route gets such an address as its source, and would then have a route.
+    So there it is only for TCP after its port is chosen, and for UDP from the ports of servers.
+    """
+    table, main = (
+        ("FRA_TABLE", _REPLY_TABLE + index),
+        [("FRA_TABLE", MAIN_TABLE), ("FRA_SUPPRESS_PREFIXLEN", 0)],
+    )
+    family = FAMILY[gateway.version]
+    requests = [reply_route(index, gateway)]
+    servers = ((socket.IPPROTO_TCP, "1:65534"), (socket.IPPROTO_UDP, "1:32767"))
+    only: list[list[tuple[str, Any]]] = [[]]
+    if gateway.version == 6:
+        only = [[("FRA_IP_PROTO", protocol), ("FRA_SPORT_RANGE", ports)] for protocol, ports in servers]
+    rules = [(_REPLY_TABLE, main), *((_REPLY_TABLE + 1, [*each, table]) for each in only)]
+    for address in sources:
+        for priority, attributes in rules:
+            rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", priority), *attributes]
+            fields = {"family": family, "src_len": address.max_prefixlen, "action": 1}
+            requests.append(Request(NEWRULE, CREATE | EXCL, fields, rule, frozenset({errno.EEXIST})))
+    return requests
+
+
+def reach_host_through(
+    index: int, host: IPv4Address | IPv6Address, sources: Iterable[IPv4Address | IPv6Address]
+) -> list[Request]:
+    """Send packets from these addresses to ``host`` through this link, whichever link has the main route.
+
+    All hosts connect to containers from that address, and a reply reaches another host only on the network
+    of the request.
+    """
+    table = _REPLY_TABLE + index
+    destination = IPv4Network(host) if host.version == 4 else IPv6Network(host)
+    requests = [on_link_route(index, destination, table=table)]
+    without_default_route = [("FRA_TABLE", table), ("FRA_SUPPRESS_PREFIXLEN", 0)]
+    for address in sources:
+        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 1), *without_default_route]
+        fields = {"family": FAMILY[host.version], "src_len": address.max_prefixlen, "action": 1}
+        requests.append(Request(NEWRULE, CREATE | EXCL, fields, rule, frozenset({errno.EEXIST})))
+    return requests
+
+
+def follow_own_default_route(index: int, sources: Iterable[IPv4Address]) -> list[Request]:
+    """Exempt outbound connections from ``reply_through`` if the default route uses this link, as one through
+    another host's exposed address does.
+
+    A rule cannot ask for the link of a route, only skip the links of a group. So this link leaves group 0.
+    """
+    requests = [set_link(index, [("IFLA_GROUP", _REPLY_TABLE)])]
+    clients = [("FRA_SPORT_RANGE", _EPHEMERAL_PORTS), ("FRA_TABLE", MAIN_TABLE), ("FRA_SUPPRESS_IFGROUP", 0)]
+    for address in sources:
+        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 1), *clients]
+        fields = {"family": socket.AF_INET, "src_len": address.max_prefixlen, "action": 1}
+        requests.append(Request(NEWRULE, CREATE | EXCL, fields, rule, frozenset({errno.EEXIST})))
+    return requests
+
+
+def replies_of_server(port: int, count: int = 1) -> list[Callable[[int], Request]]:
+    """Like ``reply_through``, for a UDP server at these ports that lets the kernel choose the source of its replies.
+
+    Each request is made with the index of the link.
+    """
+    return [
+        partial(_server_rule, port, count, family=address_family, main=main)
+        for address_family in FAMILY.values()
+        for main in (True, False)
+    ]
+
+
+def delete_replies_of_server(port: int, count: int = 1) -> list[Callable[[int], Request]]:
+    """Remove a link's ``replies_of_server`` rules, if it has any. The rules that all links share stay."""
+
+    def delete(index: int, family: int) -> Request:
+        rule = _server_rule(port, count, index, family, main=False)
+        return replace(rule, kind=DELRULE, flags=0, tolerated=_NO_IPV6 | {errno.ENOENT})
+
+    return [partial(delete, family=family) for family in FAMILY.values()]
+
+
+def _server_rule(port: int, count: int, index: int, family: int, main: bool) -> Request:
+    last = max(port, min(port + count - 1, 65534))  # the kernel accepts no higher end
+    to = [("FRA_TABLE", MAIN_TABLE), ("FRA_SUPPRESS_PREFIXLEN", 0)]
+    server = [("FRA_IP_PROTO", socket.IPPROTO_UDP), ("FRA_SPORT_RANGE", f"{port}:{last}")]
+    content = [*server, ("FRA_PRIORITY", _REPLY_TABLE + (not main))]
+    content += to if main else [("FRA_TABLE", _REPLY_TABLE + index)]
+    fields = {"family": family, "action": 1}
+    return Request(NEWRULE, CREATE | EXCL, fields, content, _NO_IPV6 | {errno.EEXIST})
