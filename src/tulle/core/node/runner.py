@@ -166,7 +166,7 @@ class NodeRunner:
         except Exception as error:
             log_error(f"{type(event).__name__} was not executed", error)
 
-    def commit(self, changes: Iterable[Change]) -> None:
+    def save_soon(self, changes: Iterable[Change]) -> None:
         """Save these records soon; ``saved`` waits for that. Raises StorageError after a failed write."""
         self.node.raise_unsaved()
         for change in changes:

@@ -66,7 +66,7 @@ class PeerKeys:
         for peer, key in keys.items():
             address = self._address_of(peer)
             if (self.keys.get(peer), self._addresses.get(peer)) != (key, address):
-                self._runner.commit([Save(KEYS, format_name(peer), key + msgspec.msgpack.encode(address))])
+                self._runner.save_soon([Save(KEYS, format_name(peer), key + msgspec.msgpack.encode(address))])
                 self.keys[peer], self._addresses[peer] = key, address
         await self._runner.saved()
 
@@ -90,7 +90,7 @@ class PeerKeys:
         removed, self._owners = self._owners - owners - reachable, owners
         for peer in (removed | self._runner.node.departed) & self.keys.keys():
             del self.keys[peer], self._addresses[peer]
-            self._runner.commit([Save(KEYS, format_name(peer), None)])
+            self._runner.save_soon([Save(KEYS, format_name(peer), None)])
 
     async def _request_missing_keys(self, reachable: Set[PeerName]) -> None:
         at = now().mono

@@ -102,7 +102,7 @@ class Probes:
     def at(self, address: str) -> Endpoint | None:
         """The container with this address; None: it may be the host itself."""
         endpoints = self._kernel.veths.endpoints.with_address(IPv4Address(address))
-        return max(endpoints, key=lambda endpoint: endpoint.index, default=None)  # older ones are leftovers
+        return next(iter(endpoints), None)
 
     async def _inside(self, address: str, work: Callable[[], T]) -> T:
         """Run this in a thread in the container with this address, or in the host if it is exposed there."""

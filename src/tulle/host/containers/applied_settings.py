@@ -11,14 +11,14 @@ INTERFACES, DNS = "interfaces", "dns"
 
 
 class AppliedSettings:
-    """A fingerprint for each group of settings. ``commit`` stores records, possibly later."""
+    """A fingerprint for each group of settings."""
 
     def __init__(
         self,
         records: Iterable[Record] = (),
-        commit: Callable[[Sequence[Change]], None] = lambda changes: None,
+        save_soon: Callable[[Sequence[Change]], None] = lambda changes: None,
     ) -> None:
-        self._commit = commit
+        self._save_soon = save_soon
         self._known = {key: value.decode() for kind, key, value in records if kind == _KIND}
 
     def get(self, group: str) -> str:
@@ -29,4 +29,4 @@ class AppliedSettings:
         """All containers have these settings now; empty: not any more."""
         if self.get(group) != fingerprint:
             self._known[group] = fingerprint
-            self._commit([Record(_KIND, group, fingerprint.encode())])
+            self._save_soon([Record(_KIND, group, fingerprint.encode())])

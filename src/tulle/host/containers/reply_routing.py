@@ -113,7 +113,7 @@ def follow_own_default_route(index: int, sources: Iterable[IPv4Address]) -> list
 
 
 def replies_of_server(port: int, count: int = 1) -> list[Callable[[int], Request]]:
-    """Like ``reply_through``, for a UDP server at these ports that lets the kernel choose the source of its replies.
+    """Like ``reply_through``, for a UDP server that lets the kernel choose the source of its replies.
 
     Each request is made with the index of the link.
     """

@@ -96,20 +96,20 @@ async def test_what_a_slow_disk_refuses_in_the_end_stays_with_nobody(rig: Rig) -
 async def test_records_that_nobody_waits_for_are_kept_when_refused(rig: Rig) -> None:
     runner, store = rig.runner, rig.store
     store.problem = StorageError("disk full")
-    runner.commit([Record("k", "a", b"1"), Record("k", "b", b"1")])
-    runner.commit([Record("k", "a", b"2")])
+    runner.save_soon([Record("k", "a", b"1"), Record("k", "b", b"1")])
+    runner.save_soon([Record("k", "a", b"2")])
     store.go.set()
     with pytest.raises(StorageError, match="disk full"):
         await runner.saved()
     with pytest.raises(StorageError, match="disk full"):
-        runner.commit([Record("k", "c", b"3")])
+        runner.save_soon([Record("k", "c", b"3")])
     store.problem, store.written = None, []
     async with asyncio.timeout(20):
         while runner.node.storage_error is not None:
             await rig.disk.next()
     written = {change.key: change.value for change in store.written if change.kind == "k"}
     assert written == {"a": b"2", "b": b"1"}
-    runner.commit([Record("k", "c", b"4")])
+    runner.save_soon([Record("k", "c", b"4")])
     await runner.saved()
     assert store.written[-1] == Save("k", "c", b"4")
 

@@ -31,7 +31,7 @@ class Leftovers:
         running, held = await self._driver.running(), self._ipam.held()
         self._unclaimed = {endpoint.veth for endpoint in running if endpoint.addresses[0].ip not in held}
         self.claim(running)
-        self._ipam.set_idle(self._driver.needed_addresses(running))
+        await self._driver.find_idle_addresses()
 
     async def remove(self) -> float:
         """Check once. Returns the seconds until the next check. Raises OSError and UserError."""
@@ -46,7 +46,7 @@ class Leftovers:
         before, self._unused = self._unused, {*(endpoint.veth for endpoint in endpoints), *addresses}
         for endpoint in endpoints:
             if endpoint.veth in (before or ()):
-                await self._driver.containers.disconnect(endpoint)
+                await self._driver.disconnect(endpoint)
         for ident, address in addresses.items():
             if self._ipam.holder(address) != ident:
                 continue  # Docker has released it meanwhile

@@ -3,11 +3,12 @@
 Translates Docker's requests into the requests of ``core.containers``. ``CreateNetwork`` stores a
 ``NetworkRecord``, ``CreateEndpoint`` creates a veth pair, and ``Join`` returns the default gateway and the
 routes. Docker then moves the interface into the container, names it, and gives it the address. Docker 28
-calls ``EndpointOperInfo`` after that and before the container's process starts, unless it publishes ports.
+calls ``EndpointOperInfo`` after that and before the container's process starts.
 """
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -18,7 +19,7 @@ import msgspec
 from tulle.core.containers import Containers
 from tulle.core.containers.subnet_overlap import refuse_overlap
 from tulle.core.routed_networks import RoutedNetworks
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.containers import docker_routes, interface_names
@@ -181,11 +182,15 @@ class Driver:
         """The addresses of these endpoints, and those that networks reserve."""
         return {endpoint.addresses[0].ip for endpoint in endpoints} | self.networks.reserved()
 
+    async def find_idle_addresses(self) -> None:
+        """A restart of Docker or of the daemon can lose the release of an address."""
+        self.ipam.set_idle(self.needed_addresses(await self.running()))
+
     async def activate(self, _request: Ignored) -> Response:
         """The first call of each Docker process. The previous process may have exited without releasing
         addresses, which Docker now requests again for its restarting containers.
         """
-        self.ipam.set_idle(self.needed_addresses(await self.running()))
+        await self.find_idle_addresses()
         return FIXED["Plugin.Activate"]
 
     async def capabilities(self, _request: Ignored) -> Response:
@@ -206,7 +211,7 @@ class Driver:
             await sync.check_subnet(record.subnet)
         if record.scope is not Scope.ISOLATED or record.swarm:  # a copy was checked where a user created it
             check_options(request, record)
-        self.networks.add(record)
+        await self.networks.add_durably(record)
         self.ipam.network_created(map(IPv4Address, record.reserved))
         self._routing = self._background.spawn(self.route())
         if isinstance(sync, IsolatedNetworkSync) and record.scope is Scope.UNPUBLISHED:
@@ -232,6 +237,8 @@ class Driver:
         if network is not None:
             for text in filter(None, (*network.reserved, network.gateway)):
                 await self.ipam.free(IPv4Address(text), Pool(network.subnet, network.subnet))
+        with suppress(StorageError):  # Docker removes it in any case, and ``status`` reports the disk
+            await self.networks.saved()
         return {}
 
     async def create_endpoint(self, request: EndpointRequest) -> Response:
@@ -249,13 +256,15 @@ class Driver:
         if given.ipv6 and record.own_ipam:
             ipv6_addresses.check(address, given.ipv6)
         network = await self.network_sync.of(record) if self.network_sync is not None else SHARED
+        if record.own_ipam:
+            await self.ipam.confirm(address.ip, record.subnet, network)
+        else:
+            await self._claim(address.ip, record, network)
+        await self._remove_leftovers(address.ip, network)
         # Portainer and others repeat the MAC address of a container that they recreate, or that still runs.
         # Docker sets that address in any case, and the ``Finisher`` replaces it.
         mac = given.mac_address or ""
-        leftovers = self.containers.endpoints.with_address(address.ip)
-        repeated = bool(mac) and any(
-            mac == other.mac and other not in leftovers for other in self.endpoints()
-        )
+        repeated = bool(mac) and any(mac == other.mac for other in self.endpoints())
         repeated |= network.isolated and could_be_dockers(mac)
         wiring = Wiring(
             network,
@@ -265,10 +274,6 @@ class Driver:
             engine_network=record.ident,
             veth=veth,
         )
-        if record.own_ipam:
-            await self.ipam.confirm(address.ip, record.subnet, network)
-        else:
-            await self._claim(address.ip, record, network)
         try:
             await self.containers.connect(NOBODY, [address], wiring)
         except (UserError, OSError):
@@ -282,6 +287,13 @@ class Driver:
         if made is not None and not record.routed:
             await self._block_egress(made, record)
         return {"Interface": {} if mac or made is None else {"MacAddress": made.mac}}
+
+    async def _remove_leftovers(self, address: IPv4Address, network: Network) -> None:
+        """Remove the endpoints that a crash has left with an address that a new endpoint has claimed."""
+        for other in list(self.containers.endpoints.with_address(address)):
+            is_replaced = other.engine == DOCKER_NETWORK and other.network.id == network.id
+            if is_replaced and other.veth not in await self.containers.veths.in_containers():
+                await self.disconnect(other)
 
     async def _block_egress(self, endpoint: Endpoint, network: NetworkRecord) -> None:
         """Update the firewall for a network without egress. On failure, remove the endpoint and raise."""
@@ -304,10 +316,14 @@ class Driver:
             await self._remove_endpoint(endpoint)
         return {}
 
-    async def _remove_endpoint(self, endpoint: Endpoint) -> None:
+    async def disconnect(self, endpoint: Endpoint) -> None:
+        """Remove an endpoint, but do not free its address."""
         self._naming.forget(endpoint.veth)
         self.finisher.shared_routes.pop(endpoint.veth, None)
         await self.containers.disconnect(endpoint)
+
+    async def _remove_endpoint(self, endpoint: Endpoint) -> None:
+        await self.disconnect(endpoint)
         record = self.networks.find(endpoint.engine_network)
         if record is None or not record.own_ipam:
             await self.ipam.free(endpoint.addresses[0].ip)
@@ -474,8 +490,7 @@ class Driver:
         """Information about an endpoint. Docker waits for it, so the container is finished first."""
         endpoint = self.containers.endpoints.at(veth_of(request.endpoint_id))
         if endpoint is not None and endpoint.container.reference:
-            self.finisher.hosts_files.correct(endpoint)
-            await self._naming.finish(endpoint)
+            await self.finisher.before_first_process(endpoint)
         return {"Value": {"bridge port": endpoint.veth} if endpoint is not None else {}}
 
     async def _claim(self, address: IPv4Address, record: NetworkRecord, network: Network) -> None:

@@ -95,8 +95,13 @@ class Records:
 
     def __init__(self) -> None:
         self.kept: dict[str, Any] = {}
+        self.on_disk: dict[str, Any] = {}
+        """What would survive a crash."""
 
-    def commit(self, changes: Any) -> None:
+    async def saved(self) -> None:
+        self.on_disk = dict(self.kept)
+
+    def save_soon(self, changes: Any) -> None:
         for change in changes:
             if change.value is None:
                 self.kept.pop(change.key, None)

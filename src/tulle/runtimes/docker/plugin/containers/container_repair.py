@@ -252,6 +252,7 @@ class ContainerRepair:
                     self._set_intent(
                         container_id, network, await self._read_settings(container_id, network, kept)
                     )
+                    await self._store.saved()
                     body = {"Container": container_id, "Force": True}
                     await self._engine.request(
                         "POST", f"/networks/{network}/disconnect", body=body, timeout=None
@@ -264,11 +265,11 @@ class ContainerRepair:
     def _set_intent(self, container_id: str, network: str, intent: Reconnection | None) -> None:
         key = f"{container_id} {network}"
         if intent is not None:
-            self._store.commit([Save(KIND, key, msgspec.json.encode(intent))])
+            self._store.save_soon([Save(KIND, key, msgspec.json.encode(intent))])
             self._intents[container_id, network] = intent
         elif (container_id, network) in self._intents:
             with suppress(StorageError):  # the next daemon finds the container connected
-                self._store.commit([Save(KIND, key, None)])
+                self._store.save_soon([Save(KIND, key, None)])
             del self._intents[container_id, network]
 
     async def _read_settings(self, container_id: str, network: str, kept: Iterable[str]) -> Reconnection:

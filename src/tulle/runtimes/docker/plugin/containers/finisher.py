@@ -64,6 +64,11 @@ class Finisher:
             await self._veths.complete(endpoint.veth)
             await self._veths.send_inside(endpoint, partial(on_link_route, network=route, yielding=True))
 
+    async def before_first_process(self, endpoint: Endpoint) -> None:
+        """Docker 28 has set up the interface, and waits. Earlier engines call this before they move it."""
+        self.hosts_files.correct(endpoint)
+        await self.naming.finish(endpoint)
+
     def finish_container(self, container: ContainerInfo | None) -> None:
         """Apply Docker's description. The first DNS query may be waiting for it, so the steps that enter the
         container continue in the background, each with its own retries."""

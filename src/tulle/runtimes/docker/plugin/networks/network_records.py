@@ -104,8 +104,11 @@ class NetworkRecord(msgspec.Struct, frozen=True):
 class RecordStore(Protocol):
     """Stores records permanently."""
 
-    def commit(self, changes: Iterable[Change]) -> None:
-        """Write all changes, or none and raise StorageError."""
+    def save_soon(self, changes: Iterable[Change]) -> None:
+        """Queue all changes, or none and raise StorageError."""
+
+    async def saved(self) -> None:
+        """Wait until the queued changes are on disk. Raises StorageError."""
 
 
 class NetworkRecords:
@@ -177,19 +180,32 @@ class NetworkRecords:
         return any(other.routed and other.subnet.overlaps(network.subnet) for other in self._known.values())
 
     def add(self, network: NetworkRecord) -> None:
-        """Store a network. Raises UserError if it overlaps another one, StorageError."""
+        """Store a network soon. Raises UserError if it overlaps another one, StorageError."""
         for other in self._known.values():
             if other.ident != network.ident:
                 self._check_apart(network, other)
-        self._store.commit([Save(KIND, network.ident, msgspec.json.encode(network))])
+        self._store.save_soon([Save(KIND, network.ident, msgspec.json.encode(network))])
         self._known[network.ident] = network
+
+    async def add_durably(self, network: NetworkRecord) -> None:
+        """``add`` a new network, and wait for the disk. After an error, the network is unknown."""
+        self.add(network)
+        try:
+            await self.saved()
+        except StorageError:
+            self.remove(network.ident)
+            raise
+
+    async def saved(self) -> None:
+        """Wait until all changes are on disk. Raises StorageError."""
+        await self._store.saved()
 
     def remove(self, ident: str) -> None:
         """Delete a network; an unknown one is no error."""
         if ident in self._known:
             # Docker has removed it in any case. The next daemon drops a record that the engine does not list.
             with suppress(StorageError):
-                self._store.commit([Save(KIND, ident, None)])
+                self._store.save_soon([Save(KIND, ident, None)])
             del self._known[ident]
             self.joined.discard(ident)
             self.just_removed.add(ident)
@@ -197,7 +213,7 @@ class NetworkRecords:
     def set_removed_here(self, isolated: str, removed: bool = True) -> None:
         """Add an isolated network to ``removed_here``, or take it out. Raises StorageError."""
         if (isolated in self.removed_here) != removed:
-            self._store.commit([Save(_REMOVED, isolated, b"" if removed else None)])
+            self._store.save_soon([Save(_REMOVED, isolated, b"" if removed else None)])
             self.removed_here ^= {isolated}
 
     def _check_apart(self, network: NetworkRecord, other: NetworkRecord) -> None:

@@ -211,7 +211,7 @@ async def test_the_next_daemon_completes_a_reconnection(engine: FakeEngine, inte
 
 async def test_no_container_is_disconnected_while_the_disk_is_full(engine: FakeEngine) -> None:
     engine.add("web", "running")
-    with patch.object(Records, "commit", side_effect=StorageError("the disk is full")):
+    with patch.object(Records, "save_soon", side_effect=StorageError("the disk is full")):
         await engine.survey()
     assert engine.posts == []
     await run_checks()
@@ -273,3 +273,14 @@ async def test_a_stuck_reconnection_delays_the_next_only_for_its_turn(
     engine.hanging = {"/containers/hangs/json"}
     await engine.survey()
     assert engine.posts == posts
+
+
+async def test_a_crash_after_the_disconnection_does_not_strand_the_container(engine: FakeEngine) -> None:
+    engine.add("web", "running")
+    engine.hanging.add(CONNECT)
+    await engine.survey()
+    assert not engine.networks("web")
+    engine.store.kept, engine.hanging = engine.store.on_disk, set()
+    await engine.restart_daemon()
+    await engine.survey()
+    assert engine.networks("web")["shop"]["Aliases"] == ["www"]

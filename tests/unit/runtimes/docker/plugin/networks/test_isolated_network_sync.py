@@ -927,7 +927,7 @@ async def test_a_used_network_returns_after_a_removal_on_a_full_disk(
     shop = await engine.ours.publish(ident)
     tell_from_elsewhere(engine, uses_network(shop))
     engine.pruning = pruning
-    with patch.object(Records, "commit", side_effect=StorageError("the disk is full")):
+    with patch.object(Records, "save_soon", side_effect=StorageError("the disk is full")):
         await engine.request("DELETE", f"/networks/{ident}")
     await engine.synchronize()
     assert names(engine) == ["shop"]
