@@ -22,7 +22,7 @@ from presentation import SYSTEM, Demo, Stage, run_demo  # noqa: E402
 from simulated_demo import run_simulation  # noqa: E402
 
 from lab import Container, Host, Lab, receive_all  # noqa: E402
-from lab.machine import missing  # noqa: E402
+from lab.machine import has_link_kind, missing  # noqa: E402
 from tulle.host import kernel_features  # noqa: E402
 
 PROGRAMS = ROOT / "demo" / "programs"
@@ -65,6 +65,9 @@ class HostsDemo(Demo):
         self.containers[short] = (host, container, address)
         return address
 
+    def is_encrypted(self) -> bool:
+        return all(host.view("connections").count("established encrypted") == 2 for host in self.hosts)
+
     def uses_kernel_path(self) -> bool:
         """Whether no host uses the sleeve, which stops with its daemon."""
         return all(" sleeve " not in host.view("connections") for host in self.lab.hosts)
@@ -80,11 +83,11 @@ class HostsDemo(Demo):
     def launch(self) -> None:
         self.stage.section(
             "Three hosts, a daemon on each",
-            "The first host starts a cluster, and invites the others. No other host can join."
-            " The demo declares its underlay a trusted subnet, so container traffic is not encrypted.",
+            "The first host starts an encrypted cluster, and invites the others. No other host can join.",
         )
         self.start_network()
         self.stage.claim("each host is connected to both others", self.all_connected, timeout=40)
+        self.stage.claim("all connections are encrypted", self.is_encrypted)
         self.stage.type(self.three, "tulle host ls")
 
     def addresses(self) -> None:
@@ -208,24 +211,29 @@ class HostsDemo(Demo):
         self.stage.type(self.container("alice"), f"ping -c 2 -i 0.2 {dave}")
 
     def kill(self) -> None:
-        self.stage.section(
-            "A daemon is killed",
-            "Traffic continues, because the kernel forwards it. The next daemon takes over the containers.",
-        )
-        self.stage.claim("the kernel forwards all traffic again", self.uses_kernel_path, timeout=30)
+        self.stage.section("A daemon is killed", "The next daemon takes over the running containers.")
+        has_wireguard = has_link_kind("wireguard")
+        if has_wireguard:
+            self.stage.claim("the kernel forwards all traffic again", self.uses_kernel_path, timeout=30)
+        else:
+            self.stage.says("This kernel lacks WireGuard, so the daemon encrypts, and its traffic pauses.")
         client, address = self.container("client"), self.address("web3")
         self.stage.does(f"pings web3 on host3 from client on host1, twenty times a second: {address}")
         stream = client.ping_stream(address, self.lab.directory / "ping.log")
         self.stage.claim("replies arrive", lambda: stream.replies > 5)
         (pid,) = self.one.pids()
         self.stage.type(self.one, f"kill -9 {pid}")
-        before = stream.replies
-        self.stage.claim("replies arrive without the daemon", lambda: stream.replies > before + 40)
-        self.stage.type(self.one, "tulle daemon run --resume --trusted-subnets 10.99.0.0/24")
+        if has_wireguard:
+            at_kill = stream.replies
+            self.stage.claim("replies arrive without the daemon", lambda: stream.replies > at_kill + 40)
+        self.stage.type(self.one, "tulle daemon run --resume --container-ipv6 on-request")
         self.stage.claim("the hosts are connected again", self.all_connected, timeout=40)
+        at_restart = stream.replies
+        self.stage.claim("replies arrive with the new daemon", lambda: stream.replies > at_restart + 5)
         self.stage.type(self.one, "tulle container ls")
         sent, answered = stream.stop()
-        self.stage.claim(f"{answered} of {sent} pings were answered", lambda: answered >= sent - 1)
+        if has_wireguard:
+            self.stage.claim(f"{answered} of {sent} pings were answered", lambda: answered >= sent - 1)
         self.attach(self.one, "late")
         found = [address for _, _, address in self.containers.values()]
         self.stage.claim("the new daemon allocates an unused address", lambda: len(set(found)) == len(found))
@@ -258,7 +266,7 @@ class HostsDemo(Demo):
         self.stage.section(
             "Failover",
             "A failed host's containers leave the DNS answers. With eBPF, which needs root, the demo also"
-            " shows traffic without a daemon, and a port that is published on all hosts.",
+            " shows the restart of a daemon, and a port that is published on all hosts.",
         )
         self.kill_first_host()
         survivors = {str(self.address(short)) for short in ("web2", "web3")}

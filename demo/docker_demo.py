@@ -21,9 +21,7 @@ from lab.engines import IMAGE, Engine, missing  # noqa: E402
 
 COMPOSE = ROOT / "demo" / "compose"
 ASKED = 40
-NAME = "web.tulle.internal"
-"""With its domain, the name is answered by tulle, with the replicas of all hosts. Without, Docker answers it
-itself where it knows containers of that name on the same host, with those alone."""
+NETWORK = "app_default"
 
 
 class DockerDemo(Demo):
@@ -51,11 +49,11 @@ class DockerDemo(Demo):
 
     def replicas(self, count: int, *numbers: int) -> bool:
         """Whether these hosts know that many addresses of the name web."""
-        return all(len(self.known(number, "web")) == count for number in numbers)
+        return all(len(self.known(number, f"web.{NETWORK}")) == count for number in numbers)
 
     def ask(self, number: int) -> set[str]:
         """Let the client on a host ask for ``web`` many times, and show it: who answered."""
-        printed = self.stage.type(self.hosts[number - 1], f"docker exec app_client_1 ask {NAME} 80 {ASKED}")
+        printed = self.stage.type(self.hosts[number - 1], f"docker exec app_client_1 ask web 80 {ASKED}")
         return {line.split()[1] for line in printed.splitlines()}
 
     def replica(self, number: int, index: int = 1) -> str:
@@ -103,9 +101,10 @@ class DockerDemo(Demo):
     def compose(self) -> None:
         self.stage.section(
             "A Compose application across three hosts",
-            "The same file is used on each host. The replicas of the service have one name, which resolves to"
-            " all of them.",
+            "Each host has the same file. With `driver: tulle`, the project's network spans the hosts, and"
+            " the name of a service resolves to all its replicas.",
         )
+        self.stage.type(self.one, "tail -n 2 docker-compose.yml")
         for host in self.hosts:
             self.stage.type(host, "docker-compose -p app up -d")
         self.stage.claim("every host knows three replicas", lambda: self.replicas(3, 1, 2, 3))
@@ -172,9 +171,11 @@ class DockerDemo(Demo):
 
     @staticmethod
     def addresses(engine: Engine) -> list[str]:
-        """The addresses of an engine's containers on the network tulle."""
-        _, network = engine.api("GET", "/networks/tulle")
-        return [container["IPv4Address"] for container in network["Containers"].values()]
+        """The addresses of an engine's containers on both tulle networks."""
+        networks = [engine.api("GET", f"/networks/{name}")[1] for name in ("tulle", NETWORK)]
+        return [
+            endpoint["IPv4Address"] for network in networks for endpoint in network["Containers"].values()
+        ]
 
 
 if __name__ == "__main__":

@@ -21,6 +21,8 @@ SYSTEM = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 WIDTH = 100
 SHOWN_LINES = 14
+_NO_SUPERVISOR = "nothing starts it at boot"
+"""The demo's hosts have no systemd, and never reboot."""
 
 
 class StepFailed(Exception):
@@ -36,6 +38,7 @@ class Stage:
         self._colours = sys.stdout.isatty() and "NO_COLOR" not in os.environ
         self._began = time.monotonic()
         self._section = 0
+        self._shown_notes: set[str] = set()
         self.claims = 0
 
     def section(self, title: str, explanation: str) -> None:
@@ -60,7 +63,13 @@ class Stage:
             timeout=60,
             check=False,
         )
-        lines = done.stdout.splitlines()
+        lines = [
+            line
+            for line in done.stdout.splitlines()
+            if _NO_SUPERVISOR not in line and line not in self._shown_notes
+        ]
+        # All hosts share one kernel, and so would repeat the same notes.
+        self._shown_notes.update(line for line in lines if line.startswith("note:"))
         for line in lines[:shown]:
             self._line(self._paint(f"    {line}", "2"))
         if len(lines) > shown:
@@ -131,12 +140,11 @@ class Demo(ABC):
         """Run all steps. Raises StepFailed."""
 
     def start_network(self, options: Mapping[Host, str] | None = None) -> None:
-        """Start an encrypted cluster on the first host, and invite the others. The underlay is trusted, so
-        the kernel forwards the traffic unencrypted."""
+        """Start the README's encrypted cluster on the first host, and invite the others."""
         first, *others = self.hosts
-        self.stage.type(first, "tulle init --trusted-subnets 10.99.0.0/24")
+        self.stage.type(first, "tulle init --container-ipv6 on-request")
         for host in others:
-            printed = self.stage.type(first, "tulle host invite", shown=0).splitlines()
+            printed = self.stage.type(first, "tulle host invite").splitlines()
             if options and host in options:  # `join` takes only the options that all hosts share
                 printed = [
                     line.replace("tulle join ", f"tulle daemon run {options[host]} ") for line in printed

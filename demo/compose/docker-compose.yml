@@ -11,6 +11,4 @@ services:
     init: true
     volumes: ["./ask:/bin/ask:ro"]
 networks:
-  default:
-    external: true
-    name: tulle
+  default: {driver: tulle}

@@ -25,3 +25,7 @@ def test_without_privileges_it_runs_real_daemons_in_a_user_namespace() -> None:
     printed = run([*IN_A_CONTAINER, *DEMO], timeout=500).stdout
     assert "`web` fails over to host2 and host3" in printed
     assert "SIMULATION" not in printed
+    assert "all connections are encrypted" in printed
+    assert "at boot" not in printed
+    notes = [line for line in printed.splitlines() if "note:" in line]
+    assert len(notes) == len(set(notes))
