@@ -16,8 +16,6 @@ from bench.spread import merge
 from tulle import __version__
 
 DIRECTORY = effort(ROOT / "bench" / "results", ROOT / "build" / "bench-smoke")
-MIN_RUNS = 3
-"""Separate runs that make a range. A headline with fewer says so."""
 _PRESENTATION = "results", "page.py", "rows.py", "headlines.py"
 """These cannot change a figure, so editing them keeps the earlier runs."""
 _MEASURED = "src", "bench", *(f":!bench/{name}" for name in _PRESENTATION)

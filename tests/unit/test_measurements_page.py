@@ -34,12 +34,6 @@ def test_the_pages_are_up_to_date() -> None:
         assert path.read_text() == text
 
 
-def test_the_page_begins_with_a_short_table() -> None:
-    title, _comment, table, *_ = page(results.load()).split("\n\n")
-    assert title == "# Benchmarks"
-    assert 1 <= len(table.splitlines()[2:]) <= 10
-
-
 @pytest.mark.parametrize("part", PARTS)
 def test_a_part_without_a_result_is_marked(part: str) -> None:
     entries = {name: found for name, found in results.load().items() if name != part}
@@ -48,7 +42,7 @@ def test_a_part_without_a_result_is_marked(part: str) -> None:
     assert f"`{part}`" not in recorded
     assert f"`{part}`" in unrecorded
     assert not re.search(r"\| +\|", text)
-    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n| ") in (7, 8)
+    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (7, 8, 9)
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -60,24 +54,24 @@ def test_each_part_can_be_imported(part: str) -> None:
 def test_losses_beyond_the_noise_are_marked() -> None:
     rates = ratios(stream=1.2, round_trips=0.98, connections=0.7)
     text = page({"sleeve": entry(rates), "docker_run": entry({"ratio": 1.2})})
-    assert "| throughput 1.20×, round trips 0.98×, new connections **0.70× (slower)** |" in text
-    assert "| duration **1.20× as long (slower)** |" in text
-    assert "| `sleeve`, `docker_run` | 1 | tulle 9.8.7 (abcd1234), Docker 28.5; Linux |" in text
+    assert "| Case | Throughput | Round trips | New connections |" in text
+    assert "| 1.20× | 0.98× | **0.70×** |" in text
+    assert "| **1.20× as long** |" in text
+    assert "| `sleeve`, `docker_run` | 1 | tulle 9.8.7 (abcd1234), Docker 28.5 |" in text
+    assert text.count("On Linux:") == 1
 
 
 def test_several_runs_give_a_range_and_absolute_figures() -> None:
     runs = [{"1": {"cubic": {"ratio": ratio, "tulle": ratio, "rival": 1}}} for ratio in (0.9, 0.5, 0.7)]
-    assert "CUBIC **0.50 to 0.90× (slower)** (5.6 against 8.0 Mbit/s) |" in page({"sleeve_wan": entry(*runs)})
+    assert "| **0.50 to 0.90×** (5.6 Mbit/s) |" in page({"sleeve_wan": entry(*runs)})
 
 
-def test_the_readme_sorts_medians_into_wins_and_losses() -> None:
-    runs = [{"user_defined": ratios(stream=0.97, connections=ratio)} for ratio in (0.9, 0.5, 0.6)]
-    several, single = (
-        with_headlines(f"{BEGIN}\n{END}", {"published": entry(*recorded)}) for recorded in (runs, runs[:1])
-    )
-    assert "| throughput 0.97× | new connections 0.50 to 0.90× |" in several
-    assert "only" not in several
-    assert "(only 1 run)" in single
+@pytest.mark.parametrize(
+    ("median", "words"), [(0.6, "40 % slower than"), (0.97, "as fast as"), (1.2, "20 % faster than")]
+)
+def test_the_readme_puts_the_median_into_words(median: float, words: str) -> None:
+    runs = [{"user_defined": ratios(stream=ratio)} for ratio in (0.5, 2, median)]
+    assert f"port is {words} Docker's" in with_headlines(f"{BEGIN}\n{END}", {"published": entry(*runs)})
 
 
 def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
@@ -85,23 +79,19 @@ def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
     assert "| Recovery" not in page({"cluster": entry({"small": small, "medium": medium})})
     cluster = entry({"small": small, "medium": medium | {"recovery_s": 3.2, "recovery_cpu_s": 0.25}})
     text = page({"cluster": cluster, "large_cluster": entry(medium | {"hosts": 100, "recovery_s": 18})})
-    assert "underlay in a cluster of 20 | 3 s, 0.25 s of CPU time per daemon |" in text
-    assert "underlay in a cluster of 100 | 18 s |" in text
+    assert "| 20 hosts | 1 bytes/s | 1.0 s | 3 s | 0.25 s |" in text
+    assert "| 100 hosts | 1 bytes/s | 1.0 s | 18 s | - |" in text
 
 
-def test_compose_is_in_the_summary_and_the_readme() -> None:
+def test_compose_is_on_the_page_and_in_the_readme() -> None:
     others = {"down": 0.9, "restart": 1.1, "recreate": 1.4}
     durations = {"creating": ratios(up=1.2, **others), "joining": ratios(up=1.3, **others)}
     project = {"services": 20, "cpu_ms": {"creating": 40, "bridge": 5}, **durations}
     host = {"containers": 100, "cpu_percent": 1.5, "restart_s": 2}
     entries = {"compose": entry({"projects": [project], "hosts": [host]})}
-    assert "100 containers | 1.50 % of a core while idle, 2.0 s for a restart |" in page(entries)
-    summary = page(entries).partition("##")[0]
-    assert "| up **1.20× as long (slower)**, down 0.90× as long," in summary
-    readme = with_headlines(f"{BEGIN}\n{END}", entries)
-    assert "With 20 services, `docker compose up` takes 1.20 to 1.30× as long" in readme
-    assert "removing them takes 0.90 to 1.40× as long" in readme
-    assert "the sizes and commands (only 1 run)." in readme
+    assert "100 containers | 1.50 % | 2.0 s |" in page(entries)
+    assert "| 20 services | **1.20× as long** | 0.90× as long |" in page(entries)
+    assert "takes up to 30 % longer" in with_headlines(f"{BEGIN}\n{END}", entries)
 
 
 def test_repeating_a_run_changes_only_the_counts() -> None:
@@ -130,7 +120,7 @@ def test_only_an_interrupted_run_skips_parts(tmp_path: Path) -> None:
 def test_only_the_text_between_the_markers_changes() -> None:
     entries = {"published": entry({"user_defined": ratios(stream=2)})}
     readme = with_headlines(f"before\n{BEGIN}\nold\n{END}\nafter\n", entries)
-    assert re.fullmatch(rf"before\n{BEGIN}\n(\|.*\n)+\|.*2\.00×.*\n{END}\nafter\n", readme)
+    assert re.fullmatch(rf"before\n{BEGIN}\n- .*100 % faster.*\n{END}\nafter\n", readme)
 
 
 @pytest.mark.parametrize(
