@@ -32,6 +32,7 @@ nav:
       - Overview: index.md
       - Quick start: getting-started.md
       - Add a second server: second-server.md
+      - Deploy from your laptop: deploy.md
       - Install and uninstall: install.md
   - Guides:
       - Docker: docker.md

@@ -1,7 +1,6 @@
 """The manual's Compose files are valid, its lists are complete, and the paths that it mentions exist."""
 
 import re
-import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -168,7 +167,7 @@ def test_pages_need_no_site_generator() -> None:
     assert [page for page in PAGES if only_for_mkdocs.search(page.read_text())] == []
 
 
-def test_the_pages_show_the_example_files_as_they_are() -> None:
-    """Other tests run the files. After a change, copy the file into its page."""
-    shown = {textwrap.dedent(block) for page in PAGES for block in blocks(page, r"\w+")}
-    assert [file for file in (ROOT / "docs" / "examples").glob("*.*") if file.read_text() not in shown] == []
+def test_the_pages_link_to_all_example_files() -> None:
+    """Other tests run the files."""
+    linked = {name for page in PAGES for name in re.findall(r"examples/([\w.-]+)\)", prose(page))}
+    assert {file.name for file in (ROOT / "docs" / "examples").glob("*.*")} == linked

@@ -19,7 +19,7 @@ from tulle.networks.network import SHARED, Network
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """How a kind of container differs from others. docs/dev/architecture.md has a table.
+    """How a kind of container differs from others.
 
     ``name`` is stored with each endpoint. ``moves_interface``: the engine, not tulle, moves the interface
     into the container and names it. ``keeps_addresses``: the service for the engine decides about the
