@@ -17,6 +17,7 @@ from tulle.cli.program_name import WEAVE, Personality
 from tulle.cli.session import Session, inform, note, option_words, say_result, text_output
 from tulle.cli.weave_flags import note_unused_variables, unsupported_options, with_current_names
 
+_NOT_ABOUT_CLUSTER = {"docker_api", "resolv_conf", "settings_problems"}
 _VARIABLE = re.compile(r"\s*\[env var: \w+\]")
 
 
@@ -122,6 +123,9 @@ def _guarded(personality: Personality) -> Callable[..., None]:
             flags |= _detected_tls(flags)
         if docker := _docker_of_this_shell():
             flags = {"docker_api": docker, **flags}
+        is_weave_command = personality is WEAVE or (ctx.info_name == "launch" and not foreground)
+        if flags.keys() <= _NOT_ABOUT_CLUSTER and not is_weave_command:
+            flags["unconfigured"] = True
         flags = {**session.launch_flags, **flags}
         try:
             options = parse_options(flags)

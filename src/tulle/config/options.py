@@ -55,7 +55,8 @@ class LaunchOptions(ProxyOptions):
     the repr. ``cni`` None: the networks stay available to CNI if an earlier version has installed them.
     ``settings_problems``: the lines of the service's settings file that do not have their intended effect.
     ``ip_families`` None: as in the Kubernetes cluster. ``chosen_range``, ``chosen_bootstrap``: what the
-    user has set, if anything; a Kubernetes node replaces the defaults.
+    user has set, if anything; a Kubernetes node replaces the defaults. ``unconfigured``: ``daemon run`` got
+    no peers, and no options except paths.
     """
 
     peers: tuple[str, ...] = ()
@@ -106,6 +107,7 @@ class LaunchOptions(ProxyOptions):
     state_dir: str = "/var/lib/tulle"
     socket: str = DEFAULT_SOCKET
     settings_problems: tuple[str, ...] = ()
+    unconfigured: bool = False
     chosen_range: IPv4Network | None = None
     chosen_bootstrap: Bootstrap | None = None
 

@@ -49,6 +49,11 @@ class Code(Enum):
         "After a restore or a move, do nothing: the note ends at the daemon's next start. On a clone of a"
         f" host that still exists, {REJOIN}.",
     )
+    SERVICE_DISABLED = (
+        Severity.INFO,
+        "The service runs, but does not start at boot.",
+        "Run `tulle up`, unless something else starts the service.",
+    )
     SAFEGUARD_UNWRITABLE = (
         Severity.WARNING,
         "A file that keeps encryption or allow rules in force after a loss of the state cannot be written.",
@@ -229,6 +234,16 @@ class Code(Enum):
         "This host was revoked or expelled, so the other hosts refuse it.",
         "Join again with the current password or a join token. A revoked host needs `tulle cluster leave"
         " --force` first.",
+    )
+    NOT_SET_UP = (
+        Severity.INFO,
+        "The daemon was first started without credentials, peers and options, so it is unauthenticated.",
+        "Run `tulle init` or `tulle join`. To stay unauthenticated, run `tulle enable`.",
+    )
+    OPEN_TO_ANYBODY = (
+        Severity.WARNING,
+        "A host that was never set up has a public address or a public peer, and admits any machine.",
+        "Run `tulle init` or `tulle join`. If other hosts have joined, run `tulle cluster encrypt`.",
     )
     NOT_JOINED = (
         Severity.ERROR,

@@ -14,11 +14,11 @@ from typing import NamedTuple
 from tulle.host.firewall.nfnetlink import FAMILIES
 from tulle.host.firewall.nft_rules import chain_name
 from tulle.host.firewall.protected_tables import PortRule, ProtectedTable, interfaces_of, ports_of_chain
-from tulle.host.firewall.ruleset import FirewallConfig
+from tulle.host.firewall.ruleset import PRIVATE_SUBNETS, FirewallConfig
 
 TABLE = FAMILIES["inet"], "firewalld"
 TRUSTED = "trusted"
-OWN_RULE = 'rule priority="26783" port '
+OWN_RULE = 'rule priority="26783" '
 """The beginning of tulle's rich rules. The priority identifies them, and puts them last in their zone."""
 
 
@@ -78,7 +78,8 @@ def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> P
     restriction = _restriction(settings, config)
     if any(_is_for_tulle(rule, config) for rule in rules):
         restriction = "firewalld has rules for only some of tulle's ports"
-    wanted = [] if restriction else [(settings.default, _rich_rule(*port)) for port in closed]
+    accepts = [f"{OWN_RULE}{source}{_accept(*port)}" for source in _sources(config) for port in closed]
+    wanted = [] if restriction else [(settings.default, rule) for rule in accepts]
     actual = own_rules(settings)
     changes += [Change("addRichRule", *rule) for rule in wanted if rule not in actual]
     changes += [Change("removeRichRule", *rule) for rule in actual if rule not in wanted]
@@ -90,8 +91,15 @@ def _ports(config: FirewallConfig) -> list[tuple[int, str]]:
     return [(config.port, "tcp"), (config.port, "udp"), (config.port + 1, "udp")]
 
 
-def _rich_rule(port: int, protocol: str) -> str:
-    return f'{OWN_RULE}port="{port}" protocol="{protocol}" accept'
+def _sources(config: FirewallConfig) -> list[str]:
+    """The part of each rich rule between its priority and its port."""
+    if not config.private_only:
+        return [""]
+    return [f'family="ipv{subnet.version}" source address="{subnet}" ' for subnet in PRIVATE_SUBNETS]
+
+
+def _accept(port: int, protocol: str) -> str:
+    return f'port port="{port}" protocol="{protocol}" accept'
 
 
 def _administrator_rules(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> list[PortRule]:
@@ -106,7 +114,7 @@ def _administrator_rules(settings: Settings, table: ProtectedTable, config: Fire
         PortRule(f"filter_IN_{zone}_post", protocol, (range(port, port + 1),))
         for zone, rule in own_rules(settings)
         for port, protocol in _ports(config)
-        if rule == _rich_rule(port, protocol)
+        if rule.endswith(_accept(port, protocol))
     )
     ignored = f"filter_IN_{settings.default}_deny", f"filter_IN_{settings.default}_log"
     rules = Counter(table.ports) - own

@@ -39,6 +39,10 @@ REDIRECTED_DNS = 5354
 OWN_TABLE = "tulle"
 PEERS = {4: "peers4", 6: "peers6"}
 """The sets with the addresses of peers, by IP version."""
+PRIVATE_SUBNETS = (
+    *map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "169.254.0.0/16")),
+    *map(IPv6Network, ("fc00::/7", "fe80::/10")),
+)
 _ALL_MULTICAST = IPv4Network("224.0.0.0/4")
 _FOR_HOST = marks.give(marks.PACKET, marks.FOR_HOST)
 """For the input chains of other processes: see ``tulle.host.firewall.foreign_chains``."""
@@ -50,7 +54,8 @@ class FirewallConfig:
 
     These ports and ``closed_ports`` (HTTP) are blocked for containers, also on Docker's bridge. ``resolver``:
     the DNS server's address, where containers can use DNS and ping. ``gateway`` None: the host cannot be a
-    gateway. ``wireguard``: the name of the WireGuard device; "": none.
+    gateway. ``wireguard``: the name of the WireGuard device; "": none. ``private_only``: other firewalls are
+    opened for the mesh's ports only to ``PRIVATE_SUBNETS``.
     """
 
     bridge: str
@@ -61,6 +66,7 @@ class FirewallConfig:
     wireguard: str = ""
     has_pods: bool = False
     non_masquerade_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
+    private_only: bool = False
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -280,7 +286,7 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     outwards = [match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge, "!=")]
     ports = match(field("th", "dport"), any_of([config.port, config.port + 1]))
     rules += [
-        ("input", "other hosts", [TCP_UDP, ports, _FOR_HOST]),
+        *_from_other_hosts(config, ports),
         ("forward", "no control of others", [*outwards, TCP_UDP, ports, DROP]),
     ]
     closed_ports = sorted(others.ports | {*config.closed_ports})
@@ -291,6 +297,16 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
             to_them = match(field(protocol, "daddr"), any_of(addresses))
             name = "no API of others" + " over IPv6" * (version == 6)
             rules.append(("forward", name, [*outwards, to_them, TCP_UDP, at_ports, DROP]))
+    return rules
+
+
+def _from_other_hosts(config: FirewallConfig, ports: Expression) -> list[Rule]:
+    if not config.private_only:
+        return [("input", "other hosts", [TCP_UDP, ports, _FOR_HOST])]
+    rules: list[Rule] = []
+    for subnet in PRIVATE_SUBNETS:
+        source = match(field("ip" if subnet.version == 4 else "ip6", "saddr"), prefix(subnet))
+        rules.append(("input", f"other hosts in {subnet}", [source, TCP_UDP, ports, _FOR_HOST]))
     return rules
 
 

@@ -160,6 +160,12 @@ class Firewall:
                 self._docker_ports, self._compared = docker_ports, None
                 await self._load()
 
+    async def open_to_public(self) -> None:
+        """End ``FirewallConfig.private_only``."""
+        async with self._lock:
+            self.config, self._compared = replace(self.config, private_only=False), None
+            await self._load()
+
     async def _want(self, **changes: Any) -> None:
         async with self._lock:
             before, self._wanted = self._wanted, replace(self._wanted, **changes)
