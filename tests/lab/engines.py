@@ -7,7 +7,8 @@
 
 Such a host has mounts and a host name of its own: ``/run/docker`` (where plugins put their sockets),
 ``/run/containerd``, ``/etc/docker`` and ``/var/lib/docker`` are private to it, so that engines do not see
-each other, and so is ``/etc/resolv.conf``. Everything else is the machine's, ``/run/netns`` included.
+each other, and so are ``/etc/resolv.conf`` and ``/sys/class/net``. Everything else is the machine's,
+``/run/netns`` included.
 
 What the engines started ends with the lab, also after Ctrl-C and ``kill -9`` (see ``lab.reaper``).
 """
@@ -62,9 +63,16 @@ def missing() -> str:
 
 @functools.cache
 def _options_for(dockerd: str) -> list[str]:
-    """Docker 29 asks for time namespaces, which Debian 12's runc does not know."""
+    """Current engines get Docker 29's default image store, containerd's, unless LAB_IMAGE_STORE=classic."""
     version = re.search(r"version (\d+)", run([dockerd, "--version"]).stdout)
-    return ["--feature=time-namespaces=false"] if version and int(version[1]) >= 29 else []
+    major = int(version[1]) if version else 0
+    options = []
+    if major >= 28:
+        is_classic = os.environ.get("LAB_IMAGE_STORE") == "classic"
+        options.append(f"--feature=containerd-snapshotter={'false' if is_classic else 'true'}")
+    if major >= 29:  # it asks for time namespaces, which Debian 12's runc does not know
+        options.append("--feature=time-namespaces=false")
+    return options
 
 
 def matching_client() -> str:
@@ -124,6 +132,7 @@ class EngineHost(Host):
         parents = [str(place.parent) for place in absent if not place.is_relative_to("/run")]
         shadowed = sorted(filter(os.path.isdir, {*self.shadowed, *parents}))
         lines = [f"[ ! -e /etc/resolv.conf ] || mount --bind {self.resolv_conf} /etc/resolv.conf"]
+        lines += self._own_interfaces()
         lines += [line for directory in shadowed for line in self._shadow(directory)]
         for place in self.places:
             private = self.private(place)
@@ -136,6 +145,16 @@ class EngineHost(Host):
         assert self._keeper.stdout is not None
         said = self._keeper.stdout.readline()
         assert said == "made\n", f"the mounts of {self.name} could not be made: {said}"
+
+    def _own_interfaces(self) -> list[str]:
+        """The commands that show this host's interfaces in sysfs. Docker 28 sleeps if it misses one there.
+
+        A new mount of all of ``/sys`` would hide the control groups.
+        """
+        sysfs = self.private("/sys")
+        sysfs.mkdir(parents=True, exist_ok=True)
+        binds = [f"mount --bind {sysfs}/{path} /sys/{path}" for path in ("class/net", "devices/virtual/net")]
+        return [f"mount -t sysfs sysfs {sysfs}", *binds, f"umount {sysfs}"]
 
     def _shadow(self, directory: str) -> list[str]:
         """The commands that replace a directory by a private one with the same entries, except for
