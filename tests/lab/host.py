@@ -75,6 +75,11 @@ class Host(Namespace):
         return self.lab.mode
 
     @property
+    def should_use_wireguard(self) -> bool:
+        """False if the test has turned the kernel's data path off, or confines the daemon."""
+        return "--no-fastdp" not in self._arguments and not self.daemon_wrapper
+
+    @property
     def switch_port(self) -> str:
         return f"p{self.number}"
 

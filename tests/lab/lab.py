@@ -12,6 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
 
+from lab import machine
 from lab.container import Container
 from lab.host import Host
 from lab.mode import Mode
@@ -168,6 +169,10 @@ class Lab:
             if other is not host and not any(other.short in line for line in established)
         ]
         assert not missing, f"{host.short} lacks {missing}:\n" + "\n".join(lines)
+        if machine.requires_wireguard() and all(other.should_use_wireguard for other in hosts):
+            among_hosts = [line for line in established if any(f"({one.short})" in line for one in hosts)]
+            fallbacks = [line for line in among_hosts if {"encrypted", "sleeve"} <= set(line.split())]
+            assert not fallbacks, f"{host.short} does not use WireGuard: {fallbacks}"
         return True
 
     # --- faults ------------------------------------------------------------------------------------------

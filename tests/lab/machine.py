@@ -35,6 +35,11 @@ def is_guest() -> bool:
     return os.environ.get("LAB_GUEST") == "yes"
 
 
+def requires_wireguard() -> bool:
+    """Whether this run is meant to test kernel WireGuard, so that a fallback to the sleeve is a failure."""
+    return os.environ.get("LAB_WIREGUARD") == "required"
+
+
 @functools.cache
 def has_link_kind(kind: str, *options: str) -> bool:
     """Whether the kernel can make a network device of this kind ("vxlan", "wireguard", ...)."""
