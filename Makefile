@@ -9,14 +9,20 @@ INSTALL ?= tests/systems/install
 KERNELS ?=
 # ENGINE is a Debian release, or a directory with the executables of a Docker Engine.
 NEW_ENGINE := $(or $(ENGINE),sid)
+WITH_NEW_ENGINE := engine=$$(scripts/docker-engine $(NEW_ENGINE)); PATH="$$engine:$$PATH"
 # Container images often set it. Each process of pytest would then compile all tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-compose-files test-nomad test-stack test-install test-lowest test-kernels test-firewalls test-faults test-lifetimes test-operations test-histories test-age test-dns-soak test-mutants coverage unit lint format docs openapi screenshot bench bench-large \
-  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock audit clean
+# All targets are commands.
+.PHONY: $(shell sed -nE 's/^([a-z-]+):.*/\1/p' Makefile)
 
-help: ## this text
-	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+COMMON_TARGETS := demo|demo-docker|test|unit|lint|format|test-slow|deb|docs|help-all
+
+help:
+	@$(MAKE) --no-print-directory help-all | grep -E '^  make ($(COMMON_TARGETS)) '
+
+help-all: ## list all targets
+	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Demos
 
@@ -45,9 +51,9 @@ test: ## unit, simulator and kernel tests, and each feature end to end, in a few
 	@scripts/setup test
 	@$(VENV_PYTHON) -m pytest -q -rfE -n 5 -m "not slow" $(TESTS)
 
-unit: ## only the tests that need neither root nor the kernel
+unit: ## only the quick tests that need neither root nor the kernel
 	@scripts/setup test
-	@$(VENV_PYTHON) -m pytest -q -n 2 tests/unit tests/sim
+	@$(VENV_PYTHON) -m pytest -q -n 2 -m "not slow" tests/unit tests/sim
 
 lint: ## ruff, mypy --strict, and whether the eBPF object matches its source
 	@scripts/setup test
@@ -62,11 +68,32 @@ format: ## format the code with ruff
 
 test-slow: ## all other end-to-end and Docker tests, the property tests, and the simulator's scenarios; TESTS=tests/sim JOBS=4 (as root)
 	@scripts/setup test
-	@$(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "slow and not long" $(TESTS)
+	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "slow and not long$(if $(MARKS), and ($(MARKS)))" $(TESTS)
+
+WIREGUARD_TESTS := tests/netns/test_wireguard*.py tests/e2e/test_wireguard*.py \
+  tests/e2e/test_{clients,egress,failover,nat,path_mtu,published_ports,relay_repair,rolling_upgrade}.py
+
+test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those about paths, or any TESTS= (as root)
+	@scripts/setup systems
+	@scripts/docker-compose >/dev/null
+	@$(WITH_NEW_ENGINE) TIMEOUT=$(or $(TIMEOUT),7200) scripts/wireguard-kernel $(VENV_PYTHON) -m pytest -q -m "not long" \
+	  $(if $(filter file,$(origin TESTS)),$(WIREGUARD_TESTS),$(TESTS))
+
+test-previous-release: ## the previous release's end-to-end tests, unchanged, against the current source (as root)
+	@scripts/setup test
+	@scripts/test-previous-release
+
+MEASURED_PYTEST := $(VENV_PYTHON) scripts/coverage $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "not long" --timeout=5000
 
 coverage: ## branch coverage of each package in make test and test-slow, with their daemons; TESTS=tests/e2e (as root)
 	@scripts/setup test
-	@$(VENV_PYTHON) scripts/coverage $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "not long" --timeout=5000 $(TESTS)
+	@$(WITH_NEW_ENGINE) $(MEASURED_PYTEST) $(TESTS)
+
+choose-gate: ## measure each test's coverage and time, and choose the slow tests of .ci/run (as root, on an idle machine)
+	@scripts/setup test
+	@rm -rf build/coverage
+	@$(WITH_NEW_ENGINE) $(MEASURED_PYTEST) -o "pythonpath=. tests tests/unit" -p gate.recorder tests
+	@PYTHONPATH=tests $(VENV_PYTHON) -m gate.choose
 
 test-long: ## the end-to-end cases that take long or need large downloads (as root)
 	@scripts/setup systems
@@ -88,7 +115,7 @@ test-compose: ## a project on two hosts with the current Docker Compose and engi
 
 test-compose-files: ## compare the Compose files below DIR= with Docker's bridge, on one host and on two; LIMIT=150 RESULTS=file.json (as root)
 	@scripts/setup test
-	@engine=$$(scripts/docker-engine $(NEW_ENGINE)); PATH="$$engine:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m systems.compose_files \
+	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m systems.compose_files \
 	  '$(or $(DIR),$(error specify a directory of Compose files with DIR=))' $(if $(LIMIT),--limit $(LIMIT)) $(if $(RESULTS),--results '$(RESULTS)')
 
 test-nomad: ## jobs of a real Nomad on its bridge and on tulle; needs Nomad or micromamba (as root)
@@ -133,12 +160,12 @@ test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12, the newest and
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --fast-path trixie sid)
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --without-btf trixie)
 
-# An hour unless MINUTES says otherwise; PASSWORD= is without one, and left out it is half of the time with one.
 test-lifetimes: ## four daemons whose hours last seconds, under traffic and faults, ROUNDS=16 SEED=1 OLD_SOURCE=DIR (as root)
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.lifetimes $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED)) \
 	  $(if $(OLD_SOURCE),--old-source $(abspath $(OLD_SOURCE)))
 
+# Without PASSWORD, half of the runs are encrypted; with an empty one, none is.
 test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full (as root)
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
@@ -151,7 +178,7 @@ test-firewalls: ## which ports respond with and without tulle, under each firewa
 test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
 	@scripts/setup systems
 	@scripts/docker-compose >/dev/null
-	@engine=$$(scripts/docker-engine $(NEW_ENGINE)); PATH="$$engine:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m \
+	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m \
 	  $(if $(BUGS),stress.operations.planted_bugs $(BUGS),$(if $(ROUNDS),stress.operations.simultaneous $(ROUNDS), \
 	  stress.operations --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
 	  $(if $(SEED),--seed $(SEED)) $(VARIANTS:%=--variant %) $(if $(HISTORY),--replay '$(HISTORY)')))
@@ -172,8 +199,7 @@ test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch 
 
 test-dns-soak: ## DNS lookups in Docker and Podman containers while daemons restart, LOOKUPS=1000000 DURATION=seconds (as root)
 	@scripts/setup test
-	@engine=$$(scripts/docker-engine $(NEW_ENGINE)); \
-	  PATH="$$engine:$$PATH" LOOKUPS='$(LOOKUPS)' DURATION='$(DURATION)' $(VENV_PYTHON) -m pytest -q -s tests/stress/soak
+	@$(WITH_NEW_ENGINE) LOOKUPS='$(LOOKUPS)' DURATION='$(DURATION)' $(VENV_PYTHON) -m pytest -q -s tests/stress/soak
 
 fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTES=5
 	@scripts/setup test

@@ -16,6 +16,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
+import gate
 from lab import Lab, machine, probe
 from lab.mode import marked_mode
 from testlib.smoke import SMOKE_TESTS
@@ -46,7 +47,10 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # of a command in the bac
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    gate_entries = gate.read_entries(gate.REQUIRED, gate.BY_COVERAGE)
     for item in items:
+        if gate.is_listed(item.nodeid, gate_entries):
+            item.add_marker(pytest.mark.gate)
         if item.path.parent in _KERNEL_DIRECTORIES:
             item.add_marker(pytest.mark.netns)
         is_smoke = item.nodeid.removeprefix("tests/").partition("[")[0] in _SMOKE
@@ -77,6 +81,12 @@ def pytest_make_collect_report(
     with collector.path.open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         return (yield)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "gate: listed in tests/gate, so that the gate of .ci/run has it")
+    if machine.requires_wireguard() and not machine.has_link_kind("wireguard"):
+        raise pytest.UsageError("LAB_WIREGUARD=required, but this kernel lacks it; use make test-wireguard")
 
 
 def pytest_collection_finish() -> None:

@@ -9,7 +9,7 @@ from lab import Lab, wait_until
 from lab.debian import Debian
 from systems.install.two_hosts import Pings, connect_containers
 
-SUITES = os.environ.get("SUITES", "bookworm trixie").split()
+SUITES = os.environ.get("SUITES", "bookworm trixie sid").split()
 
 
 @pytest.mark.timeout(1800)

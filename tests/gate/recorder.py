@@ -1,0 +1,44 @@
+"""A pytest plugin for ``scripts/coverage`` that records each test's time and coverage, daemons included."""
+
+import base64
+import json
+import os
+import time
+import zlib
+from collections.abc import Generator
+from pathlib import Path
+
+import pytest
+
+from gate.choose import RECORDS, TOTAL_HITS
+
+_NO_HITS = bytes(TOTAL_HITS.stat().st_size)
+_HITS = RECORDS / f"{os.getpid()}.hits"
+
+# Before tulle is imported, so that this process and its children share a file that no other worker writes.
+RECORDS.mkdir(exist_ok=True)
+_HITS.write_bytes(_NO_HITS)
+os.environ["COVERAGE_HITS"] = str(_HITS)
+
+
+def _take_hits(file: Path) -> bytes:
+    with file.open("r+b") as mapped:  # never truncated, since running processes have mapped it
+        hits = mapped.read()
+        mapped.seek(0)
+        mapped.write(_NO_HITS)
+    return hits
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    began = time.monotonic()
+    result = yield
+    record = {
+        "node_id": item.nodeid,
+        "is_slow": item.get_closest_marker("slow") is not None,
+        "seconds": time.monotonic() - began,
+        "hits": base64.b64encode(zlib.compress(_take_hits(_HITS), 1)).decode(),
+    }
+    with _HITS.with_suffix(".jsonl").open("a") as records:
+        print(json.dumps(record), file=records)
+    return result

@@ -1,0 +1,75 @@
+"""The runner of CI's steps, and the lists of the gate."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import gate
+
+ROOT = Path(__file__).parents[2]
+STEPS = """
+GATE=("good fragile" last)
+NIGHTLY=(at-night)
+prepare() { mkdir -p build; }
+step_good() { echo good >>build/ran; }
+step_fragile() { echo fragile >>build/ran; cat build/repaired; true; }
+step_last() { echo last >>build/ran; }
+step_at_night() { echo at-night >>build/ran; }
+"""
+
+
+def commit(checkout: Path) -> None:
+    git = "git", "-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"
+    for arguments in (["init"], ["add", "."], ["commit", "--message=change"]):
+        subprocess.run([*git, *arguments], cwd=checkout, check=True, capture_output=True)
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    for file in (".ci/run", "scripts/clean-environment", ".gitignore"):
+        (tmp_path / file).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / file, tmp_path / file)
+    (tmp_path / ".ci/steps").write_text(STEPS)
+    (tmp_path / "build").mkdir()
+    commit(tmp_path)
+    return tmp_path
+
+
+def run_ci(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
+    """The exit status, and the steps that ran."""
+    ran = checkout / "build/ran"
+    ran.write_text("")
+    done = subprocess.run([checkout / ".ci/run", *arguments], check=False)
+    return done.returncode, sorted(ran.read_text().split())
+
+
+def test_a_failure_keeps_its_log_and_the_run_resumes(checkout: Path) -> None:
+    assert run_ci(checkout) == (1, ["fragile", "good", "last"])
+    assert "build/repaired" in (checkout / "build/ci/fragile.log").read_text()
+    (checkout / "build/repaired").touch()
+    assert run_ci(checkout) == (0, ["fragile"])
+    assert run_ci(checkout, "all") == (0, ["at-night"])
+    assert run_ci(checkout, "good") == (0, ["good"])
+
+
+def test_no_result_outlasts_a_change(checkout: Path) -> None:
+    whole_gate = (1, ["fragile", "good", "last"])
+    assert run_ci(checkout) == whole_gate
+    (checkout / "new.py").touch()
+    assert run_ci(checkout) == run_ci(checkout) == whole_gate
+    commit(checkout)
+    assert run_ci(checkout) == whole_gate
+
+
+def test_an_unknown_step_is_refused_before_any_runs(checkout: Path) -> None:
+    assert run_ci(checkout, "good", "misspelt") == (2, [])
+
+
+def test_the_gate_lists_only_tests_that_exist() -> None:
+    """A renamed test would otherwise leave the gate unnoticed."""
+    for entry in gate.read_entries(gate.REQUIRED, gate.BY_COVERAGE):
+        file, _, test = entry.partition("[")[0].partition("::")
+        source = (ROOT / "tests" / file).read_text()
+        assert not test or f"def {test}(" in source, entry
