@@ -139,7 +139,7 @@ async def test_the_password_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 async def test_the_default_gateway_of_docker_networks() -> None:
     routed = Mock(reconcile=AsyncMock())
-    driver = Driver(Mock(), Mock(), Mock(), Mock(), routed=routed)
+    driver = Driver(Mock(), Mock(), Mock(), Mock(), Mock(), routed=routed)
     with reported(Code.DOCKER_SERVICE_FAILED, "through docker_gwbridge", routed.reconcile, NO_MEMORY):
         await driver.route()
     await driver.route()

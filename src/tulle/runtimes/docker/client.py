@@ -277,6 +277,25 @@ class AddressPool(msgspec.Struct, frozen=True, rename="pascal"):
     size: int = 0
 
 
+class Manager(msgspec.Struct, frozen=True, rename="pascal"):
+    """A manager of the swarm, host and port."""
+
+    addr: str = ""
+
+
+class Swarm(msgspec.Struct, frozen=True, rename="pascal"):
+    """The swarm, as reported by one node. ``node_addr`` is that node's address."""
+
+    node_addr: str = ""
+    remote_managers: list[Manager] | None = None
+
+    def peers(self) -> list[str]:
+        """The addresses of the managers, without this node's own."""
+        managers = self.remote_managers or ()
+        hosts = (manager.addr.rpartition(":")[0] for manager in managers)
+        return [host for host in hosts if host and host != self.node_addr]
+
+
 class Info(msgspec.Struct, frozen=True, rename="pascal"):
     """The engine itself."""
 
@@ -284,6 +303,13 @@ class Info(msgspec.Struct, frozen=True, rename="pascal"):
     server_version: str = ""
     docker_root_dir: str = ""
     default_address_pools: list[AddressPool] | None = None
+    driver_status: list[list[str]] | None = None
+    swarm: Swarm = Swarm()
+
+    @property
+    def has_containerd_images(self) -> bool:
+        """Whether containerd stores its images, which is the default from Docker 29 on."""
+        return ["driver-type", "io.containerd.snapshotter.v1"] in (self.driver_status or ())
 
 
 class Actor(msgspec.Struct, frozen=True):
@@ -353,9 +379,13 @@ class DockerClient:
         """Like ``inspect``; None if there is no such container."""
         return await unless_missing(self.inspect(container))
 
+    async def info(self) -> Info:
+        """This is slow, above all on a swarm manager whose leader is unreachable."""
+        return await self.get("/info", Info, timeout=SWARM_TIMEOUT)
+
     async def remaps_users(self) -> bool:
         """Whether containers have user namespaces (`--userns-remap`, or an engine without root)."""
-        options = (await self.get("/info", Info)).security_options or []
+        options = (await self.info()).security_options or []
         return any(option.startswith(("name=userns", "name=rootless")) for option in options)
 
     async def is_pruning(self) -> bool:

@@ -12,7 +12,6 @@ from aiohttp import web
 from tulle.api.http_listener import HttpListener
 from tulle.errors import StorageError, UserError
 from tulle.runtimes.docker.plugin.network_driver import Driver
-from tulle.runtimes.docker.plugin.networks.swarm_networks import SwarmNetworks
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import EndpointReference, Ignored, Response
 from tulle.runtimes.docker.plugin.socket.responder import ACCEPTED, FIXED, NOT_READY
@@ -53,7 +52,8 @@ def calls(driver: Driver) -> Mapping[str, Call]:
     table |= {
         "Plugin.Activate": (Ignored, driver.activate),
         "NetworkDriver.GetCapabilities": (Ignored, driver.capabilities),
-        "NetworkDriver.AllocateNetwork": _constant({}),
+        "NetworkDriver.AllocateNetwork": (plugin_messages.NetworkAllocation, driver.network_sync.allocate),
+        "NetworkDriver.FreeNetwork": (plugin_messages.NetworkRemoval, driver.network_sync.free),
         "NetworkDriver.CreateNetwork": (plugin_messages.NetworkCreation, driver.create_network),
         "NetworkDriver.DeleteNetwork": (plugin_messages.NetworkRemoval, driver.delete_network),
         "NetworkDriver.CreateEndpoint": (plugin_messages.EndpointRequest, driver.create_endpoint),
@@ -67,9 +67,6 @@ def calls(driver: Driver) -> Mapping[str, Call]:
         "IpamDriver.RequestAddress": (plugin_messages.AddressRequest, driver.ipam.request_address),
         "IpamDriver.ReleaseAddress": (plugin_messages.AddressRelease, driver.ipam.release_address),
     }
-    if isinstance(swarm := driver.network_sync, SwarmNetworks):
-        table["NetworkDriver.AllocateNetwork"] = (plugin_messages.NetworkAllocation, swarm.allocate)
-        table["NetworkDriver.FreeNetwork"] = (plugin_messages.NetworkRemoval, swarm.free)
     return table
 
 

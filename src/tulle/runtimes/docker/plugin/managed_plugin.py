@@ -10,8 +10,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network
 
-import msgspec
-
 from tulle.core.containers import Containers
 from tulle.errors import UserError
 from tulle.host.netlink.requests import on_link_route
@@ -24,37 +22,13 @@ from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords, RecordStore
+from tulle.runtimes.docker.plugin.networks.network_sync import NetworkSync, SharedOnly
 from tulle.runtimes.docker.plugin.networks.swarm_networks import SwarmNetworks
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 from tulle.runtimes.docker.rechecks import Rechecks
 
 PEERS_INTERVAL = 30.0
 """Seconds between checks for new managers of the swarm."""
-
-
-class Manager(msgspec.Struct, frozen=True, rename="pascal"):
-    """A manager of the swarm, host and port."""
-
-    addr: str = ""
-
-
-class Swarm(msgspec.Struct, frozen=True, rename="pascal"):
-    """The swarm, as reported by one node. ``node_addr`` is that node's address."""
-
-    node_addr: str = ""
-    remote_managers: list[Manager] | None = None
-
-    def peers(self) -> list[str]:
-        """The addresses of the managers, without this node's own."""
-        managers = self.remote_managers or ()
-        hosts = (manager.addr.rpartition(":")[0] for manager in managers)
-        return [host for host in hosts if host and host != self.node_addr]
-
-
-class Info(msgspec.Struct, frozen=True, rename="pascal"):
-    """The swarm part of the engine's information."""
-
-    swarm: Swarm = Swarm()
 
 
 class ManagedPlugin:
@@ -73,10 +47,11 @@ class ManagedPlugin:
         self._engine = engine
         self._connect = connect
         networks = NetworkRecords(store, records, None)
-        isolated = containers.networks
-        swarm = SwarmNetworks(engine, isolated) if containers.addresses.default_subnet is not None else None
         ipam = Ipam(containers, None)
-        self._driver = Driver(networks, ipam, wire, containers, scope="global", network_sync=swarm)
+        network_sync: NetworkSync = SharedOnly(ipam, SwarmNetworks.scope)
+        if containers.addresses.default_subnet is not None:
+            network_sync = SwarmNetworks(engine, containers.networks)
+        self._driver = Driver(networks, ipam, wire, containers, network_sync)
         self._server = DriverServer(self._driver)
         self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._rechecks = Rechecks("Docker's network driver")
@@ -132,7 +107,7 @@ class ManagedPlugin:
         return list(unapplied_options.of_containers(self._driver.containers.inventory))
 
     async def _find_peers(self) -> float:
-        peers = (await self._engine.get("/info", Info)).swarm.peers()
+        peers = (await self._engine.info()).swarm.peers()
         new = [peer for peer in peers if peer not in self._dialled]
         if new:
             await self._connect(new, False)

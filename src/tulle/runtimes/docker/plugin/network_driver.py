@@ -30,7 +30,7 @@ from tulle.host.netlink.own_interfaces import RESOLVER_6
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
 from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import could_be_dockers
-from tulle.networks.network import SHARED, Network
+from tulle.networks.network import Network
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin.addresses import ipv6_addresses
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import HOW_TO_FREE, Ipam
@@ -38,7 +38,6 @@ from tulle.runtimes.docker.plugin.containers.endpoint_names import EndpointNames
 from tulle.runtimes.docker.plugin.containers.finisher import Finisher
 from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge
 from tulle.runtimes.docker.plugin.containers.host_route import HostRoute, host_route
-from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.networks.network_records import (
     NetworkRecord,
     NetworkRecords,
@@ -46,7 +45,7 @@ from tulle.runtimes.docker.plugin.networks.network_records import (
     check_options,
     make_network,
 )
-from tulle.runtimes.docker.plugin.networks.swarm_networks import SwarmNetworks
+from tulle.runtimes.docker.plugin.networks.network_sync import NetworkSync
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import (
     EndpointReference,
@@ -85,8 +84,6 @@ class Driver:
     """The handlers of the driver.
 
     ``routed`` makes the host the gateway of networks; None: containers need another gateway.
-    ``network_sync`` links Docker's networks to the cluster's isolated networks; None: all networks are parts
-    of the shared network.
     """
 
     def __init__(
@@ -95,9 +92,8 @@ class Driver:
         ipam: Ipam,
         wire: InterfaceOptions,
         containers: Containers,
-        scope: str = "local",
+        network_sync: NetworkSync,
         routed: RoutedNetworks | None = None,
-        network_sync: IsolatedNetworkSync | SwarmNetworks | None = None,
         gwbridge: Gwbridge | None = None,
         names: EndpointNames | None = None,
     ) -> None:
@@ -106,7 +102,6 @@ class Driver:
         self.ipam = ipam
         self._wire = wire
         self.containers = containers
-        self._scope = scope
         self._routed = routed if wire.resolver is not None else None
         if self._routed is not None:
             self._routed.add_source(
@@ -195,33 +190,26 @@ class Driver:
 
     async def capabilities(self, _request: Ignored) -> Response:
         """The scope of networks: this host, or a swarm."""
-        return {"Scope": self._scope, "ConnectivityScope": "global"}
+        return {"Scope": self.network_sync.scope, "ConnectivityScope": "global"}
 
     async def create_network(self, request: NetworkCreation) -> Response:
         """Handle ``docker network create``."""
         record = make_network(request, self._wire.mtu, self._wire.multicast, self._wire.ipv6)
         self.ipam.ipv6.end_creation(record.subnet)
-        sync = self.network_sync
-        if sync is not None:
-            record = sync.link_created(record)
-        else:
-            record = msgspec.structs.replace(record, isolated=None)
-            self._check_ipam(record)
-        if isinstance(sync, IsolatedNetworkSync) and record.scope is Scope.UNPUBLISHED:
-            await sync.check_subnet(record.subnet)
+        record = await self.network_sync.admit(record)
         if record.scope is not Scope.ISOLATED or record.swarm:  # a copy was checked where a user created it
             check_options(request, record)
         await self.networks.add_durably(record)
         self.ipam.network_created(map(IPv4Address, record.reserved))
         self._routing = self._background.spawn(self.route())
-        if isinstance(sync, IsolatedNetworkSync) and record.scope is Scope.UNPUBLISHED:
+        if record.scope is Scope.UNPUBLISHED:
             may_respond = asyncio.Event()
-            self._background.spawn(self._publish(sync, record.ident, may_respond))
+            self._background.spawn(self._publish(record.ident, may_respond))
             await may_respond.wait()
         return {}
 
-    async def _publish(self, sync: IsolatedNetworkSync, ident: str, may_respond: asyncio.Event) -> None:
-        await sync.follow_creation(ident, may_respond.set)
+    async def _publish(self, ident: str, may_respond: asyncio.Event) -> None:
+        await self.network_sync.follow_creation(ident, may_respond.set)
         await self.route()  # only the engine's description tells whether the user chose the gateway
 
     async def delete_network(self, request: NetworkRemoval) -> Response:
@@ -230,7 +218,7 @@ class Driver:
         for endpoint in self.endpoints():
             if endpoint.engine_network == request.network_id:  # Docker has deleted it while no daemon ran
                 await self._remove_endpoint(endpoint)
-        if network is not None and self.network_sync is not None:
+        if network is not None:
             await self.network_sync.removed(network)
         self.networks.remove(request.network_id)
         self._routing = self._background.spawn(self.route())
@@ -255,7 +243,7 @@ class Driver:
         self.ipam.ipv6.has_started(address.ip)
         if given.ipv6 and record.own_ipam:
             ipv6_addresses.check(address, given.ipv6)
-        network = await self.network_sync.of(record) if self.network_sync is not None else SHARED
+        network = await self.network_sync.of(record)
         if record.own_ipam:
             await self.ipam.confirm(address.ip, record.subnet, network)
         else:
@@ -501,8 +489,7 @@ class Driver:
         except UserError as error:
             if error.status == HTTPStatus.INSUFFICIENT_STORAGE:
                 raise  # no conflict, so another address would not help
-            sync = self.network_sync
-            if isinstance(sync, IsolatedNetworkSync) and sync.is_being_replaced(record):
+            if self.network_sync.is_being_replaced(record):
                 raise UserError(
                     f"Docker chose {address}, which is in use on another host. tulle is taking over the"
                     f" addresses of the network {network.name} here; try again",
@@ -521,16 +508,9 @@ class Driver:
         if (free := await self.ipam.free_address(network)) is None:
             return "remove containers that are not needed, because tulle has no other free address here"
         steps = "stop all containers of this network on this host for 10 seconds"
-        if isinstance(self.network_sync, IsolatedNetworkSync) and record.ident in self.network_sync.pinned:
+        if self.network_sync.is_pinned(record):
             steps = f"remove the containers that were created with this network's ID, and {steps}"
         return f"add --ip {free}. If Docker refuses that, {steps}; then tulle chooses the addresses"
-
-    def _check_ipam(self, network: NetworkRecord) -> None:
-        if self._scope == "local" and not network.own_ipam and not self.ipam.covers(network.subnet):
-            raise UserError(
-                f"Docker would allocate the addresses of this network ({network.subnet}) without knowing"
-                " those on other hosts; add --ipam-driver tulle (in a compose file: ipam: {driver: tulle})"
-            )
 
 
 def _route(destination: str) -> Response:

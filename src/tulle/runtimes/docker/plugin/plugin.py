@@ -30,7 +30,7 @@ from tulle.host.state.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change
 from tulle.problems import Problem
 from tulle.resources.unapplied import Unapplied
-from tulle.runtimes.docker.client import DockerClient, EngineStopped, Event, Info, Summary
+from tulle.runtimes.docker.client import DockerClient, EngineStopped, Event, Summary
 from tulle.runtimes.docker.plugin import unapplied_options
 from tulle.runtimes.docker.plugin.addresses.former_addresses import FormerAddresses
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
@@ -46,6 +46,7 @@ from tulle.runtimes.docker.plugin.networks.isolated_network_sync import Isolated
 from tulle.runtimes.docker.plugin.networks.network_problems import ignored_options
 from tulle.runtimes.docker.plugin.networks.network_reconciler import NetworkReconciler
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords, Scope
+from tulle.runtimes.docker.plugin.networks.network_sync import SharedOnly
 from tulle.runtimes.docker.plugin.networks.removal import remove_all_networks, remove_network
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
 from tulle.runtimes.docker.plugin.socket.socket_lease import Lease, borrow, socket_paths
@@ -112,8 +113,8 @@ class Plugin:
             self._ipam,
             wire,
             containers,
+            self._isolated or SharedOnly(self._ipam),
             routed=routed,
-            network_sync=self._isolated,
             gwbridge=Gwbridge(engine, self._container_subnets),
             names=self._names,
         )
@@ -189,7 +190,7 @@ class Plugin:
         self._rechecks.request(self._read_engine_info)
 
     async def _read_engine_info(self) -> None:
-        info = await self._engine.get("/info", Info)
+        info = await self._engine.info()
         self._driver.finisher.hosts_files.set_engine(info)
         if self._isolated is not None:
             self._isolated.publisher.engine_info = info

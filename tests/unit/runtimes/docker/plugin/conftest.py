@@ -26,6 +26,7 @@ from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.driver_server import calls
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
+from tulle.runtimes.docker.plugin.networks.network_sync import SharedOnly
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 
@@ -182,7 +183,12 @@ class Docker:
         wire = InterfaceOptions("tulle", "tulle", 1376, RESOLVER)
         parts = FakeAddresses(), FakeNames(), FakeFiles(), self.veths, Mock(**SHARED_ONLY)
         self.driver = Driver(
-            self.networks, self.ipam, wire, Containers(*cast(Any, parts)), scope, cast(Any, self)
+            self.networks,
+            self.ipam,
+            wire,
+            Containers(*cast(Any, parts)),
+            SharedOnly(self.ipam, scope),
+            cast(Any, self),
         )
         self.table = calls(self.driver)
 

@@ -2,8 +2,8 @@
 
 import msgspec
 
+from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.managed_entry import arguments, settings
-from tulle.runtimes.docker.plugin.managed_plugin import Info
 
 
 def peers(swarm: dict[str, object]) -> list[str]:

@@ -33,6 +33,7 @@ from tulle.runtimes.docker.plugin.driver_server import calls
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
+from tulle.runtimes.docker.plugin.networks.network_sync import SharedOnly
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 
 from .conftest import RESOLVER, WHOLE, Docker
@@ -77,7 +78,7 @@ class Machine:
         parts = FakeAddresses(), FakeNames(), FakeFiles(), docker.veths, Mock(**SHARED_ONLY)
         networks = NetworkRecords(docker.records, docker.records.kept.values(), addresses.default_subnet)
         wire = InterfaceOptions("tulle", "tulle", 1376, RESOLVER)
-        driver = Driver(networks, self.ipam, wire, Containers(*cast(Any, parts)))
+        driver = Driver(networks, self.ipam, wire, Containers(*cast(Any, parts)), SharedOnly(self.ipam))
         self.leftovers = Leftovers(driver, AsyncMock(return_value=False))
         await self.leftovers.take_over()
         docker.table = calls(driver)

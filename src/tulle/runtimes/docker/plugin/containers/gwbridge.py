@@ -11,7 +11,7 @@ from ipaddress import IPv4Network
 from tulle.errors import UserError
 from tulle.host.netlink import interfaces, route_conflicts
 from tulle.networks.docker_subnets import GWBRIDGE, gwbridge_subnet
-from tulle.runtimes.docker.client import DockerClient, Info
+from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import inspect_network
 
 TIMEOUT = 5.0
@@ -34,7 +34,7 @@ class Gwbridge:
         try:
             async with asyncio.timeout(TIMEOUT):
                 is_missing = interfaces.index_of(GWBRIDGE) is None
-                if is_missing and (await self._engine.get("/info", Info)).default_address_pools:
+                if is_missing and (await self._engine.info()).default_address_pools:
                     return
             async with self._lock:  # even if the link exists: Docker may not list the network yet
                 if is_missing and await inspect_network(self._engine, GWBRIDGE) is None:

@@ -56,6 +56,7 @@ from tulle.runtimes.docker.plugin.networks.network_problems import (
 from tulle.runtimes.docker.plugin.networks.network_publisher import NetworkPublisher
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
+from tulle.runtimes.docker.plugin.networks.network_sync import NetworkSync
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +71,7 @@ SYNC_TIMEOUT = 2.0
 name, which in turn waits for the user's creation."""
 
 
-class IsolatedNetworkSync:
+class IsolatedNetworkSync(NetworkSync):
     """Synchronizes the engine's isolated networks with the cluster's networks. ``driver`` is the name of
     tulle's driver. While this host ``is_leaving`` the cluster, its engine loses all networks, but other
     hosts keep them.
@@ -133,12 +134,15 @@ class IsolatedNetworkSync:
             )
         return network
 
-    async def check_subnet(self, subnet: IPv4Network) -> None:
-        """Raise UserError if a user cannot create a network with this subnet in this engine."""
-        here = {record.network_id for record in self._records.all()}
-        # One that is not here may be this one, whose name Docker does not tell yet.
-        check_apart(subnet, (network for network in self.networks.all() if network.id in here))
-        await self.networks.check_subnet(subnet)
+    async def admit(self, record: NetworkRecord) -> NetworkRecord:
+        """Refuses a subnet that a user's network cannot have in this engine."""
+        record = self.link_created(record)
+        if record.scope is Scope.UNPUBLISHED:
+            here = {other.network_id for other in self._records.all()}
+            # A network that is not here may be this network, whose name Docker does not tell yet.
+            check_apart(record.subnet, (network for network in self.networks.all() if network.id in here))
+            await self.networks.check_subnet(record.subnet)
+        return record
 
     async def follow_creation(self, ident: str, resume_docker: Callable[[], None]) -> None:
         """Publish the network that a user is creating, and replace it if it cannot keep Docker's choices.
@@ -209,9 +213,11 @@ class IsolatedNetworkSync:
         return renamed + self._subnet_shortage
 
     def is_being_replaced(self, record: NetworkRecord) -> bool:
-        """Whether the engine is about to get this network again, with addresses from tulle."""
-        kept = (State.CURRENT, State.MAY_COLLIDE) if record.ident in self.pinned else (State.CURRENT,)
+        kept = (State.CURRENT, State.MAY_COLLIDE) if self.is_pinned(record) else (State.CURRENT,)
         return record.scope is Scope.ISOLATED and self._state(record, ()) not in kept
+
+    def is_pinned(self, record: NetworkRecord) -> bool:
+        return record.ident in self.pinned
 
     async def removed(self, record: NetworkRecord) -> None:
         """A network was removed from this engine. Docker ignores errors of this, so there are none."""

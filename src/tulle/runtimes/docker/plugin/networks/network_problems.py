@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 
 from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free
 from tulle.problems import Code, Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info
+from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import IGNORED
 
@@ -44,7 +44,7 @@ def refused_removal(name: str, error: EngineRefused) -> Problem:
 async def subnet_shortage(engine: DockerClient, subnets: Collection[IPv4Network]) -> list[Problem]:
     """The problem, if the cluster's networks leave this engine too few subnets for new networks."""
     held = len(DOCKER) - count_free(subnets)
-    if held <= MAX_HELD or (await engine.get("/info", Info)).default_address_pools:
+    if held <= MAX_HELD or (await engine.info()).default_address_pools:
         return []
     facts = f"tulle networks hold {held} of Docker's {len(DOCKER)} subnets, so new networks may fail."
     remedy = (

@@ -21,7 +21,7 @@ from tulle.networks.definitions import check_change, differences, is_same_file
 from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts
 from tulle.networks.network import SWARM_ENGINE, Network, with_subnet, without_subnet
 from tulle.networks.subnets import PREFIX
-from tulle.runtimes.docker.client import SWARM_TIMEOUT, TIMEOUT, DockerClient, EngineUnreachable, Info
+from tulle.runtimes.docker.client import TIMEOUT, DockerClient, EngineUnreachable, Info
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_settings import definition
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, inspect_network
@@ -67,7 +67,7 @@ class NetworkPublisher:
         if ident in self._covered_by_info:
             return self.engine_info
         if not self.engine_info.docker_root_dir or self._records.get(ident).subnet not in DOCKER:
-            self.engine_info = await self._engine.get("/info", Info, timeout=SWARM_TIMEOUT)
+            self.engine_info = await self._engine.info()
             self._covered_by_info = self._records.idents()
         return self.engine_info
 

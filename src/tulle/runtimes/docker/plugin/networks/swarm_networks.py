@@ -15,14 +15,17 @@ from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import SWARM, NetworkRecord
+from tulle.runtimes.docker.plugin.networks.network_sync import NetworkSync
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import NetworkAllocation, NetworkRemoval
 
 TIMEOUT = 5.0
 """Seconds for the manager's response. It may be just starting."""
 
 
-class SwarmNetworks:
+class SwarmNetworks(NetworkSync):
     """The isolated networks behind a swarm's networks, for the network driver."""
+
+    scope = "global"
 
     def __init__(self, engine: DockerClient, networks: IsolatedNetworks) -> None:
         self.networks = networks
@@ -52,7 +55,7 @@ class SwarmNetworks:
         failures.cured(request.network_id)
         return {}
 
-    def link_created(self, record: NetworkRecord) -> NetworkRecord:
+    async def admit(self, record: NetworkRecord) -> NetworkRecord:
         """The record of a network that the engine is creating, linked to ours."""
         isolated = self._network(record).id if record.swarm else None
         return msgspec.structs.replace(record, isolated=isolated)

@@ -57,7 +57,7 @@ async def test_nodes_get_the_options_and_the_name_of_a_new_network(swarm: SwarmN
     request = NetworkCreation(
         "n1", {GENERIC: options}, [IpamData("LocalDefault", "10.0.1.0/24", "10.0.1.1/24")]
     )
-    record = swarm.link_created(make_network(request, 1376))
+    record = await swarm.admit(make_network(request, 1376))
     assert record.mtu == 1200
     network = await swarm.of(record)
     assert network is not None
@@ -72,6 +72,6 @@ async def test_a_network_of_an_earlier_version_stays_shared(
     swarm: SwarmNetworks, described: dict[str, str]
 ) -> None:
     assert await allocated(swarm, {"tulle.mtu": "1200"}, **described) == {}
-    record = swarm.link_created(NetworkRecord("n1", "10.0.1.0/24", own_ipam=False, isolated=""))
+    record = await swarm.admit(NetworkRecord("n1", "10.0.1.0/24", own_ipam=False, isolated=""))
     assert await swarm.of(record) == SHARED
     assert not swarm.networks.channel.live

@@ -1,0 +1,74 @@
+"""What the network driver asks about the cluster-wide network behind a Docker network.
+
+``IsolatedNetworkSync`` serves a normal engine, ``SwarmNetworks`` a swarm, and ``SharedOnly`` either of them
+while address allocation is off.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.networks.network import SHARED, Network
+from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
+from tulle.runtimes.docker.plugin.protocol.plugin_messages import NetworkAllocation, NetworkRemoval, Response
+
+
+class NetworkSync(ABC):
+    scope = "local"
+    """Docker's scope of the driver's networks: "global" in a swarm."""
+
+    @abstractmethod
+    async def admit(self, record: NetworkRecord) -> NetworkRecord:
+        """The record to store for a network that the engine is creating. Raises UserError to refuse it."""
+
+    @abstractmethod
+    async def of(self, record: NetworkRecord) -> Network:
+        """The network for a container that joins a Docker network. Raises UserError."""
+
+    @abstractmethod
+    async def removed(self, record: NetworkRecord) -> None:
+        """The engine has removed a network."""
+
+    async def follow_creation(self, ident: str, resume_docker: Callable[[], None]) -> None:
+        """Publish a network that ``admit`` has left unpublished. Docker waits until ``resume_docker``."""
+        resume_docker()
+
+    def is_being_replaced(self, record: NetworkRecord) -> bool:
+        """Whether the engine is about to get this network again, with addresses from tulle."""
+        return False
+
+    def is_pinned(self, record: NetworkRecord) -> bool:
+        """Whether it is not replaced, because a container needs its Docker ID."""
+        return False
+
+    async def allocate(self, request: NetworkAllocation) -> Response:
+        """A swarm manager is creating a network."""
+        return {}
+
+    async def free(self, request: NetworkRemoval) -> Response:
+        """A swarm manager has removed a network."""
+        return {}
+
+
+class SharedOnly(NetworkSync):
+    """All networks are parts of the shared network."""
+
+    def __init__(self, ipam: Ipam, scope: str = "local") -> None:
+        self._ipam, self.scope = ipam, scope
+
+    async def admit(self, record: NetworkRecord) -> NetworkRecord:
+        if self.scope == "local" and not record.own_ipam and not self._ipam.covers(record.subnet):
+            raise UserError(
+                f"Docker would allocate the addresses of this network ({record.subnet}) without knowing"
+                " those on other hosts; add --ipam-driver tulle (in a compose file: ipam: {driver: tulle})"
+            )
+        return msgspec.structs.replace(record, isolated=None)
+
+    async def of(self, record: NetworkRecord) -> Network:
+        return SHARED
+
+    async def removed(self, record: NetworkRecord) -> None:
+        """No other host has it."""
