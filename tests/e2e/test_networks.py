@@ -195,3 +195,24 @@ def test_the_shared_network_keeps_out_of_a_subnet_inside_its_range(lab: Lab) -> 
     host.relaunch()
     assert [str(address), str(host.attach(app).ip)] == ["10.32.1.0", "10.32.1.1"]
     assert wait_until(lambda: app.resolve("web")) == [address]
+
+
+def test_a_fixed_address_needs_no_other_host(lab: Lab) -> None:
+    """Both networks have the same stand-ins in the ring, and only one host owns each."""
+    one, two = lab.cluster(2)
+    wait_for_address_space(lab.hosts)
+    for name, subnet in (("shop", "172.20.0.0/16"), ("blog", "172.21.0.0/16")):
+        one.tulle("network", "create", "--subnet", subnet, name)
+    wait_until(lambda: len(two.json("network", "ls")["networks"]) == 2)
+    attach, late = ("container", "attach", "--network"), two.container("late")
+    one.tulle(*attach, "shop", "172.20.200.5/16", one.container("db").reference)
+    assert (
+        "belongs to a container on" in two.refuses(*attach, "shop", "172.20.200.5/16", late.reference).stderr
+    )
+    two.tulle(*attach, "blog", "172.21.200.5/16", late.reference)
+    lab.partition([one], [two])
+    for host in (one, two):
+        host.tulle(*attach, "shop", "172.20.210.9/16", host.container(f"dns-{host.short}").reference)
+    lab.heal()
+    conflict = "172.20.210.9 on the network shop belongs to a container here and to one on"
+    wait_until(lambda: any(conflict in str(host.report()["Problems"]) for host in (one, two)), 60)

@@ -1,23 +1,32 @@
 """Allocates addresses on isolated networks.
 
 Most are allocated through the part of the ring that stands for the network (``networks.address_choice``).
-Their container holds two addresses: its own, and the address that represents it in the ring.
+Their container holds two addresses: its own, and the address that represents it in the ring (its
+*stand-in*). Addresses without a stand-in in the window are advertised, so that other hosts avoid them.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
+import msgspec
+
 from tulle.core.ipam.addresses import Addresses
-from tulle.errors import UserError
+from tulle.core.node.rpc import Rpc
+from tulle.errors import Kind, UserError
 from tulle.ipam.config import network_range
-from tulle.mesh.peername import PeerName
+from tulle.ipam.pending_requests import OWNER_TIMEOUT
+from tulle.networks.address_arguments import parse_ip
 from tulle.networks.address_choice import Shares, Window, stand_ins
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import SHARED, Network
+from tulle.node.hosts import Hosts
 
 ON = "@"
 """Separates the holder of an address from the id of the network that the address is on."""
+
+SUBJECT = "address-held"
 
 RELEASE_TRIES, RELEASE_PAUSE = 10, 0.3
 """How often to check whether another host has released an address, and the seconds between."""
@@ -33,13 +42,13 @@ class NetworkAddresses:
     """The addresses of this host's containers on isolated networks."""
 
     def __init__(
-        self, addresses: Addresses, networks: Callable[[], NetworkChannel], label: Callable[[PeerName], str]
+        self, addresses: Addresses, networks: Callable[[], NetworkChannel], hosts: Hosts, rpc: Rpc
     ) -> None:
-        """``networks`` returns the channel, or raises UserError if allocation is off. ``label``: how to name
-        a host."""
+        """``networks`` returns the channel, or raises UserError if allocation is off."""
         self._addresses = addresses
         self._networks = networks
-        self._label = label
+        self._hosts, self._rpc = hosts, rpc
+        rpc.serve(SUBJECT, self._is_held)
         self._shown: dict[str, tuple[Sequence[IPv4Interface], list[IPv4Interface]]] = {}
         """The last results of ``held`` by holder, with what the allocator had. Docker's driver asks often."""
 
@@ -93,26 +102,38 @@ class NetworkAddresses:
 
     async def _allocate_in_window(self, network: Network, ident: str) -> IPv4Interface:
         window, had = self._window(network), self._addresses.held_by(ident)
-        skipped: set[IPv4Interface] = set()
+        placeholder = f"network:{network.id}"
+        with ExitStack() as skipped:
+            while True:
+                held = await self._allocate_stand_in(window, ident)
+                found = window.on_network(held.ip)
+                if found in had or self._is_unused(network, found.ip, ident):
+                    await self._note(ident, held, found, had)
+                    return found
+                if held in had:  # it also stands for an address on another network, so it must stay
+                    return await self._allocate_beside(network, ident)
+                self._addresses.release(ident, held.ip)
+                if held.ip != found.ip:  # otherwise the shared network must not allocate it either
+                    skipped.callback(self._addresses.release, placeholder, held.ip)
+                await self._addresses.claim(placeholder, held, saved=False)
+                is_full = not self._addresses.allocator.has_free(window.ring)
+                if is_full and (share := await self._allocate_share(network, ident)):
+                    return share
+
+    async def _allocate_stand_in(self, window: Window, ident: str) -> IPv4Interface:
         # ``_note`` waits for the disk, so an address and its stand-in share one commit.
         has_stand_in = window.on_network(window.ring.network_address).ip != window.ring.network_address
-        while True:
-            try:
-                async with self._addresses.released_on_failure(ident, lambda new: new.network == window.ring):
-                    held = await self._addresses.allocate(ident, window.ring, saved=not has_stand_in)
-            except UserError as error:
-                raise _reworded(error, window.ring, f"the upper half of {network.range}") from None
-            found = window.on_network(held.ip)
-            is_taken = self._addresses.holder(found.ip) not in (None, ident)  # on an overlapping network
-            if is_taken and held not in skipped and held not in had:
-                skipped.add(held)
-                self._addresses.release(ident, held.ip)  # so it comes last
-                continue
-            if found.ip not in network.shared_addresses and str(found.ip) != network.gateway:
-                break
-            self._addresses.release(ident, held.ip)
-            await self._addresses.claim(f"network:{network.id}", held)  # never allocate it again
-        await self._note(ident, held, found, had)
+        try:
+            async with self._addresses.released_on_failure(ident, lambda new: new.network == window.ring):
+                return await self._addresses.allocate(ident, window.ring, saved=not has_stand_in)
+        except UserError as error:
+            raise _reworded(error, window.ring, f"the upper half of {window.network.range}") from None
+
+    async def _allocate_beside(self, network: Network, ident: str) -> IPv4Interface:
+        """An address outside the window, in which the allocator gives each holder only one stand-in."""
+        found = await self._allocate_share(network, ident) or await self._obtain_share(network, ident)
+        if found is None:
+            raise UserError(f"this host has no free address in {network.range}; specify an address", 409)
         return found
 
     async def allocate_again(self, network: Network, ident: str, wanted: IPv4Interface) -> bool:
@@ -125,7 +146,7 @@ class NetworkAddresses:
                 return await self._allocate_share(network, ident, wanted.ip) is not None
             held = window.in_ring(wanted.ip)
         is_ours = allocator.ring.owner(int(held.ip)) == allocator.config.peer
-        if not is_ours or allocator.holder(held.ip) or allocator.holder(wanted.ip):
+        if not is_ours or allocator.holder(held.ip) or not self._is_unused(network, wanted.ip):
             return False
         await self._addresses.claim(ident, held)
         await self._note(ident, held, wanted, had=())
@@ -190,11 +211,12 @@ class NetworkAddresses:
         inside = shares.of_owner(sorted(borrowed))
         return {address: piece for address, piece in inside if network_range(piece) in borrowed}
 
-    def _is_unused(self, network: Network, address: IPv4Address) -> bool:
+    def _is_unused(self, network: Network, address: IPv4Address, ident: str | None = None) -> bool:
+        """Whether an address is free, as far as this host knows, or held only by ``ident``."""
         return (
             address not in network.shared_addresses
             and str(address) != network.gateway
-            and not self._addresses.holder(address)
+            and self._addresses.holder(address) in (None, ident)
             and self._networks().hosts.holder(network, address) is None
         )
 
@@ -207,19 +229,52 @@ class NetworkAddresses:
             raise UserError(f"no container can have {address}, the first or last address of {network.range}")
         if address == network.host_address:
             raise UserError(f"no container can have {address}, the gateway address of {network.name}")
-        window = self._window(network)
-        if window.contains(address):
-            held, had = window.in_ring(address), self._addresses.held_by(ident)
-            try:
-                await self._addresses.claim(ident, held)
-            except UserError as error:
-                raise _reworded(error, f"{held} for {ident}", found) from None
-            await self._note(ident, held, found, had)
-        else:
-            await self._check_free(network, address)
-            await self._addresses.claim(ident, found)
+        await self._check_free(network, address)
+        window, had = self._window(network), self._addresses.held_by(ident)
+        held = window.in_ring(address) if window.contains(address) else None
+        try:
+            if held is not None and held.ip != address and await self._claim_stand_in(ident, held, address):
+                await self._note(ident, held, found, had)
+            else:
+                await self._addresses.claim(ident, found)
+        except UserError as error:
+            raise _reworded(error, f"{found} for {ident}", found) from None
         self._addresses.notify_changed(ident)
         return found
+
+    async def _claim_stand_in(self, ident: str, held: IPv4Interface, address: IPv4Address) -> bool:
+        """False if its owner is unreachable, or uses it for another network. A chosen address does not need
+        it, but only with it stays reserved while this host is unreachable.
+
+        Raises UserError if the owner has allocated the address itself.
+        """
+        if self._addresses.holder(held.ip) not in (None, ident, self._addresses.holder(address)):
+            return False
+        refusal = None
+        try:
+            async with asyncio.timeout(OWNER_TIMEOUT):
+                await self._addresses.claim(ident, held)
+        except TimeoutError:
+            pass  # the owner is asked below
+        except UserError as error:
+            if error.status != 409:
+                raise
+            refusal = error
+        else:
+            return True
+        owner = self._addresses.allocator.ring.owner(int(held.ip))
+        if owner is None or owner == self._hosts.me or not self._hosts.is_connected(owner):
+            return False
+        try:
+            is_held = await self._rpc.call_for(owner, SUBJECT, str(address), bool)
+        except UserError:  # up to version 0.12, only the stand-in tells
+            is_held = refusal is not None and refusal.kind is not Kind.OUT_OF_REACH
+        if is_held:
+            raise UserError(f"{address} belongs to a container on {self._hosts[owner].label}", 409)
+        return False
+
+    async def _is_held(self, body: object) -> bool:
+        return self._addresses.holder(parse_ip(msgspec.convert(body, str))) is not None
 
     def adopt(self, network: Network, ident: str, interface: IPv4Interface) -> None:
         """Claim an address that a running container has, and what represents it, in the background."""
@@ -234,18 +289,22 @@ class NetworkAddresses:
         tries = RELEASE_TRIES
         while (holder := self._networks().hosts.holder(network, address)) is not None:
             if not tries:
-                host = self._label(holder)
+                host = self._hosts[holder].label
                 raise UserError(f"{address} belongs to a container on {host}", 409)
             tries -= 1
             await asyncio.sleep(RELEASE_PAUSE)
 
     def outside_of_ring(self, network: Network, addresses: Iterable[IPv4Interface]) -> list[IPv4Address]:
         """The addresses of a network that are not allocated through its window."""
-        window = self._window(network)
+        window, holder = self._window(network), self._addresses.holder
+
+        def has_stand_in(address: IPv4Address) -> bool:
+            return window.contains(address) and holder(window.in_ring(address).ip) == holder(address)
+
         return [
             address.ip
             for address in addresses
-            if address.ip in network.range and not window.contains(address.ip)
+            if address.ip in network.range and not has_stand_in(address.ip)
         ]
 
     async def _note(

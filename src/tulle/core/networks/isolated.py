@@ -88,10 +88,12 @@ class IsolatedNetworks:
         """Subnets of networks that are not reserved on this host at the moment: see ``allow_reuse``."""
         self.listeners: list[Callable[[], None]] = []
         """Called when networks were created or removed, and when one is no longer ``used``."""
-        self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.mesh.label)
+        self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.hosts, rpc)
         self.creation_lock = CreationLock(runner.node.hosts, lambda: self.channel, rpc)
         channel = runner.node.networks or NetworkChannel(runner.node.mesh.self_name)
-        self.unseen_removals = UnseenRemovals(channel, self.creation_lock.others, rpc, records, self._save)
+        self.unseen_removals = UnseenRemovals(
+            runner.node.hosts.me, channel, self.creation_lock.others, rpc, records, self._save
+        )
         self.guard = AntiSpoofing(path, endpoints)
         runner.subscribe(NetworksChanged, lambda _: self._changed())
         runner.subscribe(HostsChanged, lambda _: self.unseen_removals.confirm_soon())

@@ -4,6 +4,9 @@ An unreachable host still has them, and may start containers on them. So ``compo
 partition must bring the same network back, and not make a second network with its name. A host that looks
 connected may be unreachable already, so only its response is proof.
 
+The hosts take turns by peer ID. The first that gets all confirmations announces that, so the others need not
+ask, and a removal costs two requests per host.
+
 Older tombstones must not return: the other side may lack them, or may have given their subnets to bridges.
 """
 
@@ -18,18 +21,22 @@ from tulle.events import Save
 from tulle.host.concurrency.checks import RETRY_DELAY, Check
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.state.store import Record
+from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import TRANSIENT, Network
 from tulle.node.hosts import Host, Role
 from tulle.node.versions import Capability
 
 KIND, SUBJECT = "unseen-removal", "networks-removed"
+ANNOUNCEMENT = "removals-confirmed"
 
 MAX_REMEMBERED = 256
 PACE = 0.5
 """Minimum seconds between two requests to a host, which has a rate limit."""
 MAX_RATE = 4
-"""Average requests per second. Every host asks all others, so large clusters must collect their removals."""
+"""Average requests per second. So large clusters collect their removals."""
+TURN = 5.0
+"""Seconds that a host leaves to each host with a lower peer ID."""
 GOSSIP_TIMEOUT, _PAUSE = 1.0, 0.02
 """Seconds for which a response waits for removals, because a request can overtake the gossip."""
 
@@ -39,6 +46,7 @@ class UnseenRemovals:
 
     def __init__(
         self,
+        me: PeerName,
         channel: NetworkChannel,
         others: Callable[[], list[Host]],
         rpc: Rpc,
@@ -46,11 +54,14 @@ class UnseenRemovals:
         save: Callable[[Save], None],
     ) -> None:
         self._channel, self._others, self._rpc, self._save = channel, others, rpc, save
-        self._live = channel.live
+        self._me, self._live = me, channel.live
         self._removed = {record.key for record in records if record.kind == KIND}
         self._next_round = 0.0
+        self._waiting_since: float | None = None
+        """Since when this host expects an announcement."""
         self.check = Check("the list of removed networks", self.forget_confirmed, pace=PACE)
         rpc.serve(SUBJECT, self._respond)
+        rpc.serve(ANNOUNCEMENT, self._announced)
 
     def networks_changed(self) -> None:
         before, self._live = self._live, self._channel.live
@@ -73,18 +84,35 @@ class UnseenRemovals:
         """Returns the seconds until the next attempt. Sends nothing while a host is known to be missing."""
         hosts = [host for host in self._others() if host.role is not Role.EPHEMERAL]
         if not self._removed or not all(host.connected for host in hosts):
+            self._waiting_since = None
             return None
-        if (pause := self._next_round - time.monotonic()) > 0:
-            return pause
-        self._next_round = time.monotonic() + len(hosts) / MAX_RATE
+        now, interval = time.monotonic(), len(hosts) / MAX_RATE
+        self._waiting_since = self._waiting_since or now
+        due = self._next_round
+        if rank := sum(host.id < self._me for host in hosts):
+            due = max(due, self._waiting_since + interval + rank * TURN)
+        if due > now:
+            return due - now
+        self._next_round = now + interval
         asked = {ident: self._channel.version(ident) for ident in self._removed}
-        peers = (host.id for host in hosts if not host.version or host.supports(Capability.RPC))
+        peers = [host.id for host in hosts if not host.version or host.supports(Capability.RPC)]
         responses = await self._rpc.call_each(peers, SUBJECT, sorted(asked), bool)
         if not all(map(_is_confirmation, responses.values())):
             return RETRY_DELAY
-        # A network may have been created and removed again meanwhile.
-        self._replace(ident for ident in self._removed if asked.get(ident) != self._channel.version(ident))
+        self._forget(asked)
+        await self._rpc.call_each(peers, ANNOUNCEMENT, asked, bool)  # a host that misses it asks in its turn
         return None
+
+    async def _announced(self, body: object) -> bool:
+        self._forget(msgspec.convert(body, dict[str, int]))
+        return True
+
+    def _forget(self, confirmed: dict[str, int]) -> None:
+        """The versions matter, because a network may have been created and removed again meanwhile."""
+        self._waiting_since = None
+        self._replace(
+            ident for ident in self._removed if confirmed.get(ident) != self._channel.version(ident)
+        )
 
     async def _respond(self, body: object) -> bool:
         idents = msgspec.convert(body, set[str])

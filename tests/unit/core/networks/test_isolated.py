@@ -257,3 +257,41 @@ async def test_a_running_container_restores_a_network_that_was_removed_before_it
     endpoint = Endpoint(Container("web", "ns", "web"), found, addresses, mac, "tulle0", "tl1", 5)
     Advertiser(networks._runner, Mock(), networks.addresses).changed(networks._endpoints.put(endpoint))
     assert networks.all() == [small]
+
+
+async def test_a_fixed_address_is_independent_of_other_networks(networks: IsolatedNetworks) -> None:
+    """All /16 networks have the same window."""
+    shop = networks.create(Network(name="shop", subnet="172.20.0.0/16"))
+    blog = networks.create(Network(name="blog", subnet="172.21.0.0/16"))
+    first = await networks.addresses.claim(shop, "web", IPv4Address("172.20.128.5"))
+    second = await networks.addresses.claim(blog, "db", IPv4Address("172.21.128.5"))
+    assert networks.addresses.outside_of_ring(shop, [first]) == []
+    assert networks.addresses.outside_of_ring(blog, [second]) == [second.ip]
+    with pytest.raises(UserError, match="db on this host has the address"):
+        await networks.addresses.claim(blog, "cache", second.ip)
+
+
+async def test_the_fixed_address_of_another_host_is_not_allocated(
+    networks: IsolatedNetworks, small: Network
+) -> None:
+    elsewhere = NetworkChannel(PeerName(77))
+    describe(elsewhere, [small], [], {small.id: [SMALL[9]]})
+    networks.channel.hosts.known_peers({PeerName(77)})
+    for payload in elsewhere.hosts.encode_all("weave", now()):
+        networks.channel.hosts.merge("weave", payload, PeerName(77), True, now())
+    holders = {f"c{number}" for number in range(9)}
+    allocated = {(await networks.addresses.allocate(small, holder)).ip for holder in holders}
+    assert allocated == {*[*SMALL][4:8], *[*SMALL][10:15]}
+    assert networks.addresses.held().keys() == holders
+
+
+async def test_a_reserved_address_on_a_second_network_leaves_the_first_stand_in(
+    networks: IsolatedNetworks,
+) -> None:
+    shop = networks.create(Network(name="shop", subnet="172.20.0.0/16"))
+    blog = networks.create(Network(name="blog", subnet="172.21.0.0/16", shared=("172.21.128.1",)))
+    first = await networks.addresses.allocate(shop, "web")
+    second = await networks.addresses.allocate(blog, "web")
+    assert second.ip not in blog.shared_addresses
+    assert await networks.addresses.allocate(shop, "web") == first
+    assert networks.addresses.held() == {"web": [first, second]}

@@ -1,5 +1,6 @@
 """A host creates a network again, and another host may have missed its removal."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -10,16 +11,19 @@ from core.node.test_runner import Rig
 from tulle.core.networks import unseen_removals
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.rpc import Rpc
+from tulle.core.node.runner import now
 from tulle.core.requests import NetworkRequest
 from tulle.errors import Kind, UserError
 from tulle.events import Save
 from tulle.host.state.store import Record
+from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Endpoints
 from tulle.networks.network import Network
 from tulle.node.hosts import Role
 
 SHOP = Network(name="shop", subnet="172.18.0.0/16", engine="02:00:00:00:00:02")
+LAST_PEER = PeerName(2**48 - 1)
 
 
 class Host:
@@ -27,7 +31,10 @@ class Host:
 
     def __init__(self) -> None:
         self.rig, self.records = Rig(), dict[str, Record]()
-        self.other, self.call = Mock(role=Role.PERMANENT, connected=True), AsyncMock(return_value=True)
+        self.other, self.call = (
+            Mock(id=LAST_PEER, role=Role.PERMANENT, connected=True),
+            AsyncMock(return_value=True),
+        )
         node: Any = self.rig.member.node
         node.networks, node.keep = NetworkChannel(node.mesh.self_name), self._keep
         node.hosts.all = lambda: [self.other]
@@ -88,18 +95,20 @@ async def test_a_removal_just_before_a_partition_is_noticed(host: Host) -> None:
 )
 async def test_a_confirmed_removal_is_final(host: Host, response: object, is_confirmed: bool) -> None:
     host.create_and_remove()
-    host.call.side_effect = [response]
+    host.call.side_effect = [response, True]
     retry_delay = await host.networks.unseen_removals.forget_confirmed()
     assert (retry_delay is None) == (not host.records) == is_confirmed
     assert (await host.create_again() != SHOP) == is_confirmed
 
 
 async def test_a_large_cluster_asks_less_often(host: Host) -> None:
-    host.rig.member.node.hosts.all = lambda: [Mock(role=Role.PERMANENT, connected=True) for _ in range(100)]
+    host.rig.member.node.hosts.all = lambda: [
+        Mock(id=LAST_PEER, role=Role.PERMANENT, connected=True) for _ in range(100)
+    ]
     for _ in range(3):
         host.create_and_remove()
         retry_delay = await host.networks.unseen_removals.forget_confirmed()
-    assert host.call.call_count == 100
+    assert host.call.call_count == 200
     assert retry_delay
 
 
@@ -137,3 +146,32 @@ async def test_a_host_confirms_if_it_lacks_the_network(host: Host, monkeypatch: 
     assert await host.rpc.call(*request)
     host.networks.create(SHOP)
     assert not await host.rpc.call(*request)
+
+
+@pytest.mark.parametrize("idle_hosts", [0, 2], ids=["the first host asks", "two hosts miss their turns"])
+async def test_a_removal_costs_two_requests_per_host(
+    idle_hosts: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, peers = Mock(), [PeerName(number) for number in range(1, 21)]
+    monkeypatch.setattr(unseen_removals, "time", Mock(monotonic=clock))
+    channel, rpcs = NetworkChannel(peers[0]), {peer: Rpc(Mock()) for peer in peers}
+    requests = list[str]()
+
+    async def call(peer: PeerName, subject: str, body: object, timeout: float) -> object:
+        requests.append(subject)
+        return await rpcs[peer]._handle(subject, body)
+
+    channel.create(SHOP, now())
+    rows, hosts = [Mock(id=peer) for peer in peers], []
+    for peer, rpc in rpcs.items():
+        monkeypatch.setattr(rpc, "call", call)
+        others = [row for row in rows if row.id != peer]
+        hosts.append(unseen_removals.UnseenRemovals(peer, channel, others.copy, rpc, (), Mock()))
+    channel.remove(SHOP, now())
+    for removals in hosts:
+        removals.networks_changed()
+    for second in range(1, 30):
+        clock.return_value = second
+        await asyncio.gather(*(removals.forget_confirmed() for removals in hosts[idle_hosts:]))
+    assert not any(removals.named("shop") for removals in hosts)
+    assert len(requests) == 2 * (len(peers) - 1)

@@ -35,6 +35,7 @@ from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import DialFailure
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
+from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import Network
 from tulle.node.node_events import Frame, UseTables
 from tulle.node.write_ahead import WriteAhead
@@ -153,7 +154,8 @@ async def test_what_the_disk_refuses_stays_with_nobody(rig: Rig) -> None:
 
 @pytest.mark.parametrize("subnet", ["172.20.0.0/24", "10.40.0.0/24"])
 async def test_an_address_on_a_network_takes_exactly_one_commit(rig: Rig, subnet: str) -> None:
-    addresses, network = NetworkAddresses(rig.addresses, Mock(), str), Network(name="shop", subnet=subnet)
+    channel, network = NetworkChannel(rig.member.node.hosts.me), Network(name="shop", subnet=subnet)
+    addresses = NetworkAddresses(rig.addresses, lambda: channel, Mock(), Mock())
     await addresses.allocate(network, "c1")
     with patch.object(
         WriteAhead, "_start_write", autospec=True, side_effect=WriteAhead._start_write

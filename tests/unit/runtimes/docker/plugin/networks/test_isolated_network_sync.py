@@ -65,7 +65,7 @@ class Here:
         self.reusable: set[IPv4Network] = set()
         self.allow_reuse, self.end_reuse = self.reusable.add, self.reusable.discard
         self.creation_lock = Mock(CreationLock)
-        self.unseen_removals = UnseenRemovals(self.channel, list, Mock(), (), Mock())
+        self.unseen_removals = UnseenRemovals(PeerName(1), self.channel, list, Mock(), (), Mock())
         self.is_ephemeral = False
 
     def would_be_transient(self, wanted: Network) -> bool:
