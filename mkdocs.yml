@@ -50,9 +50,7 @@ nav:
       - Migrate from Swarm or Weave Net: migrate.md
   - Kubernetes:
       - Install the pod network: kubernetes.md
-      - NetworkPolicy: kubernetes-policy.md
       - Nodes behind NAT: kubernetes-nat.md
-      - k3s: k3s.md
       - Migrate from flannel: flannel.md
   - Operate:
       - Production checklist: production.md
@@ -67,10 +65,10 @@ nav:
       - Membership: membership.md
       - Monitoring: monitoring.md
       - Troubleshooting: troubleshooting.md
-      - FAQ: faq.md
   - Reference:
       - How it works: how-it-works.md
       - Limits and failure behaviour: limits.md
+      - Numeric limits: reference/limits.md
       - Platforms: reference/platforms.md
       - Benchmarks: measurements.md
       - CLI: commands.md
@@ -85,7 +83,6 @@ nav:
           - Kubernetes: reference/kubernetes.md
           - Networks: reference/networks.md
           - DNS: reference/dns.md
-          - Published ports: reference/published-ports.md
           - Traefik: reference/traefik.md
           - Security: reference/security.md
           - The weave command: reference/weave.md
@@ -132,27 +129,29 @@ extra:
     docker#network-options: reference/docker#network-options
     docker#remove-networks: reference/docker#remove-networks
     docker-swarm: swarm
+    faq: troubleshooting
     from-swarm: migrate#from-docker-swarm
     home-server: operations#join-with-a-token
     https: reverse-proxy#https-with-caddy
     install#kernels: reference/platforms#kernels
     install#what-was-tested: reference/platforms#what-was-tested
+    k3s: kubernetes#kubeadm-k3s-and-rke2
     kernels: reference/platforms#kernels
     kubernetes#cni-plugins: reference/kubernetes#cni-plugins
-    kubernetes#denied-connections: kubernetes-policy#denied-connections
     kubernetes#failures-and-changes: reference/kubernetes#failures-and-changes
     kubernetes#how-it-works: reference/kubernetes#how-it-works
-    kubernetes#networkpolicy: kubernetes-policy
     kubernetes#privileges: reference/kubernetes#privileges
-    kubernetes#speed: reference/kubernetes#speed
-    kubernetes-nat#conditions: reference/kubernetes#nodes-behind-nat
-    kubernetes-nat#k3s: k3s#across-sites
+    kubernetes#speed: measurements#kubernetes-pods
     kubernetes#what-is-tested: reference/platforms#what-was-tested
+    kubernetes-nat#conditions: reference/kubernetes#nodes-behind-nat
+    kubernetes-nat#k3s: kubernetes#kubeadm-k3s-and-rke2
+    kubernetes-policy: kubernetes#networkpolicy
     labels: configuration#container-labels
     laptops: remote-access
     limits#ephemeral-hosts: ephemeral-hosts#how-it-works
     limits#failover-times: failover#failover-times
     limits#failure-detection: failover#failover-times
+    limits#numeric-limits: reference/limits
     metrics: monitoring
     migration: migrate#from-weave-net
     networks#addresses-that-docker-chooses: reference/networks#addresses-that-docker-chooses
@@ -166,11 +165,10 @@ extra:
     operations#upgrades: upgrades
     protocol: dev/protocol
     published-ports#https-with-caddy: reverse-proxy#https-with-caddy
-    published-ports#limits-and-exceptions: reference/published-ports#limits-and-exceptions
     published-ports#traefik: reverse-proxy#traefik
     reference/connections: troubleshooting#traffic-is-slow
     reference/install: install
-    reference/published-ports#traefik-labels: reference/traefik#differences-from-the-docker-provider
+    reference/published-ports: published-ports
     reference/saved-firewall: host#save-the-firewall
     rules: network-policy
     security#change-the-password: membership#change-the-password
@@ -183,12 +181,11 @@ extra:
     security#revoke-a-host: membership#revoke-a-host
     security#what-policy-protects-against: reference/security#what-policy-protects-against
     simulate: dev/simulate
-    troubleshooting#faq: faq
-    weave-commands: reference/weave
-    upgrades#downgrade-to-090: reference/downgrades#downgrade-to-090
-    upgrades#downgrade-to-080: reference/downgrades#downgrade-to-080
-    upgrades#downgrade-to-070: reference/downgrades#downgrade-to-070
-    upgrades#downgrade-to-060: reference/downgrades#downgrade-to-060
-    upgrades#downgrade-to-050: reference/downgrades#downgrade-to-050
-    upgrades#downgrade-to-033: reference/downgrades#downgrade-to-033
     upgrades#downgrade-to-010: reference/downgrades#downgrade-to-010
+    upgrades#downgrade-to-033: reference/downgrades#downgrade-to-033
+    upgrades#downgrade-to-050: reference/downgrades#downgrade-to-050
+    upgrades#downgrade-to-060: reference/downgrades#downgrade-to-060
+    upgrades#downgrade-to-070: reference/downgrades#downgrade-to-070
+    upgrades#downgrade-to-080: reference/downgrades#downgrade-to-080
+    upgrades#downgrade-to-090: reference/downgrades#downgrade-to-090
+    weave-commands: reference/weave

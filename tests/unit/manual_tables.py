@@ -60,7 +60,7 @@ LIMITS = {
     "similar log messages": "{daemon.log_limit:MAX_SIMILAR} per minute",
     "containers with their own metrics": "{report.schema:MAX_COUNTED}",
 }
-"""The column "Value" of limits.md, by the first words of the column "Limit". Braces enclose a constant."""
+"""The column "Value" of the page, by the first words of the column "Limit". Braces enclose a constant."""
 
 
 def _constant(placeholder: re.Match[str]) -> str:
@@ -108,7 +108,7 @@ def _metrics(_present: Rows) -> Rows:
 
 
 TABLES: dict[str, tuple[str, Callable[[Rows], Rows]]] = {
-    "limits.md": ("| Area | Limit | Value | At the limit |", _limits),
+    "reference/limits.md": ("| Area | Limit | Value | At the limit |", _limits),
     "configuration.md": ("| Area | Variables |", _variables),
     "reference/metrics.md": ("| Metric | Labels | Meaning |", _metrics),
 }
