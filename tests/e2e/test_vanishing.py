@@ -205,9 +205,10 @@ def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> 
 
 
 @pytest.mark.mode(Mode.KERNEL_PATH)
-def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab) -> None:
+@pytest.mark.parametrize("options", [(), ("--no-discovery",)])
+def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab, options: tuple[str, ...]) -> None:
     """Their kernels would answer each other for ever, with nobody left to end it."""
-    one, two = lab.cluster(2, "--no-discovery")
+    one, two = lab.cluster(2, *options)
     here, there = one.container("a"), two.container("b")
     one.attach(here)
     theirs = two.attach(there).ip
@@ -216,7 +217,7 @@ def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab) -> None:
     two.tulle("forget", one.address)
     assert here.pings(theirs), "an open connection stays"
     one.stop()
-    one.launch("--no-discovery")
+    one.launch(*options)
     wait_until(lambda: not here.pings(theirs, wait=1), what="nothing passes any more")
 
 

@@ -174,6 +174,13 @@ def forget(session: Session, key: bool, peers: tuple[str, ...], as_json: bool) -
             " connections` list its peers as they are to be given"
         )
     _change_targets(session.client, "forget", {"peer": peers}, as_json)
+    if session.personality is not WEAVE and session.client.get_json("report")["Router"]["Encryption"]:
+        for peer in peers:
+            if is_connected_to(session.client, peer):
+                note(
+                    f"note: {peer} stays in the cluster, and may reconnect unless the only two hosts have"
+                    " forgotten each other. To remove it, run `tulle cluster leave` there"
+                )
 
 
 def _known_targets(client: Client) -> set[str]:

@@ -320,6 +320,18 @@ class Mesh:
         """Stop connecting to these targets. ``keep_members``: discovery still reconnects to live members."""
         self._connector.forget(targets, now, keep_members)
 
+    def forgotten_neighbour(self) -> PeerName | None:
+        """The only other reachable host, if a user has forgotten it and its link is still up."""
+        others = self._topology.peers.keys() - {self.self_name}
+        return next(
+            (peer for peer, link in self._links.up.items() if link.is_forgotten and others == {peer}), None
+        )
+
+    def separate_from(self, peer: PeerName, now: Instant) -> None:
+        """Do not search for this peer once its link has closed."""
+        self._connector.book.remove(peer)
+        self._connector.refresh_soon(now)
+
     def seeds(self) -> list[str]:
         """The targets that only served to find the cluster. ``connect`` makes a seed a regular target."""
         return self._connector.seeds()
@@ -506,6 +518,10 @@ class Mesh:
     def needs_link(self, peer: PeerName) -> bool:
         """Whether this host should reach this peer directly. If not, it will when there is traffic."""
         return self._plan.wants_link(peer)
+
+    def neighbours_with(self, feature: str) -> set[PeerName]:
+        """The responsive neighbours that have announced this feature in the handshake."""
+        return {peer for peer in self._links.not_stale if feature in self._links.up[peer].feature_names}
 
     def natives(self) -> frozenset[PeerName]:
         """The neighbours that run tulle."""

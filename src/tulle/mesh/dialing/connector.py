@@ -119,6 +119,8 @@ class Connector:
         self._refresh(now)
         for address in addresses:
             self.table.keep_link_preference(address, self._seen.by_peer)
+        for link in self._links.up.values():
+            link.is_forgotten = False
         for configured in added:
             configured.may_outrank_link = bool(self._links.up)
         self._send_preferences(now)
@@ -127,6 +129,8 @@ class Connector:
         """Stop connecting to these targets. Open connections stay."""
         for addresses in map(self._configured.remove, texts):
             for peer in self.book.hosts_at(addresses):
+                if peer in self._links.up:
+                    self._links.up[peer].is_forgotten = True
                 if not (keep_members and self._config.discovery and self._is_live_member(peer)):
                     self.book.remove(peer)
         self._refresh(now)

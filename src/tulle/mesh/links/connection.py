@@ -90,6 +90,10 @@ class Link:
         """The local address of this connection has been removed from the host."""
         self.silent = False
         """The other end has not replied to ``probe``."""
+        self.feature_names: frozenset[str] = frozenset()
+        """The features in the other end's handshake."""
+        self.is_forgotten = False
+        """Whether a user has run ``host forget`` for the peer since this link came up."""
         self.may_hang = False
         """The unanswered ``probe`` asks whether the daemon hangs, while its kernel carries frames."""
         self.may_be_dropped = False

@@ -1,0 +1,46 @@
+"""Separates a cluster of two hosts that have both run ``host forget`` for each other.
+
+One ``host forget`` only drops an address: a host with a key stays in the address book. With a third host,
+discovery would reconnect the two anyway.
+"""
+
+import logging
+
+import msgspec
+
+from tulle.core.node.rpc import Rpc
+from tulle.core.node.runner import NodeRunner, now
+from tulle.errors import UserError
+
+log = logging.getLogger(__name__)
+
+SUBJECT = "host-forgotten"
+
+
+class MutualForget:
+    def __init__(self, runner: NodeRunner, rpc: Rpc) -> None:
+        self._runner, self._rpc = runner, rpc
+        rpc.serve(SUBJECT, self._forgotten_by)
+
+    async def announce(self) -> None:
+        """Call after ``host forget``."""
+        mesh = self._runner.node.mesh
+        if self._runner.node.members is None or (peer := mesh.forgotten_neighbour()) is None:
+            return
+        try:
+            is_mutual = await self._rpc.call_for(peer, SUBJECT, mesh.self_name, bool)
+        except UserError as error:  # the command notes that discovery reconnects
+            log.info("the forgotten host was not notified, so discovery still reconnects to it: %s", error)
+            return
+        if is_mutual:
+            await self._forgotten_by(peer)
+
+    async def _forgotten_by(self, caller: object) -> bool:
+        """Returns whether this host has forgotten the caller too."""
+        mesh = self._runner.node.mesh
+        peer = mesh.forgotten_neighbour()
+        if peer is None or peer != msgspec.convert(caller, int):
+            return False
+        mesh.separate_from(peer, now())
+        await self._runner.saved()
+        return True
