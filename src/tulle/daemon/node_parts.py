@@ -87,4 +87,7 @@ def _ipam_config(options: LaunchOptions, name: PeerName, uid: int) -> IpamConfig
     if allocation_range is None or subnet is None:
         return None
     reserve = reserve_of(allocation_range)
-    return IpamConfig(name, uid, allocation_range, subnet, options.ipalloc_init, reserve=reserve)
+    may_yield = not options.kubernetes  # nodes get their ring from the API server
+    return IpamConfig(
+        name, uid, allocation_range, subnet, options.ipalloc_init, reserve=reserve, may_yield=may_yield
+    )

@@ -39,6 +39,7 @@ from tulle.ipam.space_requests import TULLE_TIMEOUT, SpaceRequests
 from tulle.ipam.status import IpamStatus, PaxosStatus, conflicts, entries
 from tulle.ipam.stored_addresses import NAMES, NAMES_KEY, RecordTuple, nicknames_record, restore
 from tulle.ipam.takeover import Takeovers
+from tulle.ipam.unused_ring import UnusedRing
 from tulle.mesh.channel import NO_KEYS, Broadcast, Gossip, Keys, Merged
 from tulle.mesh.links.required_settings import RequiredSetting
 from tulle.mesh.peername import PeerName
@@ -79,7 +80,9 @@ class Allocator:
             config.is_ephemeral,
         )
         election = self.election(config, rng, previous.vote, may_vote=not previous.ring_unreadable)
-        messages = MessageHandler(owned, election, directory, journal, rng)
+        self._unused_ring = UnusedRing(owned)
+        unused_ring = self._unused_ring if config.may_yield else None
+        messages = MessageHandler(owned, election, directory, journal, rng, unused_ring)
         space_requests = messages.space_requests
         self.outbox = journal.outbox
         self._journal, self._directory, self._owned = journal, directory, owned
@@ -160,7 +163,8 @@ class Allocator:
 
     def set_isolated(self, subnets: Iterable[IPv4Network]) -> None:
         """Allocate addresses in these subnets only for requests that specify the subnet."""
-        whole = self.config.allocation_range
+        whole, subnets = self.config.allocation_range, list(subnets)
+        self._unused_ring.has_isolated_networks = bool(subnets)
         self._owned.isolated = sorted(network_range(subnet) for subnet in subnets if subnet.subnet_of(whole))
 
     def has_free(self, subnet: IPv4Network) -> bool:
@@ -229,6 +233,8 @@ class Allocator:
 
     def required_settings(self) -> tuple[RequiredSetting, ...]:
         """The settings that other peers must share, as of now."""
+        if self.config.may_yield:
+            return self._unused_ring.required_settings()
         return required_settings(self._owned.ring)
 
     @property
@@ -311,6 +317,10 @@ class Allocator:
     def set_host_probe(self, host_responds: Callable[[PeerName], bool]) -> None:
         """Set the function that tells whether the host of an unreachable peer still responds."""
         self._directory.host_responds = host_responds
+
+    def set_feature_lookup(self, neighbours_with: Callable[[str], Set[PeerName]]) -> None:
+        """Set the function that lists the neighbours with a handshake feature."""
+        self._unused_ring.neighbours_with = neighbours_with
 
     def expect_voters(self, named: int, own: int, found: frozenset[PeerName], missing: int = 0) -> None:
         """Set which peers must take part in the IPAM bootstrap; see ``Election.expect_voters``."""
@@ -435,6 +445,8 @@ class Allocator:
 
     def collect(self) -> list[Event]:
         """Records to save, then log lines and responses."""
+        if self.config.may_yield and self._unused_ring.publish_first_use():
+            self._journal.send(Broadcast(STATE))
         called = self._directory.names_to_store(self._owned.ring.owners)
         if called is not None:
             self._journal.save(NAMES, NAMES_KEY, nicknames_record(called))

@@ -41,6 +41,7 @@ class IpamConfig:
 
     ``reserve``: a part of the range of which each peer needs a fair share, besides the default subnet.
     ``is_ephemeral``: this peer only borrows blocks; see ``ephemeral_blocks``.
+    ``may_yield``: the ring of another group of hosts may replace this peer's ring; see ``unused_ring``.
     """
 
     peer: PeerName
@@ -50,6 +51,7 @@ class IpamConfig:
     bootstrap: Bootstrap = Consensus()
     reserve: IPv4Network | None = None
     is_ephemeral: bool = False
+    may_yield: bool = False
 
     def __post_init__(self) -> None:
         network = self.allocation_range

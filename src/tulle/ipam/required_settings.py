@@ -1,14 +1,14 @@
 """Settings that all hosts must share to keep addresses unique.
 
 Hosts with different ranges, or that bootstrapped IPAM separately, could allocate the same addresses, and
-their rings can never be merged. So they refuse each other in the handshake.
+their rings can never be merged. So they refuse each other in the handshake, except as in ``unused_ring``.
 """
 
 from hashlib import blake2b
 from ipaddress import IPv4Address, summarize_address_range
 
 from tulle.ipam.ring import Range, Ring
-from tulle.mesh.links.required_settings import RequiredSetting
+from tulle.mesh.links.required_settings import Negotiate, RequiredSetting
 
 RANGE_FEATURE = "AddressRange"
 BOOTSTRAP_FEATURE = "AddressDivision"
@@ -24,13 +24,13 @@ OTHER_BOOTSTRAP = (
 )
 
 
-def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
+def required_settings(ring: Ring, negotiate: Negotiate | None = None) -> tuple[RequiredSetting, ...]:
     """The range and, once there is a ring, a digest of its seeds."""
     ours = written(ring.range)
     of_range = RequiredSetting(RANGE_FEATURE, ours, OTHER_RANGE.replace("{ours}", ours))
     if not ring.seeds:
         return (of_range,)
-    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, _digest(ring), OTHER_BOOTSTRAP)
+    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, seed_digest(ring), OTHER_BOOTSTRAP, negotiate)
 
 
 def other_range(mine: Range, theirs: Range) -> str:
@@ -44,7 +44,7 @@ def written(piece: Range) -> str:
     return str(networks[0] if len(networks) == 1 else piece)
 
 
-def _digest(ring: Ring) -> str:
+def seed_digest(ring: Ring) -> str:
     """A digest of the seeds: the peers that owned the first ring."""
     names = b"".join(seed.to_bytes(6, "big") for seed in ring.seeds)
     return blake2b(names, digest_size=8).hexdigest()

@@ -116,6 +116,11 @@ class Ring:
         return frozenset(entry.peer for entry in self.entries)
 
     @cached_property
+    def is_unused(self) -> bool:
+        """Whether the owners report every address as free."""
+        return sum(entry.free for entry in self.entries) == self.range.size
+
+    @cached_property
     def digests_by_owner(self) -> dict[PeerName, bytes]:
         """A hash of the tokens and versions of each owner."""
         hashes = {owner: blake2b(digest_size=8) for owner in self.owners}

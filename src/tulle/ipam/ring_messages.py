@@ -16,6 +16,7 @@ from tulle.ipam.reclaim import lost_range
 from tulle.ipam.ring import Range, Ring
 from tulle.ipam.space_requests import SpaceRequests
 from tulle.ipam.stored_addresses import VOTE, VOTE_KEY, vote_record
+from tulle.ipam.unused_ring import UnusedRing
 from tulle.mesh.channel import Broadcast, Keys, Unicast
 from tulle.mesh.peername import PeerName
 
@@ -30,9 +31,15 @@ class MessageHandler:
     """Builds messages, which are sent through the journal, and handles other peers' messages."""
 
     def __init__(
-        self, owned: OwnedRanges, election: Election, directory: Directory, journal: Journal, rng: Random
+        self,
+        owned: OwnedRanges,
+        election: Election,
+        directory: Directory,
+        journal: Journal,
+        rng: Random,
+        unused_ring: UnusedRing | None,
     ) -> None:
-        self._owned, self._election = owned, election
+        self._owned, self._election, self._unused_ring = owned, election, unused_ring
         self._directory, self._journal = directory, journal
         self._encoded_state: tuple[int, weave.State] | None = None
         self._encoded = b""
@@ -155,6 +162,8 @@ class MessageHandler:
         try:
             lost, differs = self._owned.merge(theirs)
         except RingMismatch as mismatch:
+            if self._resolve_other_seeds(theirs, sender, now):
+                return
             raise Incompatible(f"{self._directory.label(sender)}: {mismatch}") from None
         if self._owned.has_ring and not had_ring:
             self._journal.save(VOTE, VOTE_KEY, None)
@@ -162,6 +171,21 @@ class MessageHandler:
             self._journal.log("warning", lost_range(piece, self._owned, self._directory))
         if differs:
             self.send_ring(sender, now)
+
+    def _resolve_other_seeds(self, theirs: Ring, sender: PeerName, now: Instant) -> bool:
+        """Let one of two separately created rings yield. False if neither can."""
+        ours = self._owned.ring
+        if self._unused_ring is None or ours.range != theirs.range or ours.seeds == theirs.seeds:
+            return False
+        if self._unused_ring.is_yielding(theirs):
+            self.send_ring(sender, now)
+            return True
+        if not self._unused_ring.yield_to(theirs, sender):
+            return False
+        label = self._directory.label(sender)
+        self._journal.log("info", f"no address was in use, so the IPAM ring of {label} replaces ours")
+        self._journal.send(Broadcast(STATE))
+        return True
 
     @property
     def _electorate(self) -> Set[PeerName]:

@@ -147,11 +147,12 @@ class LinkLifecycle:
         check_family(theirs, link.remote[0])
         try:
             self._check_known(link, theirs)  # first: the settings of an unrelated cluster are no problem
-            self._check_terms(link, said, now)
+            self._check_terms(link, theirs.name, said, now)
         except Unacceptable as refusal:
             if dial_target is not None:
                 dial_target.handshake_error = str(refusal)
             raise
+        link.feature_names = frozenset(said.values)
         link.transports = common_transports(self._config, theirs)
         link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
         self._check_expected(link, theirs)
@@ -291,9 +292,9 @@ class LinkLifecycle:
 
     # -- registration ------------------------------------------------------------------------------------
 
-    def _check_terms(self, link: Link, said: Features, now: Instant) -> None:
+    def _check_terms(self, link: Link, peer: PeerName, said: Features, now: Instant) -> None:
         try:
-            check_settings(self.required_settings(), said.values)
+            check_settings(self.required_settings(), said.values, peer)
         except Disagreement as disagreement:
             self._problems.note(ProblemKind.TERMS, f"{_host(link)}: {disagreement}", now.mono, _host(link))
             raise

@@ -6,7 +6,7 @@ between any two steps, and come back with what was committed.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 from random import Random
@@ -108,10 +108,7 @@ class Cluster:
         host = self[name]
         if lose_disk:
             host.disk.clear()
-        config = host.config
-        host.config = IpamConfig(
-            config.peer, next(self.uids), config.allocation_range, config.default_subnet, config.bootstrap
-        )
+        host.config = replace(host.config, uid=next(self.uids))
         records = [(kind, key, value) for (kind, key), value in host.disk.items()]
         host.run(Allocator(host.config, Random(self.random.random()), records))
         self.reachability()

@@ -4,11 +4,15 @@ Other packages define them (see ``tulle.ipam.required_settings``). A peer that d
 any value.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
 from tulle.mesh.links.handshake import Unacceptable, shown
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+
+Negotiate = Callable[[PeerName, Mapping[str, str]], bool]
+"""Takes a peer with another value, and all its features. Returns whether to accept it nevertheless."""
 
 
 class RequiredSetting(msgspec.Struct, frozen=True):
@@ -21,6 +25,7 @@ class RequiredSetting(msgspec.Struct, frozen=True):
     feature: str
     value: str
     complaint: str
+    negotiate: Negotiate | None = None
 
 
 class Disagreement(Unacceptable):
@@ -32,9 +37,11 @@ def as_features(required_settings: Sequence[RequiredSetting]) -> dict[str, str]:
     return {setting.feature: setting.value for setting in required_settings}
 
 
-def check_settings(required_settings: Sequence[RequiredSetting], theirs: Mapping[str, str]) -> None:
+def check_settings(
+    required_settings: Sequence[RequiredSetting], theirs: Mapping[str, str], peer: PeerName = UNKNOWN_PEER
+) -> None:
     """Raise Disagreement if the other end has another value."""
     for setting in required_settings:
         value = theirs.get(setting.feature, setting.value)
-        if value != setting.value:
+        if value != setting.value and not (setting.negotiate and setting.negotiate(peer, theirs)):
             raise Disagreement(setting.complaint.replace("{theirs}", shown(value)))
