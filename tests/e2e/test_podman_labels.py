@@ -72,8 +72,17 @@ def test_a_label_opens_a_port_on_all_hosts(lab: Lab, kind: type[PodmanHost]) -> 
         one.run(*(word for word in unit if word != "--cgroups=split"), env=one.environment())
         wait_until(lambda: answers(two, 8300), what="the container of the unit answers")
         one.podman("pod", "create", "--name", "group", "--network", "tulle", "--label", f"{LABEL}=8400:80")
-        one.podman("run", "-d", "--pull=never", "--pod", "group", IMAGE, "sh", "-c", SERVER)
+        one.podman("run", "-d", "--pull=never", "--pod", "group", "--name", "app", IMAGE, "sh", "-c", SERVER)
         wait_until(lambda: answers(two, 8400), what="the pod answers")
+        one.podman("kill", "app")
+        wait_until(
+            lambda: (
+                not any(
+                    row["containers"] for row in two.json("port", "ls")["ports"] if row["name"] == "group"
+                )
+            ),
+            what="a pod without its application is no backend",
+        )
 
 
 POD = f"""

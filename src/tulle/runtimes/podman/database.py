@@ -67,6 +67,7 @@ class Config(msgspec.Struct, frozen=True):
     image: str = msgspec.field(name="rootfsImageName", default="")
     pod: str = ""
     is_infra: bool = msgspec.field(name="pause", default=False)
+    init_type: str = msgspec.field(name="init_container_type", default="")
     network_of: str = msgspec.field(name="netNsCtr", default="")
     volumes: list[Volume] | None = msgspec.field(name="namedVolumes", default=None)
     user_volumes: list[str] | None = msgspec.field(name="userVolumes", default=None)

@@ -47,11 +47,11 @@ def awaiting_restart(containers: Sequence[tuple[Config, State, Networks]]) -> St
     return [
         (config, state, networks.get(config.network_of, own))
         for config, state, own in containers
-        if not state.runs and _should_run(config, state)
+        if not state.runs and should_run(config, state)
     ]
 
 
-def _should_run(config: Config, state: State) -> bool:
+def should_run(config: Config, state: State) -> bool:
     if config.restart_policy in ("", "no") or state.started_at.startswith("0001-"):
         return False
     if _NETWORK_ERROR.search(state.error):  # of `podman start`, as at boot; a policy's restart stores none

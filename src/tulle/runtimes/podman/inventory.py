@@ -2,15 +2,14 @@
 
 A container is read before it is connected, so it is never reachable without its network policy. Podman
 reports nothing afterwards, so its database and its health logs are polled while it has containers. A pod is
-one entry, under the id of its infra container: it has the pod's labels, and is ready if all its containers
+one entry, under the id of its infra container: it has the pod's labels, and is ready if all its services
 are. A Compose container stays for as long as Podman has it, because its project reserves its DNS names.
 """
 
 import asyncio
-import os
 import re
 import shutil
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -27,16 +26,13 @@ from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
 from tulle.problems import Code, Problem
 from tulle.resources.labels import PROJECT, Labels, is_declaration
-from tulle.runtimes.podman import storage
+from tulle.runtimes.podman import readiness, storage
 from tulle.runtimes.podman.database import (
-    PAUSED,
     READ_ERRORS,
-    STOPPING,
     Config,
     Database,
     Networks,
     State,
-    health_status,
 )
 from tulle.runtimes.podman.failed_restarts import FailedRestarts, Stopped, awaiting_restart
 
@@ -44,7 +40,6 @@ POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0
 """Seconds between polls of Podman's files: with containers on tulle networks, without, and without files."""
 _ONE_OFF = re.compile(r"_tmp\d+\Z")
 """podman-compose marks the containers of `run` only by their name."""
-_SYSTEMD = "/run/systemd/system"
 
 Running = Sequence[tuple[Config, State]]
 
@@ -55,6 +50,7 @@ class _Snapshot(NamedTuple):
     version: Sequence[object]
     containers: Sequence[tuple[Config, State, Networks]]
     """Those that run or have Compose labels."""
+    pods: Mapping[str, readiness.Members]
     running: Running
     awaiting_restart: Stopped
     network_names: set[str]
@@ -133,7 +129,7 @@ class PodmanInventory:
         """Blocking. Raises READ_ERRORS."""
         for database in map(Database, self._storages(container_id, engine)):
             if (config := database.config(container_id)) is not None:
-                healthy = _is_healthy(config, State())
+                healthy = readiness.starts_healthy(config)
                 container = structs.replace(_describe(database, config), healthy=healthy)
                 return database, _with_networks(container, config, database.networks_of(container_id) or {})
         return None
@@ -180,15 +176,16 @@ class PodmanInventory:
         """Follow health and run state, and list the containers that tulle has not connected, if they have
         labels or use the network of a known container."""
         storages = {database.storage for database in self._databases.values()}
-        storages.add(storage.configured(self._root))
         storages.update(place for place, snapshot in self._snapshots.items() if snapshot.network_names)
         before = {container.id: container for container in self._inventory}
         try:
-            found = await asyncio.to_thread(self._scan, storages, before)
+            storages.add(storage.configured(self._root))
+            found, errors = await asyncio.to_thread(self._scan, storages, before)
         except READ_ERRORS as error:
-            self._errors = [*self._errors[-1:], unreadable(error)]
+            facts = f"Podman's health checks have no effect, because {unreadable(error)}"
+            self._errors = [*self._errors[-1:], facts]
             raise
-        self._errors = []
+        self._errors = [*self._errors[-1:], errors[0]] if errors else []
         stopped = [each for snapshot in self._snapshots.values() for each in snapshot.awaiting_restart]
         self.failed_restarts.update(stopped)
         for container_id in before.keys() | found.keys():
@@ -232,21 +229,18 @@ class PodmanInventory:
         return [
             Problem(
                 Code.PODMAN_UNREADABLE,
-                f"Podman's health checks have no effect, because {self._errors[-1]}",
+                self._errors[-1],
                 "`podman ps --all` shows whether Podman itself can read its database",
             )
         ]
 
     def _scan(
         self, storages: Iterable[storage.Storage], known: dict[str, ContainerInfo]
-    ) -> dict[str, ContainerInfo]:
-        """The containers that belong in the inventory. Blocking. Raises READ_ERRORS."""
-        found = {}
+    ) -> tuple[dict[str, ContainerInfo], list[str]]:
+        """The containers for the inventory, and the errors of single ones. Blocking. Raises READ_ERRORS."""
+        found, errors = {}, list[str]()
         for database in map(Database, storages):
             snapshot = self._snapshot(database)
-            in_pod: dict[str, list[tuple[Config, State]]] = {}
-            for config, state in snapshot.running:
-                in_pod.setdefault(config.pod, []).append((config, state))
             for config, state, networks in snapshot.containers:
                 container = known.get(config.id)
                 if container is None and (config.network_of in known or _has_labels(config)):
@@ -258,15 +252,18 @@ class PodmanInventory:
                 if state.runs:
                     if container.labels.error:  # try again
                         container = structs.replace(container, labels=_describe(database, config).labels)
-                    members = in_pod[config.pod] if config.is_infra else [(config, state)]
-                    container = _with_state(container, members)
+                    members = snapshot.pods[config.pod] if config.is_infra else [(config, state)]
+                    container = _with_state(container, members, errors)
                 found[config.id] = _with_networks(container, config, networks)
-        return found
+        return found, errors
 
     def _snapshot(self, database: Database) -> _Snapshot:
         version = database.version()
         if database.storage not in self._snapshots or self._snapshots[database.storage].version != version:
             stored = database.containers()
+            pods: dict[str, list[tuple[Config, State]]] = {}
+            for config, state, _ in stored:
+                pods.setdefault(config.pod, []).append((config, state))
             self._snapshots[database.storage] = _Snapshot(
                 version,
                 containers=[
@@ -274,6 +271,7 @@ class PodmanInventory:
                     for config, state, networks in stored
                     if state.runs or PROJECT in (config.labels or ())
                 ],
+                pods=pods,
                 running=[(config, state) for config, state, _ in stored if state.runs],
                 awaiting_restart=awaiting_restart(stored),
                 network_names={name for _, _, networks in stored for name in networks},
@@ -291,11 +289,18 @@ def _with_networks(container: ContainerInfo, config: Config, networks: Networks)
     return structs.replace(container, networks=tuple(sorted(networks)), aliases=tuple(sorted(aliases)))
 
 
-def _with_state(container: ContainerInfo, members: Running) -> ContainerInfo:
-    """Blocking. Reads no health log for a container that is only listed for its names."""
+def _with_state(container: ContainerInfo, members: readiness.Members, errors: list[str]) -> ContainerInfo:
+    """Blocking. Reads no health log for a container that is only listed for its names.
+
+    If a log cannot be read, the last health stays, and ``errors`` gets the reason.
+    """
     needs_health = container.namespace or container.network_of or container.labels.own
-    healthy = not needs_health or all(_is_healthy(*member) for member in members)
-    return structs.replace(container, state=_run_state(members), healthy=healthy)
+    try:
+        healthy = not needs_health or readiness.are_healthy(members)
+    except READ_ERRORS as error:
+        errors.append(f"the health check of {container.shown} has no effect, because {unreadable(error)}")
+        healthy = container.healthy
+    return structs.replace(container, state=readiness.run_state(members), healthy=healthy)
 
 
 def _describe(database: Database, config: Config) -> ContainerInfo:
@@ -347,26 +352,6 @@ def read_labels(database: Database, config: Config) -> Labels:
     if labels.service and _ONE_OFF.search(config.name):
         return structs.replace(labels, one_off=True)
     return labels
-
-
-def _run_state(members: Running) -> RunState:
-    """The run state of a container, or of a pod with these containers."""
-    states = {state.state for _, state in members}
-    if STOPPING in states:
-        return RunState.STOPPING
-    return RunState.PAUSED if PAUSED in states else RunState.RUNNING
-
-
-def _is_healthy(config: Config, state: State) -> bool:
-    """Blocking."""
-    check = config.healthcheck
-    if check is None or not check.test or check.test[0].upper() == "NONE":
-        return True
-    status = health_status(config, state)
-    if status in ("healthy", "unhealthy"):
-        return status == "healthy"
-    # Podman runs checks from systemd timers. Without those, the first result would never come.
-    return not (check.interval and os.path.isdir(_SYSTEMD))
 
 
 def unreadable(error: Exception) -> str:

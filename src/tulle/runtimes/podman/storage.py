@@ -122,4 +122,7 @@ def _section(file: Path, name: str) -> dict[str, Any]:
 @lru_cache(maxsize=32)
 def _parsed(file: Path, _changed: int) -> dict[str, Any]:
     """Cached, because the files are polled, and the files of distributions have hundreds of lines."""
-    return tomllib.loads(file.read_text(errors="replace"))
+    try:
+        return tomllib.loads(file.read_text(errors="replace"))
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f"{file}: {error}") from None

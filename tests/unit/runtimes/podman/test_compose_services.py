@@ -8,7 +8,7 @@ import pytest
 from runtimes.podman.fake_host import ID, NAMESPACE, FakeHost
 from tulle.core.containers.inventory import RunState
 from tulle.resources.labels import PROJECT, SERVICE
-from tulle.runtimes.podman import inventory
+from tulle.runtimes.podman import readiness
 
 CREATED, EXITED = 1, 6
 OPTIONS = {"aliases": ["blog-db-1", "db", "cache", ID[:12]]}
@@ -80,7 +80,7 @@ async def test_aliases_follow_the_database(tmp_path: Path, networks: dict[str, o
 async def test_the_health_log_of_an_unconnected_service_is_not_polled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inventory, "health_status", read := Mock())
+    monkeypatch.setattr(readiness, "health_status", read := Mock())
     host = FakeHost(tmp_path)
     host.store(DB | {"newNetworks": {"podman": {}}, "healthcheck": {"Test": ["CMD", "true"]}})
     await host.podman._poll()

@@ -1,0 +1,61 @@
+"""The health and run state of containers and pods. Reading health blocks, and raises ``READ_ERRORS``."""
+
+import os
+from collections.abc import Sequence
+
+from tulle.core.containers.inventory import RunState
+from tulle.runtimes.podman.database import PAUSED, STOPPING, Config, State, health_status
+from tulle.runtimes.podman.failed_restarts import should_run
+
+_SYSTEMD = "/run/systemd/system"
+
+Members = Sequence[tuple[Config, State]]
+"""One container, or all containers of a pod, running or not."""
+
+
+def run_state(members: Members) -> RunState:
+    states = {state.state for _, state in members}
+    if STOPPING in states:
+        return RunState.STOPPING
+    return RunState.PAUSED if PAUSED in states else RunState.RUNNING
+
+
+def starts_healthy(config: Config) -> bool:
+    """A pod is connected before its applications start."""
+    return not config.is_infra and _passes_check(config, State())
+
+
+def are_healthy(members: Members) -> bool:
+    """Whether an application runs, all running ones pass their checks, and no service is down."""
+    applications = [(config, state) for config, state in members if not (config.is_infra or config.init_type)]
+    return any(state.runs for _, state in applications) and all(
+        _passes_check(config, state) if state.runs else not _is_down(config, state)
+        for config, state in applications
+    )
+
+
+def _is_down(config: Config, state: State) -> bool:
+    """Whether a stopped container is a service that its pod lacks, and not a job that has ended.
+
+    A job may inherit a health check from its image, so the check alone does not tell.
+    """
+    if should_run(config, state):
+        return True
+    if not _has_check(config):
+        return False
+    return state.exit_code != 0 or state.stopped_by_user or health_status(config, state) == "unhealthy"
+
+
+def _has_check(config: Config) -> bool:
+    test = config.healthcheck.test if config.healthcheck is not None else None
+    return bool(test and test[0].upper() != "NONE")
+
+
+def _passes_check(config: Config, state: State) -> bool:
+    if config.healthcheck is None or not _has_check(config):
+        return True
+    status = health_status(config, state)
+    if status in ("healthy", "unhealthy"):
+        return status == "healthy"
+    # Podman runs checks from systemd timers. Without those, the first result would never come.
+    return not (config.healthcheck.interval and os.path.isdir(_SYSTEMD))
