@@ -273,3 +273,45 @@ def test_networks_that_cannot_be_written_are_a_problem_until_they_are(tmp_path: 
     (tmp_path / "etc").unlink()
     made.update([SHOP])
     assert made.problems == []
+
+
+def install_netavark(root: Path, directory: str = "usr/lib/podman") -> Path:
+    netavark = root / directory / "netavark"
+    netavark.parent.mkdir(parents=True)
+    netavark.write_text("#!/bin/sh\necho netavark 1.14.0\n")
+    netavark.chmod(0o755)
+    return netavark
+
+
+@pytest.mark.parametrize("directory", ["usr/local/libexec/podman", "usr/local/lib/podman"])
+def test_podman_that_no_package_has_installed(tmp_path: Path, directory: str) -> None:
+    install_netavark(tmp_path, directory)
+    made = InstalledFiles("tulle", root=tmp_path)
+    made.update([])
+    assert made.installed == ["Podman"]
+
+
+def test_a_netavark_that_has_failed_once_is_asked_again(tmp_path: Path) -> None:
+    netavark, made = install_netavark(tmp_path), InstalledFiles("tulle", root=tmp_path)
+    netavark.chmod(0o644)
+    made.update([])
+    netavark.chmod(0o755)
+    made.update([])
+    assert made.installed == ["Podman"]
+
+
+def test_podman_follows_a_network_that_was_replaced(tmp_path: Path) -> None:
+    install_netavark(tmp_path)
+    InstalledFiles("tulle", root=tmp_path).update([Network(name="shop", subnet=SHOP.subnet, internal=True)])
+    InstalledFiles("tulle", root=tmp_path).update([SHOP])
+    assert not json.loads((tmp_path / "etc/containers/networks/shop.json").read_text())["internal"]
+
+
+def test_allow_rules_in_the_file_of_a_network_stay(tmp_path: Path, networks: Path) -> None:
+    made, file = InstalledFiles("tulle", True, tmp_path), networks / "99-tulle.conflist"
+    made.update([])
+    edited = json.loads(file.read_text())
+    edited["plugins"][0]["allow"] = "web:80"
+    file.write_text(json.dumps(edited))
+    made.update([])
+    assert json.loads(file.read_text()) == edited

@@ -185,7 +185,8 @@ def entries(network: Any) -> list[Description]:
 def _with_other_plugins(wanted: Description, existing: Description) -> Description:
     """tulle owns only its entry, and the ``portmap`` that it added. Service meshes and users chain plugins.
 
-    Users may also choose the version, for example 1.1.0 if all their plugins support it.
+    Users may also choose the version, for example 1.1.0 if all their plugins support it. Their allow rules
+    stay too, because new containers would be open without them.
     """
     ours, *added = wanted["plugins"]
     plugins = entries(existing)
@@ -195,7 +196,11 @@ def _with_other_plugins(wanted: Description, existing: Description) -> Descripti
     missing = [plugin for plugin in added if not any(other["type"] == plugin["type"] for other in kept)]
     merged = []
     for plugin in kept:
-        merged += [ours, *missing] if plugin["type"] == "tulle" else [plugin]
+        if plugin["type"] == "tulle":
+            rules = {"allow": plugin["allow"]} if "allow" in plugin else {}
+            merged += [ours | rules, *missing]
+        else:
+            merged.append(plugin)
     version = existing["cniVersion"] if existing.get("cniVersion") in VERSIONS else VERSION
     return {**existing, **wanted, "cniVersion": version, "plugins": merged}
 

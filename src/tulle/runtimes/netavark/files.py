@@ -23,7 +23,13 @@ PLUGINS = ("usr/libexec/netavark", "usr/local/libexec/netavark")
 """Where the package and other installations put the plugin."""
 
 _PODMAN = ("usr/bin/podman", "usr/local/bin/podman")
-_NETAVARK = ("usr/libexec/podman/netavark", "usr/lib/podman/netavark")
+_NETAVARK = (
+    "usr/local/libexec/podman/netavark",
+    "usr/local/lib/podman/netavark",
+    "usr/libexec/podman/netavark",
+    "usr/lib/podman/netavark",
+)
+"""In the order in which Podman searches them."""
 _FIRST_NETAVARK = (1, 6)
 """The first version that calls plugins."""
 _BACKEND = (
@@ -58,9 +64,9 @@ class PodmanFiles:
             path = self._files.root / place
             with suppress(FileNotFoundError):
                 key = path, path.stat().st_mtime
-                if key not in self._is_recent:
-                    self._is_recent = {key: _version(path) >= _FIRST_NETAVARK}
-                return self._is_recent[key]
+                if key not in self._is_recent and (version := _version(path)):  # a busy host may time out
+                    self._is_recent = {key: version >= _FIRST_NETAVARK}
+                return self._is_recent.get(key, False)
         return False
 
     @property
@@ -109,11 +115,8 @@ class PodmanFiles:
         if not self.calls_plugins:
             return
         directory = self._files.root / NETWORKS
-        there = {
-            path.stem: description.get("driver") == "tulle"
-            for path, description in descriptions(directory, "json")
-        }
-        others = {"podman", *(name for name, is_ours in there.items() if not is_ours)}
+        there = {path.stem: description for path, description in descriptions(directory, "json")}
+        others = {"podman", *(name for name in there if there[name].get("driver") != "tulle")}
         ours = there.keys() - others
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
@@ -122,7 +125,9 @@ class PodmanFiles:
         for name, network in {self._shared: SHARED, **wanted}.items():
             path = directory / f"{name}.json"
             is_just_removed = name in written and not path.exists()  # left for ``removed_by_user``
-            if name not in there and not is_just_removed:  # a description that Podman has written stays
+            # A description that Podman has written stays, unless it is of a former network with this name.
+            is_outdated = name in ours and there[name].get("internal", False) != network.internal
+            if is_outdated or (name not in there and not is_just_removed):
                 self._files.change(path, podman_network(name, network))
         self.offered = {
             name: network
