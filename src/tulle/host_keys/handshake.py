@@ -195,7 +195,7 @@ class Handshake:
 
     def _check_introduction(self, message: Introduction) -> None:
         name = PeerName(int.from_bytes(message.name, "big"))
-        if len(message.name) != len(name_bytes(name)) or name == UNKNOWN_PEER:
+        if len(message.name) != len(name_bytes(self._name)) or name == UNKNOWN_PEER:
             raise BadMessage(_MALFORMED)
         if not verify(message.key, _role(not self._outbound), self._transcript.digest(), message.signature):
             raise BadMessage("the peer has no valid signature for its host key, or its messages were changed")

@@ -125,7 +125,7 @@ class PasswordManager:
     def receive(self, message: requests.Message | None, src: PeerName) -> None:
         """Handle another member's password request or response."""
         view = self._store.view
-        if isinstance(message, requests.PasswordRequest) and message.key in view.sets.members:
+        if isinstance(message, requests.PasswordRequest) and message.key in view.present:
             share = self._passwords.share(message.ident, message.key)
             if share is not None:
                 response = requests.encode(requests.Reply(message.ident, share))

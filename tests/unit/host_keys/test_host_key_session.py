@@ -460,3 +460,14 @@ def test_pieces_of_any_size_say_the_same(sizes: list[int]) -> None:
             heard += end.receive(piece)
             waiting[other] += end.data_to_send()
     assert len(heard) == 2
+
+
+def test_an_overlong_peer_id_is_a_malformed_handshake() -> None:
+    def overlong(handshake: Handshake) -> Introduction:
+        introduction = introduce(handshake)
+        introduction.name = 7 * b"\xff"
+        return introduction
+
+    introduce = Handshake._introduction
+    with patch.object(Handshake, "_introduction", overlong):
+        assert "malformed" in Wire(dialler(Members(1)), acceptor(Members(2))).run().errors[1]

@@ -3,6 +3,7 @@
 import pytest
 
 from host_keys.members_lab import SECRET, Lab, shake_hands
+from tulle.host_keys import password_requests
 from tulle.host_keys.members import contents
 from tulle.host_keys.statement import ADMISSION, PASSWORD, encode
 from tulle.host_keys.statement_contents import Admission
@@ -52,3 +53,16 @@ def test_a_host_that_is_revoked_during_its_handshake_gets_no_password() -> None:
     host.admit(PeerName(2), revoked)
     admissions = contents(host._store.statements, ADMISSION, Admission)
     assert not any(admission.password_share for _, admission in admissions)
+
+
+def test_a_removed_host_gets_no_later_password() -> None:
+    lab = Lab(2)
+    meet_briefly(lab)
+    host, removed = lab.hosts[1], lab.hosts[2]
+    host.remove(PeerName(2))
+    host.rotate(b"a later password")
+    host.outbox.clear()
+    assert host.view.password is not None
+    request = password_requests.PasswordRequest(host.view.password[1].ident, removed.own.public)
+    host.receive("weave", password_requests.encode(request), PeerName(2), lab.now)
+    assert not host.outbox
