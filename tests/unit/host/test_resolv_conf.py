@@ -179,3 +179,18 @@ def test_names_cannot_lead_elsewhere(name: str, tmp_path: Path) -> None:
     ):
         with pytest.raises(UserError, match="namespace"):
             act()
+
+
+def test_a_directory_leaks_no_descriptor(tmp_path: Path) -> None:
+    """Docker creates one for a bind mount whose source is missing, and each query reads the file again."""
+    file, before = ResolvConfFile(tmp_path), len(os.listdir("/proc/self/fd"))
+    for _ in range(20):
+        file.current()
+    assert len(os.listdir("/proc/self/fd")) < before + 20
+
+
+def test_a_special_file_of_a_container_is_not_opened(tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "resolv.conf")
+    with pipe.open("r+b", buffering=0) as writer:
+        writer.write(TEXT.encode())
+        assert read(pipe, os.O_NOFOLLOW) == ResolvConf()

@@ -106,7 +106,7 @@ def install(resolver: IPv4Address, interface: Interface | None, scope: Scope | N
         nft.send([*table, *redirect_rules.rules(resolver, link_local, zones=False), *changes])
         _report_missing_zones()
     if TABLE not in tables and sysctl.read(_ROUTE_LOCALNET) == "1":
-        nft.apply_here([nft.table("create", _LOCALNET_BEFORE, "ip")])
+        nft.apply_here([nft.table("add", _LOCALNET_BEFORE, "ip")])
     sysctl.assign(_ROUTE_LOCALNET, "1")
     if interface is not None:
         _add_last_routes(interface.name, [socket.AF_INET, *([socket.AF_INET6] if link_local else [])])
@@ -157,9 +157,10 @@ def fingerprint(resolver: IPv4Address) -> str:
 
 def remove() -> None:
     """Remove everything that ``install`` added."""
-    if _LOCALNET_BEFORE in nft.table_names():
+    tables = nft.table_names()
+    if _LOCALNET_BEFORE in tables:
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])
-    else:
+    elif TABLE in tables or _REFUSED not in tables:  # otherwise tulle has not changed it
         sysctl.assign(_ROUTE_LOCALNET, "0")
     nft.send([*_REMOVE, *nft.encode(nft.removal(_SUSPENDED))])
     rules = [request for family in _EVERYTHING for request in _rules(netlink.DELRULE, family)]
@@ -169,9 +170,9 @@ def remove() -> None:
 
 def refuse() -> None:
     """Redirect nothing in this container, now and later."""
-    remove()
     if _REFUSED not in nft.table_names():
         nft.apply_here([nft.table("create", _REFUSED, "ip")])
+    remove()
 
 
 def allow() -> None:

@@ -8,6 +8,7 @@ import logging
 import os
 import re
 import socket
+import stat
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv6Address
 from pathlib import Path
@@ -108,10 +109,22 @@ def read_text(path: Path | str, flags: int = 0) -> str:
     """Up to ``MAX_FILE_SIZE`` bytes of a file that can be anything. Raises OSError if it cannot be read.
 
     Never waits, for example for a named pipe. ``flags`` are further ones for ``os.open``.
+    With ``O_NOFOLLOW``, the file belongs to a container, and a special file counts as empty: it could be a
+    device of this host.
     """
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | flags)
-    with open(descriptor, "rb") as file:
-        return (file.read(MAX_FILE_SIZE) or b"").decode(errors="replace")
+    handle = os.open(path, os.O_PATH | flags)
+    try:
+        kind = stat.S_IFMT(os.fstat(handle).st_mode)
+        if flags & os.O_NOFOLLOW and kind in (stat.S_IFCHR, stat.S_IFBLK, stat.S_IFIFO):
+            return ""
+        with open(f"/proc/self/fd/{handle}", "rb", opener=_open_nonblocking) as file:  # ELOOP for a link
+            return (file.read(MAX_FILE_SIZE) or b"").decode(errors="replace")
+    finally:
+        os.close(handle)
+
+
+def _open_nonblocking(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK)
 
 
 class ResolvConfFile:
