@@ -1,6 +1,7 @@
 """Private files are replaced atomically, and only if that changes something."""
 
 import errno
+import os
 import tempfile
 from pathlib import Path
 from unittest.mock import Mock
@@ -29,3 +30,10 @@ def test_a_readable_file_with_the_same_content_becomes_private(tmp_path: Path) -
     file.chmod(0o644)
     write_private(file, b"current\n")
     assert file.stat().st_mode & 0o777 == 0o600
+
+
+def test_the_rename_is_durable_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, synced = tmp_path / "password", []
+    monkeypatch.setattr(os, "fsync", lambda handle: synced.append((os.fstat(handle).st_ino, file.exists())))
+    write_private(file, b"new")
+    assert synced == [(file.stat().st_ino, False), (tmp_path.stat().st_ino, True)]

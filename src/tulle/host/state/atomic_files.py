@@ -26,6 +26,17 @@ def replace_file(path: Path, data: bytes, mode: int, *, sync: bool = True) -> No
     except BaseException:
         Path(temporary).unlink(missing_ok=True)
         raise
+    if sync:
+        sync_directory(path.parent)
+
+
+def sync_directory(directory: Path) -> None:
+    """Make the creation, renaming and removal of its files durable. Raises OSError."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def write_private(path: Path, data: bytes) -> None:

@@ -8,7 +8,8 @@ from contextlib import closing
 from pathlib import Path
 
 from tulle.errors import UserError
-from tulle.host.state.store import Record, connect_existing, read_records, sync_directory, why_unusable
+from tulle.host.state.atomic_files import sync_directory
+from tulle.host.state.store import Record, connect_existing, read_records, why_unusable
 
 
 def write_backup(state_file: Path, target: Path, check: Callable[[Sequence[Record]], None]) -> None:
