@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -161,3 +162,13 @@ async def test_what_was_released_since_the_comparison_is_not_restored() -> None:
     for one in found:
         await one.restore()
     assert (kept.restored, released.restored) == (1, 0)
+
+
+@pytest.mark.parametrize("method", ["differences", "restore"])
+async def test_a_bug_in_one_part_does_not_stop_the_later_parts(method: str) -> None:
+    broken, later = Thing(wrong="was changed"), Thing(lasts=True)
+    setattr(broken, method, AsyncMock(side_effect=ValueError("an unexpected rule")))
+    reconciler = Reconciler([broken, later])
+    await reconciler.check()
+    assert later.restored
+    assert "an unexpected rule" in str(reconciler.problems()[0])

@@ -19,7 +19,7 @@ import msgspec
 
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import Check
-from tulle.host.concurrency.tasks import Tasks
+from tulle.host.concurrency.tasks import Tasks, log_error
 from tulle.host.netlink.notifications import (
     ADDRESSES,
     IPV6_ADDRESSES,
@@ -227,10 +227,11 @@ class Reconciler:
     async def _compare(self, part: Part, seen: set[str], complete: bool) -> Sequence[Difference]:
         try:
             return await part.differences(complete)
-        except (OSError, UserError) as error:
+        except Exception as error:  # not even a bug may stop the later parts
             self._report(
                 type(part).__name__,
                 Problem(Code.KERNEL_UNREADABLE, f"the state of this machine cannot be read: {error}"),
+                error,
             )
             seen.add(type(part).__name__)
             return []
@@ -243,9 +244,11 @@ class Reconciler:
             return False
         try:
             await found.restore()
-        except (OSError, UserError) as error:
+        except Exception as error:  # not even a bug may stop the later parts
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
-            self._report(str(found), Problem(Code.REPAIR_FAILED, f"{found} and cannot be restored: {reason}"))
+            self._report(
+                str(found), Problem(Code.REPAIR_FAILED, f"{found} and cannot be restored: {reason}"), error
+            )
             return False
         if found.expected:
             return True
@@ -272,9 +275,12 @@ class Reconciler:
         self._contested[str(found)] = problem
         self._report(str(found), problem)
 
-    def _report(self, what: str, problem: Problem) -> None:
+    def _report(self, what: str, problem: Problem, error: Exception | None = None) -> None:
         if self._problems.get(what) != problem:
-            log.error("%s", problem)
+            if error is None or isinstance(error, OSError | UserError):
+                log.error("%s", problem)
+            else:
+                log_error(str(problem), error)
         self._problems[what] = problem
 
     def _log_repairs(self, restored: Sequence[Difference]) -> None:
