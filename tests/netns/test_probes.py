@@ -1,9 +1,12 @@
 """What `tulle trace` reads from the kernel: who listens on a port, and which firewall rules drop packets."""
 
 import errno
+import os
+import resource
 import shutil
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from unittest.mock import Mock
@@ -15,8 +18,9 @@ from lab.namespace import Namespace
 from lab.wait import freeze
 from tulle.host.firewall.drops import find_drops
 from tulle.host.probes.listeners import Listener, find_listeners, taken_ports
-from tulle.host.probes.packets import connect
+from tulle.host.probes.packets import connect, ping
 from tulle.host.probes.paused import is_paused
+from tulle.host.probes.sightings import watch
 
 ANY, LOCAL = IPv4Address("0.0.0.0"), IPv4Address("127.0.0.1")
 
@@ -118,3 +122,16 @@ def test_a_kernel_without_sock_diag_has_the_same_listeners(
         monkeypatch.setattr("tulle.host.probes.listeners.NetlinkSocket", missing)
         assert box.inside(lambda: (find_listeners(port, udp), taken_ports(udp))) == expected
         assert port in expected[1]
+
+
+def test_probes_work_in_a_daemon_with_many_descriptors(box: Namespace) -> None:
+    box.ip("link set lo up")
+    with ExitStack() as opened:
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
+        opened.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        for _ in range(1024):
+            opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        assert box.inside(lambda: ping(LOCAL, 0, 30)).answered
+        assert box.inside(lambda: connect(LOCAL, 9, True, 30)) == "closed"
+        assert not box.inside(lambda: watch(LOCAL, LOCAL, 0))

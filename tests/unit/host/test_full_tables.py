@@ -52,3 +52,11 @@ def test_a_higher_limit_ends_the_problem(tmp_path: Path) -> None:
     limit.write_text("4096")
     tables.check(2.0)
     assert tables.problems() == []
+
+
+def test_a_race_between_two_packets_is_no_full_table(tmp_path: Path) -> None:
+    tables = FullTables(tmp_path)
+    for drops, is_full in (1, False), (2, True):
+        (tmp_path / "nf_conntrack").write_text(f"entries insert_failed drop\n00000010 00000001 {drops:08x}\n")
+        tables.check(0.0)
+        assert bool(tables.problems()) == is_full

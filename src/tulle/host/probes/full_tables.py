@@ -4,6 +4,7 @@ The neighbour tables are shared by all containers of a machine, so many containe
 """
 
 import logging
+from collections import Counter
 from pathlib import Path
 
 import msgspec
@@ -86,11 +87,11 @@ class FullTables:
             header, *rows = (self._directory / table.statistics).read_text().splitlines()
         except (OSError, ValueError):
             return 0
-        columns = header.split()
-        if table.column not in columns:
-            return 0
-        at = columns.index(table.column)
-        return sum(int(row.split()[at], 16) for row in rows)
+        totals = Counter[str]()
+        for row in rows:
+            totals.update(dict(zip(header.split(), (int(count, 16) for count in row.split()), strict=False)))
+        # conntrack counts a packet that loses the race for an entry in both columns.
+        return totals[table.column] - totals["insert_failed"]
 
 
 def _described(table: _Table) -> Problem:

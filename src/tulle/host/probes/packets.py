@@ -3,7 +3,6 @@
 import errno
 import os
 import secrets
-import select
 import socket
 import struct
 import time
@@ -16,6 +15,7 @@ import dns.message
 import dns.rdatatype
 
 from tulle.datapath.checksum import checksum
+from tulle.host.sockets.readiness import ready_sockets
 from tulle.names.question import MAX_UDP_SIZE
 from tulle.trace.facts import PortAnswer
 
@@ -137,8 +137,7 @@ class _Echo:
         until = time.monotonic() + seconds
         answered: set[int] = set()
         while len(answered) < (enough or len(numbers)):
-            ready, _, _ = select.select([self._raw], [], [], max(0.0, until - time.monotonic()))
-            if not ready:
+            if not ready_sockets([self._raw], until - time.monotonic()):
                 break
             try:
                 packet = self._raw.recv(_HEADERS + 40)
@@ -175,11 +174,7 @@ def connect(target: IPv4Address | IPv6Address, port: int, udp: bool, seconds: fl
                 result = _send_empty(client)
             if result not in (0, errno.EINPROGRESS):
                 return _port_answer(result)
-            waiting = (clients, []) if udp else ([], clients)
-            answered = [
-                sock for ready in select.select(*waiting, [], min(REPEAT, until - now)) for sock in ready
-            ]
-            if answered:
+            if answered := ready_sockets(clients, min(REPEAT, until - now), to_write=not udp):
                 return _port_answer(answered[0].getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
     return "silent"
 

@@ -1,11 +1,11 @@
 """Captures packets between two addresses on all interfaces of this network namespace."""
 
-import select
 import socket
 import time
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
+from tulle.host.sockets.readiness import ready_sockets
 from tulle.host.sockets.socket_filter import Instruction, attach
 
 _ALL, _IP, _ARP = 3, 0x0800, 0x0806
@@ -34,8 +34,7 @@ def watch(address: IPv4Address, other: IPv4Address, seconds: float) -> set[Sight
         attach(wire, _filter(address, other))
         until = time.monotonic() + seconds
         for _ in range(_MAX_PACKETS):
-            ready, _, _ = select.select([wire], [], [], max(0.0, until - time.monotonic()))
-            if not ready:
+            if not ready_sockets([wire], until - time.monotonic()):
                 break
             data, (interface, protocol, direction, *_) = wire.recvfrom(64)
             if protocol not in _ADDRESSES or len(data) < 28:
