@@ -245,7 +245,7 @@ class Allocator:
     def unreachable_owners(self) -> Mapping[PeerName, float]:
         """The latest time since which each unreachable owner is known to be unreachable, on this run's
         monotonic clock."""
-        return self._directory.unreachable_owners
+        return self._directory.absences.unreachable_owners
 
     def nickname(self, peer: PeerName) -> str:
         """The host name of a peer, even of an owner that is long gone; "" if unknown."""
@@ -316,7 +316,7 @@ class Allocator:
 
     def set_host_probe(self, host_responds: Callable[[PeerName], bool]) -> None:
         """Set the function that tells whether the host of an unreachable peer still responds."""
-        self._directory.host_responds = host_responds
+        self._directory.absences.host_responds = host_responds
 
     def set_feature_lookup(self, neighbours_with: Callable[[str], Set[PeerName]]) -> None:
         """Set the function that lists the neighbours with a handshake feature."""

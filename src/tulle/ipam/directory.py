@@ -1,10 +1,9 @@
 """Host names and reachability of the other peers."""
 
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Mapping
 
-from tulle.ipam.ring import Ring
+from tulle.ipam.absences import Absences
 from tulle.ipam.weave import MAX_NICKNAMES, clean_nickname
-from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName, format_name
 
 MAX_LEARNED = MAX_NICKNAMES // 2
@@ -22,12 +21,7 @@ class Directory:
         self._changed = True
         self._stored_owners: frozenset[PeerName] = frozenset()
         self.reachable: frozenset[PeerName] = frozenset()
-        self.host_responds: Callable[[PeerName], bool] = lambda _: False
-        """Whether the host of an unreachable peer still responds, which shows that it is not gone."""
-        self._away_since: dict[PeerName, float] = {}
-        self._started_at: float | None = None
-        self.unreachable_owners: dict[PeerName, float] = {}
-        """When this run first saw each owner as unreachable."""
+        self.absences = Absences()
 
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Host names to send: of the owners, and our own."""
@@ -39,8 +33,7 @@ class Directory:
 
     def update(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str], mono: float) -> None:
         """Set what the mesh knows now."""
-        self._away_since |= dict.fromkeys(self.reachable - reachable, mono)
-        self._away_since = {peer: at for peer, at in self._away_since.items() if peer not in reachable}
+        self.absences.reachable_changed(self.reachable, reachable, mono)
         self.reachable = reachable
         self._learned |= self._mesh_names
         if nicknames == self._mesh_names:
@@ -53,13 +46,10 @@ class Directory:
 
         A peer that is neither an owner nor in the mesh is forgotten, because no message mentions it.
         """
-        before = self.unreachable_owners
-        self.unreachable_owners = {
-            peer: before.get(peer, mono) for peer in owners - self.reachable if peer != self._me
-        }
-        for table in (self._learned, self._away_since):
-            for peer in table.keys() - owners - self._mesh_names.keys():
-                del table[peer]
+        known = owners.union(self._mesh_names)
+        self.absences.track_owners(owners - self.reachable - {self._me}, known, mono)
+        for peer in self._learned.keys() - known:
+            del self._learned[peer]
 
     def learn(self, nicknames: Mapping[PeerName, str]) -> None:
         """Add host names that another peer sent."""
@@ -86,22 +76,6 @@ class Directory:
         self._stored = names
         return names
 
-    def advice(self, away: Iterable[PeerName], mono: float) -> str:
-        """How to free the addresses of these unreachable peers; "" if they may only be restarting.
-
-        After our own start, we do not know how long they have been unreachable.
-        """
-        if self._started_at is None:
-            self._started_at = mono
-        started, peers = self._started_at, list(away)
-        if any(
-            mono - self._away_since.get(peer, started) < ABSENCE or self.host_responds(peer) for peer in peers
-        ):
-            return ""
-        commands = " and ".join(f"`tulle host rm --force {format_name(peer)}`" for peer in peers)
-        subject = "it is" if len(peers) == 1 else "they are"
-        return f"if {subject} gone for good, {commands} frees the addresses"
-
     def known(self, peer: PeerName) -> bool:
         """Whether the peer is this host or is reachable."""
         return peer == self._me or peer in self.reachable
@@ -116,11 +90,3 @@ class Directory:
             return "nobody"
         nickname = self.nickname(peer)
         return f"{nickname} ({format_name(peer)})" if nickname else format_name(peer)
-
-    def handover_recipient(self, ring: Ring, excluded: Set[PeerName] = frozenset()) -> PeerName | None:
-        """The peer to hand our ranges to when we leave: a reachable owner, else any reachable peer.
-
-        ``excluded`` are peers that may be leaving too.
-        """
-        stay = self.reachable - excluded
-        return min(ring.owners & stay or stay, default=None)

@@ -117,7 +117,7 @@ class Handover:
 
     def _hand_over(self, now: Instant) -> None:
         excluded = self._departed | self._owned.ephemeral_peers.known
-        self._recipient = self._directory.handover_recipient(self._owned.ring, excluded)
+        self._recipient = choose_recipient(self._owned.ring, self._directory.reachable - excluded)
         if self._recipient is None:
             self._finish(False)
             return
@@ -143,3 +143,8 @@ class Handover:
         for ticket in self._tickets:
             self._journal.answer(ticket, HandoverResult(self._recipient, confirmed))
         self._tickets.clear()
+
+
+def choose_recipient(ring: Ring, candidates: frozenset[PeerName]) -> PeerName | None:
+    """The peer that gets the ranges of a leaving host: an owner, if one of the candidates is."""
+    return min(ring.owners & candidates or candidates, default=None)

@@ -108,7 +108,7 @@ class PendingRequests:
     def _explain(self, ticket: int, request: Allocate | Claim, now: Instant) -> None:
         """Log why a request waits, if it needs a peer that cannot be reached, and later what to do."""
         away = self._space_requests.unreachable_owners(request.wanted, self._owned.ring)
-        advice = self._directory.advice(away, now.mono)
+        advice = self._directory.absences.advice(away, now.mono)
         if not away or not self._ready(now) or self._explained.get(ticket) == advice:
             return
         self._explained[ticket] = advice
@@ -170,7 +170,7 @@ class PendingRequests:
                 return False
             kind = Kind.OUT_OF_REACH
             problem = f"it is owned by other peer {label}, which is out of reach; choose another address"
-            if advice := self._directory.advice([owner], now.mono):
+            if advice := self._directory.absences.advice([owner], now.mono):
                 problem += f", or, {advice}"
         else:
             problem = f"it is in use, and owned by other peer {label}"

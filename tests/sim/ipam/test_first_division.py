@@ -1,4 +1,4 @@
-"""The first division among hosts that meet one after the other, in thousands of random orders of events.
+"""The IPAM bootstrap among hosts that meet one after the other, in random orders of events.
 
 One host is launched without peers, Weave Net or tulle, and so divides the range alone. Others are launched
 with its address, and perhaps with more.
@@ -17,6 +17,7 @@ from tulle.mesh.peername import PeerName
 from tulle.sim.weave_net import WeaveNetElection
 
 ORDERS = int(os.environ.get("TULLE_ORDERS", "300"))
+"""How many orders are tried."""
 
 
 class WeaveNet(Allocator):
@@ -26,16 +27,16 @@ class WeaveNet(Allocator):
 
 
 class Meeting(Cluster):
-    """Hosts that are connected one pair after the other. ``named``: the peers that each was launched with."""
+    """Hosts that connect one pair after the other. ``targets``: the peers that each was launched with."""
 
-    def __init__(self, named: dict[int, list[int]], first: int, weave_net: bool, seed: int) -> None:
+    def __init__(self, targets: dict[int, list[int]], first: int, weave_net: bool, seed: int) -> None:
         self.links: set[frozenset[int]] = set()
-        self.named: dict[int, list[int]] = {}
-        super().__init__(len(named), "10.32.0.0/27", lambda _number: Consensus(), seed)
+        self.targets: dict[int, list[int]] = {}
+        super().__init__(len(targets), "10.32.0.0/27", lambda _number: Consensus(), seed)
         if weave_net:
             alone = IpamConfig(PeerName(first), 1, self.net, self.subnet, Consensus(1))
             self[first].run(WeaveNet(alone, Random(seed)))
-        self.named = named
+        self.targets = targets
         self.reachability()
 
     def connected(self, a: PeerName, b: PeerName) -> bool:
@@ -48,7 +49,7 @@ class Meeting(Cluster):
         return int(b) in seen
 
     def reachability(self) -> None:
-        for host, peers in self.named.items():
+        for host, peers in self.targets.items():
             found = {PeerName(peer) for peer in peers if frozenset((host, peer)) in self.links}
             own = peers.count(host)
             missing = len(peers) - own - len(found)
@@ -56,31 +57,32 @@ class Meeting(Cluster):
         super().reachability()
 
 
-def lists(order: list[int], rng: Random) -> dict[int, list[int]]:
-    """What each host is launched with; the first one with nothing."""
+def random_targets(order: list[int], rng: Random) -> dict[int, list[int]]:
+    """The peers with which each host is launched. The first host in ``order`` has none."""
     kind = rng.choice(("first", "earlier", "others", "all"))
-    named: dict[int, list[int]] = {order[0]: []}
+    targets: dict[int, list[int]] = {order[0]: []}
     for position, host in enumerate(order[1:], 1):
-        named[host] = {
+        targets[host] = {
             "first": order[:1],
             "earlier": rng.sample(order[:position], rng.randrange(1, position + 1)),
             "others": [other for other in order if other != host],
             "all": order,
         }[kind]
-    return named
+    return targets
 
 
-def divisions(seed: int, connects_within: float) -> set[tuple[PeerName, ...]]:
-    """The first divisions that hosts have made after all are connected, in a random order of events."""
+def seeds_of_rings(seed: int, connects_within: float) -> set[tuple[PeerName, ...]]:
+    """The seeds of the hosts' rings after all are connected, in a random order of events."""
     rng = Random(seed)
     order = rng.sample(range(1, 6), rng.randrange(3, 6))
     order = [sorted(order).index(host) + 1 for host in order]
-    cluster = Meeting(lists(order, rng), order[0], rng.random() < 0.5, seed)
+    cluster = Meeting(random_targets(order, rng), order[0], rng.random() < 0.5, seed)
     pairs = [frozenset((one, other)) for one in order for other in order if one < other]
     events = [(rng.random() ** 2 * connects_within, "link", pair) for pair in pairs]
     events += [(rng.random() ** 2 * connects_within, "need", frozenset((host,))) for host in order]
+    started_at = cluster.now.mono
     for at, what, hosts in sorted(events, key=lambda event: event[0]):
-        while cluster.now.mono < 100 + at:
+        while cluster.now.mono < started_at + at:
             cluster.advance(rng.choice((0.05, 0.5)))
             for _ in range(rng.randrange(8)):
                 if cluster.queue:
@@ -100,6 +102,6 @@ def divisions(seed: int, connects_within: float) -> set[tuple[PeerName, ...]]:
 @pytest.mark.parametrize("part", range(3))
 def test_the_range_is_divided_once(part: int) -> None:
     for seed in range(part, ORDERS, 3):
-        found = divisions(seed, ALL_VOTES_TIMEOUT * 0.9)
+        found = seeds_of_rings(seed, ALL_VOTES_TIMEOUT * 0.9)
         assert len(found) == 1, f"seed {seed}: {found}"
         assert found != {()}, f"seed {seed}: nobody divided it"

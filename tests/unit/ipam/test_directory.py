@@ -1,5 +1,6 @@
 from ipam.builders import A, B, C, ring
 from tulle.ipam.directory import MAX_LEARNED, Directory
+from tulle.ipam.handover import choose_recipient
 from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName
 
@@ -54,10 +55,10 @@ def test_known_is_here_or_reachable() -> None:
 def test_the_recipient_is_a_reachable_owner_if_there_is_one() -> None:
     known = directory()
     known.update(frozenset({B, C}), {}, 0.0)
-    assert known.handover_recipient(ring((0, A, 0, 0), (8, C, 0, 0))) == C
-    assert known.handover_recipient(ring((0, A, 0, 0))) == B
+    assert choose_recipient(ring((0, A, 0, 0), (8, C, 0, 0)), known.reachable) == C
+    assert choose_recipient(ring((0, A, 0, 0)), known.reachable) == B
     known.update(frozenset(), {}, 0.0)
-    assert known.handover_recipient(ring((0, A, 0, 0))) is None
+    assert choose_recipient(ring((0, A, 0, 0)), known.reachable) is None
 
 
 def test_nicknames_of_absent_owners_survive_a_restart() -> None:
@@ -88,13 +89,13 @@ def test_the_number_of_learned_nicknames_is_limited() -> None:
 def test_nobody_is_told_to_remove_a_host_that_may_return() -> None:
     known = directory()
     known.update(frozenset(), {}, 1000.0)
-    assert known.advice([B], 1000.0 + ABSENCE - 1) == ""
-    assert "`tulle host rm --force 02:00:00:00:00:02`" in known.advice([B], 1000.0 + ABSENCE)
-    known.host_responds = lambda peer: peer == B
-    assert known.advice([B], 1000.0 + ABSENCE) == "", "its host answers"
+    assert known.absences.advice([B], 1000.0 + ABSENCE - 1) == ""
+    assert "`tulle host rm --force 02:00:00:00:00:02`" in known.absences.advice([B], 1000.0 + ABSENCE)
+    known.absences.host_responds = lambda peer: peer == B
+    assert known.absences.advice([B], 1000.0 + ABSENCE) == "", "its host answers"
 
 
 def test_after_our_own_start_nobody_counts_as_gone() -> None:
     known = Directory(A)
-    assert known.advice([B], 50.0) == ""
-    assert known.advice([B, C], 50.0 + ABSENCE) != ""
+    assert known.absences.advice([B], 50.0) == ""
+    assert known.absences.advice([B, C], 50.0 + ABSENCE) != ""
