@@ -1,6 +1,7 @@
 """Gossips the version of tulle that each peer runs, and derives the peer's capabilities from it."""
 
 import re
+from collections.abc import Mapping
 from enum import Enum, auto
 from functools import lru_cache
 
@@ -19,20 +20,50 @@ class Capability(Enum):
     EGRESS_GATEWAYS = auto()
     PUBLISHED_PORTS = auto()
     POLICY = auto()
+    EXTENDED_PORTS = auto()
+    """Published ports with a range, an address or affinity."""
+    DRAINS = auto()
+    VPN_IPV6 = auto()
+    CONFIRMS_VPN_REMOVAL = auto()
     CONFIRMS_NAMES = auto()
     SMALLEST_SUBNETS = auto()
     LEASES = auto()
     """Published with the host's key, because it depends on its options too."""
 
 
-_FIRST_VERSION = {
-    Capability.RPC: (0, 5),
-    Capability.EGRESS_GATEWAYS: (0, 6),
-    Capability.PUBLISHED_PORTS: (0, 6),
-    Capability.POLICY: (0, 6),
-    Capability.CONFIRMS_NAMES: (0, 10),
-    Capability.SMALLEST_SUBNETS: (0, 11),
+RELEASES: Mapping[tuple[int, int], tuple[Capability, ...]] = {
+    (0, 1): (),
+    # Host keys and signed membership.
+    (0, 3): (),
+    # Numbered removals of members; the owner key.
+    (0, 5): (Capability.RPC,),
+    # Cluster settings; network removals that do not expire.
+    (0, 6): (Capability.EGRESS_GATEWAYS, Capability.PUBLISHED_PORTS, Capability.POLICY),
+    # The handshake lists the gossip channels; networks have generations.
+    (0, 7): (
+        Capability.EXTENDED_PORTS,
+        Capability.DRAINS,
+        Capability.VPN_IPV6,
+        Capability.CONFIRMS_VPN_REMOVAL,
+    ),
+    # Backends announce their Compose project; join tokens can be reused and cancelled.
+    (0, 8): (),
+    # Ephemeral hosts (``LEASES``); the request "denied-connections".
+    (0, 9): (),
+    # Problems have codes.
+    (0, 10): (Capability.CONFIRMS_NAMES,),
+    # Connections renew their keys; the request "macs-in-use".
+    (0, 11): (Capability.SMALLEST_SUBNETS,),
+    # The requests "network-lock" and "networks-removed".
+    (0, 12): (),
+    # The request "ingress-addresses".
+    (0, 13): (),
 }
+"""The ledger: what each release has added between hosts. ``docs/dev/formats.md`` has the encodings.
+
+An addition gets a capability if other hosts must act on its absence. A refused request does not show an old
+version: hosts also refuse above their rate limit, and after errors.
+"""
 _NEED_EBPF = {Capability.EGRESS_GATEWAYS, Capability.PUBLISHED_PORTS, Capability.POLICY}
 
 
@@ -61,5 +92,7 @@ def capabilities_of(version: str) -> frozenset[Capability]:
     """The capabilities that follow from a version; none if it is unknown."""
     numbers = re.match(r"(\d+)\.(\d+)", version)
     release = tuple(map(int, numbers.groups())) if numbers else ()
-    supported = frozenset(capability for capability, first in _FIRST_VERSION.items() if release >= first)
+    supported = frozenset(
+        capability for first, added in RELEASES.items() if release >= first for capability in added
+    )
     return supported - _NEED_EBPF if version.endswith(WITHOUT_EBPF) else supported

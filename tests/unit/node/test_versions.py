@@ -1,5 +1,6 @@
 """Which version each peer runs."""
 
+import re
 import tomllib
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from tulle import __version__
 from tulle.instant import Instant
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
-from tulle.node.versions import Capability, PeerVersions, capabilities_of
+from tulle.node.versions import RELEASES, Capability, PeerVersions, capabilities_of
 
 NOW = Instant(0.0, 0.0)
 ONE, TWO = PeerName(1), PeerName(2)
@@ -51,9 +52,15 @@ def test_only_hosts_with_ebpf_share_gateways(version: str, able: bool) -> None:
     [
         ("0.4.0", set()),
         ("0.5.0", {Capability.RPC}),
-        ("0.10.0+user-space", {Capability.RPC, Capability.CONFIRMS_NAMES}),
+        ("0.10.0+user-space", {Capability.RPC, Capability.CONFIRMS_NAMES, *RELEASES[0, 7]}),
         ("99.0.0", set(Capability) - {Capability.LEASES}),
     ],
 )
 def test_the_capabilities_of_a_version(version: str, expected: set[Capability]) -> None:
     assert capabilities_of(version) == expected
+
+
+def test_the_ledger_has_each_release() -> None:
+    changelog = (Path(__file__).parents[3] / "CHANGELOG.md").read_text()
+    released = {(int(major), int(minor)) for major, minor in re.findall(r"\n## \[(\d+)\.(\d+)", changelog)}
+    assert {(0, 1)} < released <= RELEASES.keys()
