@@ -18,6 +18,7 @@ from tulle.errors import Kind, UserError
 from tulle.host_keys.ephemeral_hosts import SHUTTING_DOWN
 from tulle.mesh.peername import PeerName, format_name
 from tulle.node.hosts import Role
+from tulle.node.versions import Capability
 from tulle.problems import Code, Problem
 from tulle.resources.channel import ID_SIZE, Drain
 
@@ -127,7 +128,7 @@ class Drains:
             try:
                 is_drained = await self._rpc.call_for(other, SUBJECT, [host, drained], bool, CONFIRM_WAIT)
             except UserError as error:
-                if error.kind is Kind.REFUSED:
+                if error.kind is Kind.REFUSED and not node.hosts[other].supports(Capability.DRAINS):
                     return "its version does not support drains; upgrade it" if drained else ""
                 return str(error)
             return "" if is_drained == drained else "it has not applied the change yet"

@@ -149,6 +149,8 @@ class EgressGateways:
     async def remove(self, subnet: str, network: str = "") -> None:
         """Let containers leave through their own hosts again. Raises UserError and StorageError."""
         outside = parse_outside(subnet)
+        if self._node.networks is not None and (with_id := self._node.networks.live.get(network)):
+            network = with_id.name
         former = self._settings_for(str(outside), network)
         if not former and not self._earlier.remove(outside):
             where = f"the network {network[:60]}" if network else "the shared network"

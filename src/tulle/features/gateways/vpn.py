@@ -217,7 +217,8 @@ class VpnClients:
                 self._node.settings.remove(client)
             elif client.added_by == members.own.public:
                 self._claim(client)
-        self._release_unused()
+        if not self._node.settings.staged:  # a removal that cannot be written is undone
+            self._release_unused()
 
     def _claim(self, client: Client) -> None:
         """Allocate a client's address again, if this host has lost its state and got the client by gossip."""

@@ -21,6 +21,7 @@ from tulle.mesh.peer_addresses import format_address, parse_host_address, parse_
 from tulle.mesh.peername import PeerName
 from tulle.node.hosts import Role
 from tulle.node.node import Node
+from tulle.node.versions import Capability
 from tulle.node.wireguard_keys import PUBLISHED
 from tulle.resources.vpn import Client
 
@@ -95,7 +96,7 @@ class VpnServers:
             try:
                 return await self._ask(host, HAS_IPV6, None) is True or host not in gateways
             except UserError as error:
-                if error.kind is Kind.REFUSED:
+                if self._is_too_old(host, Capability.VPN_IPV6, error):
                     return False
                 if host in gateways:
                     raise UserError(
@@ -111,13 +112,19 @@ class VpnServers:
         async def reason(host: PeerName) -> str:
             try:
                 is_revoked = await self._ask(host, IS_REVOKED, [client.holder for client in clients])
-            except UserError as error:  # version 0.6 refuses, so gossip reaches it
-                return "" if error.kind is Kind.REFUSED else str(error)
+            except UserError as error:  # an old version's refusal shows that gossip reaches it
+                return "" if self._is_too_old(host, Capability.CONFIRMS_VPN_REMOVAL, error) else str(error)
             return "" if is_revoked is True else "it has not applied the removal yet"
 
         hosts = sorted({PeerName(host) for client in clients for host in client.hosts} - self._node.departed)
         reasons = await asyncio.gather(*map(reason, hosts))
         return {self._hosts.name(host): why for host, why in zip(hosts, reasons, strict=True) if why}
+
+    def _is_too_old(self, peer: PeerName, capability: Capability, error: UserError) -> bool:
+        if error.kind is not Kind.REFUSED:
+            return False
+        host = self._node.hosts[peer]
+        return bool(host.version) and not host.supports(capability)
 
     def problem(self, members: MembersChannel, host: PeerName) -> str:
         """Why a client cannot use this gateway now; "" if it can."""
