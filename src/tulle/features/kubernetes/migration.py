@@ -135,7 +135,9 @@ class Migration:
         if own is None:
             return None
         self._is_active, self._stage = is_migrating(self._nodes.all), own.metadata.labels.get(LABEL, "")
-        uses_flannel = await asyncio.to_thread(self._apply, may_remove=not self._flannel_nodes())
+        # Only the ConfigMap says which nodes still have pods on flannel, and it may arrive after the Nodes.
+        may_remove = self._nodes.registry.only is not None and not self._flannel_nodes()
+        uses_flannel = await asyncio.to_thread(self._apply, may_remove=may_remove)
         await self._nodes.publish(registry.flannel_entry, "in use" if uses_flannel else None)
         return _ACTIVE_INTERVAL if self._is_active or self._unexpected() else None
 

@@ -113,6 +113,8 @@ class PodRange:
                 Code.KUBE_POD_RANGE,
                 f"correct or remove {registry.NEW_RANGE_ENTRY} in {self._nodes.place}: {error}",
             )
+        if wanted not in (None, self._range) and self._unreadable is not None:
+            wanted = None  # it may overlap the Services
         if wanted not in (None, self._range):
             await self._start_afresh(f"the pod range changes from {self._range} to {wanted}")
             return None
@@ -133,7 +135,7 @@ class PodRange:
             self._cluster, self._read_at = ClusterRanges(), now().mono
             self._unreadable = Problem(
                 Code.KUBE_MANIFEST_INCOMPLETE,
-                "the ranges of the cluster are unknown",
+                "the ranges of the cluster are unknown, so the pod range cannot change",
                 f"{installation.reinstall()}: {error}",
             )
 

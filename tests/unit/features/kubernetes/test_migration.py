@@ -1,10 +1,12 @@
-"""Which addresses tulle assigns beside flannel."""
+"""Which addresses tulle assigns beside flannel, and when it removes flannel."""
 
 from ipaddress import IPv4Network
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from tulle.features.kubernetes.migration import free_block
+from tulle.features.kubernetes.migration import CLEANUP, LABEL, Migration, free_block
+from tulle.resources.kubernetes import KeyValues, Metadata, Node
 
 
 @pytest.mark.parametrize(
@@ -21,3 +23,14 @@ from tulle.features.kubernetes.migration import free_block
 def test_the_largest_block_without_pod_cidrs_is_chosen(nodes: list[int], block: str) -> None:
     taken = [IPv4Network("10.1.0.0/24"), *(IPv4Network(f"10.244.{node}.0/24") for node in nodes)]
     assert str(free_block(IPv4Network("10.244.0.0/16"), taken)) == block
+
+
+@pytest.mark.parametrize("config_map", [None, KeyValues()])
+async def test_flannel_stays_until_its_use_on_other_nodes_is_known(
+    config_map: KeyValues | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = Node(metadata=Metadata(name="n1", labels={LABEL: CLEANUP}))
+    nodes = Mock(own=own, all=[own], registry=Mock(only=config_map), publish=AsyncMock())
+    monkeypatch.setattr(Migration, "_apply", apply := Mock())
+    await Migration(Mock(), nodes, None)._reconcile()
+    apply.assert_called_once_with(may_remove=config_map is not None)

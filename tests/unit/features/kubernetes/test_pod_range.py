@@ -7,7 +7,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tulle.features.kubernetes import cluster_ranges, registry
+from tulle.features.kubernetes.client import FORBIDDEN, ApiError
 from tulle.features.kubernetes.pod_range import PodRange
+from tulle.host.netlink import route_conflicts
 from tulle.ipam.config import Observer
 from tulle.mesh.peername import PeerName
 from tulle.resources.kubernetes import KeyValues
@@ -32,3 +34,18 @@ def test_an_announcement_that_arrives_during_the_check(monkeypatch: pytest.Monke
     nodes.write_ring.assert_not_called()
     asyncio.run(pod_range._reconcile())
     assert set(nodes.write_ring.call_args.args[0].owners) == {peer}
+
+
+async def test_the_range_stays_while_the_services_are_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The daemon would discard its state, and its next start needs the same permission."""
+    core = Mock(options=Mock(chosen_range=None, ipalloc_default_subnet=None), runner=Mock(saved=AsyncMock()))
+    core.addresses.allocator.config.allocation_range = IPv4Network("10.244.0.0/16")
+    nodes, restart = Mock(), Mock()
+    nodes.registry.only = KeyValues(data={registry.NEW_RANGE_ENTRY: "10.96.0.0/16"})
+    monkeypatch.setattr(cluster_ranges, "read", AsyncMock(side_effect=ApiError("forbidden", FORBIDDEN)))
+    monkeypatch.setattr(route_conflicts, "hidden_part", AsyncMock(return_value=""))
+    pod_range = PodRange(core, Mock(), nodes, restart)
+    await pod_range._reconcile()
+    restart.assert_not_called()
+    assert not pod_range.may_change, "new pods need not wait"
+    assert "cannot change" in pod_range.problems()[0].facts
