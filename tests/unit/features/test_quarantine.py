@@ -207,3 +207,13 @@ async def test_a_host_confirms_only_once_it_is_up_to_date(
     name.hostname, policy.return_value, ports.return_value = "guest", True, True
     await respond(request)
     ports.assert_awaited_with([APP.address])
+
+
+async def test_a_new_daemon_ends_no_quarantine_before_it_knows_the_hosts() -> None:
+    creator = Creator()
+    creator.members, creator.node.names.is_learning = {ME, LIVE}, True
+    assert await creator.check() is not None
+    assert creator.feature._reused
+    creator.node.names.is_learning = False
+    assert await creator.check() is None
+    assert not creator.feature._reused

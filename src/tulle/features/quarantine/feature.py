@@ -118,12 +118,16 @@ class Quarantine(Feature):
 
     def _reconcile(self) -> float | None:
         """A host that is not connected causes no checks, however long it is absent."""
-        if self._reused:
+        if self._reused and not self._may_lack_hosts():
             self._end_finished()
         self._ask()
         self._write()
         self._core.runner.pump()
-        return INTERVAL if self._asking else None
+        return INTERVAL if self._asking or (self._reused and self._may_lack_hosts()) else None
+
+    def _may_lack_hosts(self) -> bool:
+        """True for a new daemon."""
+        return self._node.names is not None and self._node.names.is_learning
 
     def _end_finished(self) -> None:
         """End the quarantines that all hosts have confirmed, and those that no successor can need."""
@@ -131,8 +135,7 @@ class Quarantine(Feature):
         for reuse in self._reused:
             if hosts <= reuse.confirmed.keys() or self._is_obsolete(reuse):
                 self._reused.end(reuse)
-        if self._node.names is None or not self._node.names.is_learning:  # a new daemon may lack hosts
-            self._reused.keep_only(hosts)
+        self._reused.keep_only(hosts)
 
     def _is_obsolete(self, reuse: Reuse) -> bool:
         network_id, networks = reuse.former.network_id, self._node.networks
@@ -179,8 +182,7 @@ class Quarantine(Feature):
     async def _confirm_in_advance(self) -> None:
         """On an old host, each free address has had a holder, so each container would be quarantined."""
         former, hosts = self._former, self._other_hosts()
-        is_learning = self._node.names is not None and self._node.names.is_learning
-        if former is None or is_learning or not hosts <= self._node.hosts.connected():
+        if former is None or self._may_lack_hosts() or not hosts <= self._node.hosts.connected():
             return
         stopped = former.begin_confirmation()
         holders = [holder for holder in stopped if not self._confirmation.has_names(holder.address)]
