@@ -3,12 +3,12 @@
 On Docker's own networks, the first address of the subnet is the host, and containers reach its services
 there. For each such address (``Network.host_address``) with containers on this host, a local route over the
 bridge makes it an address of the host. Containers have a permanent neighbour entry for it, so each reaches
-its own host. An address to which the host has another route stays what it was. The routes are removed with
-the bridge.
+its own host. An address to which the host has another route stays what it was, unless that is a router's
+route to a larger network, as of a VPN. The routes are removed with the bridge.
 """
 
 import asyncio
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 from tulle.core.core import Core
 from tulle.core.feature import Feature
@@ -30,7 +30,7 @@ class GatewayAddresses(Feature):
     def __init__(self, core: Core) -> None:
         self._core = core
         self._endpoints = core.kernel.veths.endpoints
-        self._addresses: set[IPv4Address] = set()
+        self._addresses: dict[IPv4Address, IPv4Network] = {}
         self._check = Check("the list of gateway addresses", self._reconcile)
 
     async def start(self) -> None:
@@ -59,18 +59,25 @@ class GatewayAddresses(Feature):
             return False
         return not (self._core.networks.channel.hosts.holder(network, address) or names.last_holder(address))
 
-    def _wanted(self) -> set[IPv4Address]:
-        addresses = (network.host_address for network in self._endpoints.networks())
-        return {address for address in addresses if address is not None}
+    def _wanted(self) -> dict[IPv4Address, IPv4Network]:
+        """Each address with the subnet of its network."""
+        networks = self._endpoints.networks()
+        return {
+            network.host_address: network.range for network in networks if network.host_address is not None
+        }
 
     async def _reconcile(self) -> float | None:
         self._addresses = self._wanted()
         await asyncio.to_thread(self._apply, self._addresses)
         return INTERVAL if self._addresses else None
 
-    def _apply(self, addresses: set[IPv4Address]) -> None:
+    def _apply(self, addresses: dict[IPv4Address, IPv4Network]) -> None:
         bridge = self._core.kernel.bridge
         routes = route_conflicts.host_routes() if addresses else []
-        taken = [route.network for route in routes if route.device != bridge.name and route.network.prefixlen]
-        free = {address for address in addresses if not any(address in subnet for subnet in taken)}
+        foreign = [route for route in routes if route.device != bridge.name]
+        free = {
+            address
+            for address, subnet in addresses.items()
+            if not any(address in route.network and route.hides_part_of(subnet) for route in foreign)
+        }
         set_local_addresses(bridge.index, free)
