@@ -7,10 +7,12 @@ attaches them. It acts in the network namespace of the calling thread.
 import ctypes
 import ctypes.util
 import os
+from collections import deque
 from ctypes import POINTER, c_bool, c_char_p, c_int, c_size_t, c_uint32, c_uint64, c_void_p
 from typing import Any
 
 _WARNING = 0
+_MAX_WARNINGS = 64
 
 
 class BpfUnavailable(Exception):
@@ -142,7 +144,7 @@ _SIGNATURES: dict[str, tuple[Any, tuple[Any, ...]]] = {
 
 
 class LibBpf:
-    """The loaded library. ``warnings`` has its messages."""
+    """The loaded library. ``warnings`` has its latest messages."""
 
     def __init__(self) -> None:
         try:
@@ -155,7 +157,7 @@ class LibBpf:
             raise BpfUnavailable(
                 f"the library libbpf.so.1 (package libbpf1) cannot be used: {error}"
             ) from error
-        self.warnings: list[str] = []
+        self.warnings: deque[str] = deque(maxlen=_MAX_WARNINGS)
         self._printer = _PRINT(self._print)
         self._library.libbpf_set_print(self._printer)
 

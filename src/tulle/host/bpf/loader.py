@@ -21,7 +21,9 @@ from tulle.host.bpf.map import K, Layout, Map, PerCpuMap, RawMap, V
 
 _MAX_MAPS = 64
 _LAST_LINES = 4
-_NOT_COPIED = frozenset({5, 6, 10, 9})
+_PERCPU_HASH, _PERCPU_ARRAY, _LRU_HASH, _LRU_PERCPU_HASH = 5, 6, 9, 10
+"""Values of ``enum bpf_map_type``."""
+_NOT_COPIED = frozenset({_PERCPU_HASH, _PERCPU_ARRAY, _LRU_HASH, _LRU_PERCPU_HASH})
 """Types of maps that are not copied: per-CPU counters, and learned MAC addresses (an LRU hash)."""
 
 
@@ -72,7 +74,7 @@ class BpfObject:
         """
         copied = []
         for name, old in found.items():
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # only another version has this map
                 pointer = self._map(name)
                 if self._shape(pointer) == old.shape:
                     self._lib.call("bpf_map__reuse_fd", pointer, old.fd)
@@ -129,7 +131,7 @@ class BpfObject:
         return MapShape(*(self._lib.value(f"bpf_map__{part}", pointer) for part in parts))
 
 
-def _end_of_log(warnings: list[str]) -> str:
+def _end_of_log(warnings: Iterable[str]) -> str:
     """The last lines of the verifier's log, which contain the reason. The complete log can have 100 KB."""
     lines = [line for text in warnings for line in text.splitlines() if not line.startswith("libbpf:")]
     return " / ".join(lines[-_LAST_LINES:])

@@ -33,13 +33,17 @@ class GroupMaps:
         self._branches = branches
         self._listeners = listeners
         self._pruned_until = pruned_until
-        listening = frozenset(key for key, _ in listeners.items())
-        self.tables = GroupTables(dict(branches.items()), listening)
+        self.tables = self._read()
+        self._is_complete = True
+
+    def _read(self) -> GroupTables:
+        return GroupTables(dict(self._branches.items()), frozenset(key for key, _ in self._listeners.items()))
 
     def apply(self, tables: GroupTables) -> None:
         """Write these tables. New entries are written first, and unknown branches get all multicast, so no
         frame is lost meanwhile."""
-        old, self.tables = self.tables, tables
+        old = self.tables if self._is_complete else self._read()
+        self.tables, self._is_complete = tables, False
         for key in tables.listening - old.listening:
             self._listeners.set(key, 1)
         for tree_child, branch in tables.branches.items():
@@ -49,8 +53,10 @@ class GroupMaps:
             self._branches.delete(tree_child)
         for key in old.listening - tables.listening:
             self._listeners.delete(key)
+        self._is_complete = True
         self.confirm()
 
     def confirm(self) -> None:
-        """Extend the validity of the tables. Call it every few seconds."""
-        self._pruned_until.set(0, int((time.monotonic() + VALID) / TICK_SECONDS) & 0xFFFFFFFF)
+        """Extend the validity of the tables, or end it after a failed write. Call it every few seconds."""
+        until = time.monotonic() + VALID if self._is_complete else 0
+        self._pruned_until.set(0, int(until / TICK_SECONDS) & 0xFFFFFFFF)
