@@ -149,7 +149,7 @@ def test_other_plugins_stay_where_nerdctl_finds_them(tmp_path: Path, networks: P
         (others / added).touch()
     (others / "vlan").unlink()
     made.update([])
-    assert {path.name for path in first.iterdir()} == {"tulle", "bridge", "portmap"}
+    assert {path.name for path in first.iterdir()} == {"tulle", ".tulle-links", "bridge", "portmap"}
     made.remove()
     assert files(tmp_path) == {"usr/lib/cni/bridge", "usr/lib/cni/portmap"}
     assert not first.exists()
@@ -315,3 +315,15 @@ def test_allow_rules_in_the_file_of_a_network_stay(tmp_path: Path, networks: Pat
     file.write_text(json.dumps(edited))
     made.update([])
     assert json.loads(file.read_text()) == edited
+
+
+def test_links_that_an_administrator_has_made_stay(tmp_path: Path, networks: Path) -> None:
+    link, plugin = tmp_path / "opt/cni/bin/bridge", tmp_path / "usr/lib/cni/bridge"
+    for path in (link, plugin):
+        path.parent.mkdir(parents=True)
+    plugin.touch()
+    link.symlink_to(plugin)
+    made = InstalledFiles("tulle", True, tmp_path)
+    made.update([])
+    made.remove()
+    assert link.exists()

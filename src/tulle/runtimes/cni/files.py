@@ -33,6 +33,8 @@ VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 VERSION = "0.4.0"
 """The plugin ``portmap`` of Debian 11 and Ubuntu 22.04 supports no later CNI version."""
 
+_OWNS_LINKS = ".tulle-links"
+"""A file beside the links to other plugins, if tulle has made them. Administrators make such links too."""
 _PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}}
 _ENGINES = ("containerd", "nerdctl", "nomad", "crio")
 _BINARIES = ("usr/bin", "usr/local/bin")
@@ -103,9 +105,11 @@ class CniFiles:
         for directory in (first, *there):
             self._files.change(directory / "tulle", program, 0o755)
         links = {path.name for path in self._links()}
-        if {path.name for path in first.glob("*")} <= {"tulle", *links}:
+        if {path.name for path in first.glob("*")} <= {"tulle", _OWNS_LINKS, *links}:
             # nerdctl uses only the first directory that exists, and this one exists because of tulle.
             elsewhere = {path.name: path for file in reversed(there) for path in file.glob("[!.]*")}
+            if not links and elsewhere.keys() - {"tulle"}:
+                self._files.change(first / _OWNS_LINKS, "")
             for name in (links | elsewhere.keys()) - {"tulle"}:
                 self._files.change(first / name, elsewhere.get(name))
 
@@ -120,8 +124,9 @@ class CniFiles:
         for directory in self._files.directories(PROGRAMS):
             if not (is_packaged and directory == self._files.root / OF_PACKAGE):
                 self._files.change(directory / "tulle", None)
-        for link in self._links():
-            self._files.change(link, None)
+        if (marker := self._files.root / PROGRAMS[0] / _OWNS_LINKS).exists():
+            for path in (*self._links(), marker):
+                self._files.change(path, None)
         for place in (PROGRAMS[0], NOMAD_NETWORKS, "opt/cni"):
             with suppress(OSError):  # it has files of other processes, or does not exist
                 (self._files.root / place).rmdir()
