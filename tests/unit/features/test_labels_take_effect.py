@@ -17,7 +17,7 @@ from tulle.features.policy.effective_rules import OPEN, UNDECIDED, Access, Decis
 from tulle.features.policy.store import NOTHING, StoredPolicy
 from tulle.features.published_ports.labels import desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.features.traefik.sites import desired_site
+from tulle.features.traefik.http_sites import desired_site
 from tulle.host.state.store import Record
 from tulle.networks import options
 from tulle.networks.endpoints import Container, Endpoint, Endpoints

@@ -4,9 +4,11 @@ import asyncio
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from tulle.errors import UserError
 from tulle.features.traefik import provider
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
@@ -58,3 +60,15 @@ async def test_replicas_with_different_passwords_are_a_conflict_until_they_agree
     users["10.32.0.1"] = "user:new"
     await traefik.configuration()
     assert not traefik.conflicts
+
+
+async def test_a_new_daemon_waits_for_the_first_labels_of_a_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Traefik keeps its configuration after an error, but drops the sites that a response lacks."""
+    node = MagicMock(names=Nameserver(HERE, "tulle.internal"), failed=set())
+    node.hosts.connected.return_value = {HERE}
+    rpc = Mock(call_for=AsyncMock(side_effect=UserError("Docker has not described its containers yet", 503)))
+    traefik = provider.Traefik(node, rpc, Mock(), Mock())
+    with pytest.raises(UserError, match="not known yet"):
+        await traefik.configuration()
+    monkeypatch.setattr(provider, "STARTUP_WAIT", 0)
+    assert await traefik.configuration() == {}

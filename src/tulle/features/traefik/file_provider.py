@@ -13,10 +13,11 @@ from msgspec import structs
 from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.core.core import Core
 from tulle.features.traefik.exchange import PACE, Exchange
+from tulle.features.traefik.file_sites import addresses_of, desired_backend, docker_name
 from tulle.features.traefik.files import Files, encode
 from tulle.features.traefik.schema import Addresses, Backend, Offer
 from tulle.features.traefik.servers import records_at, served_configuration
-from tulle.features.traefik.sites import addresses_of, desired_backend, docker_name, own_labels
+from tulle.features.traefik.sites import own_labels
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -191,5 +192,5 @@ class FileProvider:
 
 def _reachable(backends: tuple[Backend, ...], networks: Set[str]) -> Iterator[Labelled]:
     for backend in backends:
-        if shared := [address for network, address in backend.addresses.items() if network in networks]:
-            yield structs.replace(backend.labelled, address=shared[0])
+        if common := [address for network, address in backend.addresses.items() if network in networks]:
+            yield structs.replace(backend.labelled, address=common[0])

@@ -1,0 +1,128 @@
+"""Decides what the file provider serves of one container."""
+
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import IPv4Address
+
+from tulle.core.containers.inventory import ContainerInfo, RunState
+from tulle.errors import UserError
+from tulle.features.traefik.schema import Addresses, Backend
+from tulle.features.traefik.sites import (
+    RulesAt,
+    blocked_port,
+    ignored_labels,
+    inherited_labels,
+    labelled_at,
+    own_labels,
+    rejected_labels,
+)
+from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.names.short_names import some_of
+from tulle.networks.endpoints import Endpoint
+from tulle.networks.network import Network
+from tulle.resources.policy import Rule
+from tulle.resources.traefik import (
+    ENABLE,
+    MAX_LABELS_LENGTH,
+    PREFIX,
+    is_enabled,
+    parse_labels,
+)
+from tulle.resources.unapplied import RECREATE, Unapplied
+
+NETWORK = "traefik.docker.network"
+
+Resolve = Callable[[Network, str], set[int]]
+"""The addresses of a name in an allow rule: see ``Senders.addresses``."""
+
+
+def docker_name(network: Network) -> str:
+    return network.name if network.isolated else "tulle"
+
+
+def addresses_of(endpoints: Sequence[Endpoint]) -> Addresses:
+    usable = (endpoint for endpoint in endpoints if endpoint.addresses and not endpoint.lacks_network)
+    return {endpoint.network.id: str(endpoint.addresses[0].ip) for endpoint in usable}
+
+
+def desired_backend(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> Backend | None:
+    """Like the Docker provider with ``exposedByDefault=false``. ``configuration`` skips invalid labels."""
+    own = own_labels(container)
+    if container.labels.one_off or container.state is RunState.STOPPED or not is_enabled(own):
+        return None
+    if container.network_of and not container.ready:  # the DNS records have only its owner's readiness
+        return None
+    addresses = addresses_of(_selected(container, endpoints) or endpoints)
+    if not addresses or sum(map(len, [*own, *own.values()])) > MAX_LABELS_LENGTH:
+        return None
+    first = next(iter(addresses.values()))
+    return Backend(labelled_at(container, first, container.lowest_port), addresses)
+
+
+def why_unserved(
+    container: ContainerInfo,
+    endpoints: Sequence[Endpoint],
+    proxies: Sequence[Addresses],
+    rules_at: RulesAt,
+    resolve: Resolve,
+) -> Unapplied | None:
+    """Why these Traefiks do not serve a running container as its labels say."""
+    own, name = own_labels(container), container.shown
+    if container.labels.one_off:
+        return None
+    if not own:
+        return inherited_labels(container)
+    try:
+        protocols = parse_labels(own)
+    except UserError as error:
+        return rejected_labels(container, error)
+    if not is_enabled(own):
+        reason = f"gets none of the labels of {name}, which lacks {ENABLE}=true"
+        return Unapplied("Traefik", reason, f"add that label, and {RECREATE}") if protocols else None
+    selected = _selected(container, endpoints)
+    paths = list(_paths(selected or endpoints, proxies))
+    if not paths and selected:
+        reason = f"is not on the network {own[NETWORK]}, which {NETWORK} of {name} specifies"
+        return Unapplied("Traefik", reason, "connect Traefik to it, or correct the label")
+    if not paths:
+        reason = f"shares no tulle network with {name}"
+        return Unapplied("Traefik", reason, "connect both to a network that was created with `-d tulle`")
+    if inherited := [repr(key[:200]) for key in container.labels.inherited if key.startswith(PREFIX)]:
+        reason = f"does not get the labels that {name} has from its image: {some_of(inherited)}"
+        return Unapplied("Traefik", reason, f"move them from the image to the container, and {RECREATE}")
+    if all(kinds.keys() == {"services"} for kinds in protocols.values()):
+        remedy = f"add the label traefik.http.routers.NAME.rule or remove {ENABLE}, and {RECREATE}"
+        return Unapplied("Traefik", f"has no router for {name}, because tulle has no default rule", remedy)
+    blocked = [_blocked_by_policy(container, *path, rules_at, resolve) for path in paths]
+    return blocked[0] if all(blocked) else ignored_labels(container)
+
+
+def _selected(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+    """Like the Docker provider, this ignores a label with a network that the container does not have."""
+    wanted = container.labels.own.get(NETWORK)
+    return [endpoint for endpoint in endpoints if docker_name(endpoint.network) == wanted]
+
+
+def _paths(endpoints: Sequence[Endpoint], proxies: Sequence[Addresses]) -> Iterator[tuple[Endpoint, str]]:
+    """The endpoint to which each Traefik connects, and Traefik's address on that network."""
+    for proxy in proxies:
+        if common := [endpoint for endpoint in endpoints if addresses_of([endpoint]).keys() & proxy.keys()]:
+            yield common[0], proxy[common[0].network.id]
+
+
+def _blocked_by_policy(
+    container: ContainerInfo, endpoint: Endpoint, proxy_address: str, rules_at: RulesAt, resolve: Resolve
+) -> Unapplied | None:
+    sender = parse_ip_address(proxy_address)
+    if not isinstance(sender, IPv4Address) or sender == endpoint.addresses[0].ip:
+        return None  # Traefik is stopped, or these are its own labels
+
+    def matches(rule: Rule) -> bool:
+        if rule.name:
+            return int(sender) in resolve(endpoint.network, rule.name)
+        return sender in (rule.subnet or ())
+
+    labelled = labelled_at(container, str(endpoint.addresses[0].ip), container.lowest_port)
+    if port := blocked_port(labelled, rules_at(endpoint), matches):
+        reason = f"cannot reach {container.shown}, whose policy does not allow it at port {port}"
+        return Unapplied("Traefik", reason, f"allow Traefik's service name, such as traefik:{port}")
+    return None

@@ -1,0 +1,66 @@
+"""Decides what the HTTP provider serves of one container."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.errors import UserError
+from tulle.features.traefik.sites import (
+    RulesAt,
+    blocked_port,
+    ignored_labels,
+    inherited_labels,
+    labelled_at,
+    own_labels,
+    rejected_labels,
+)
+from tulle.networks.endpoints import Endpoint
+from tulle.resources.traefik import (
+    Labelled,
+    parse_labels,
+)
+from tulle.resources.unapplied import Unapplied
+
+
+class Site(NamedTuple):
+    """``labelled`` is None if Traefik gets nothing. ``invalid``: what is wrong with the labels.
+    ``unreachable``: why a Traefik that asks tulle cannot serve the container."""
+
+    labelled: Labelled | None = None
+    invalid: Unapplied | None = None
+    unreachable: Unapplied | None = None
+
+
+def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_at: RulesAt) -> Site:
+    """Traefik runs in the network of a host, which reaches other hosts only on the shared network."""
+    own, name = own_labels(container), container.shown
+    if container.labels.one_off:
+        return Site()
+    if not own:
+        return Site(unreachable=inherited_labels(container))
+    on_shared_network = [
+        endpoint for endpoint in endpoints if not (endpoint.network.isolated or endpoint.lacks_network)
+    ]
+    try:
+        if not parse_labels(own):
+            return Site()
+    except UserError as error:
+        if on_shared_network:
+            return Site(invalid=rejected_labels(container, error))
+    if not on_shared_network and container.network_of:
+        reason = f"gets none of the labels of {name}, which uses the network of another container"
+        remedy = "give the labels to that container, or to the pod"
+        return Site(unreachable=Unapplied("Traefik", reason, remedy))
+    if not on_shared_network:
+        networks = ", ".join(endpoint.network.name for endpoint in endpoints)
+        where = f"only on the isolated network {networks}" if networks else "on no tulle network"
+        reason = f"cannot reach {name}, which is {where}"
+        return Site(unreachable=Unapplied("Traefik", reason, "connect it to the shared network tulle"))
+    labelled, invalid = (
+        labelled_at(container, str(on_shared_network[0].addresses[0].ip)),
+        ignored_labels(container),
+    )
+    if port := blocked_port(labelled, rules_at(on_shared_network[0]), lambda rule: not rule.name):
+        reason = f"cannot reach {name}, whose policy does not allow hosts at port {port}"
+        return Site(labelled, invalid, Unapplied("Traefik", reason, f"allow outside:{port}"))
+    return Site(labelled, invalid)
