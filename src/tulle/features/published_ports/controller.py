@@ -10,15 +10,13 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.errors import UserError
-from tulle.features.published_ports.failed_backends import FailedBackends, in_both_families
+from tulle.features.published_ports.backend_flows import BackendFlows
 from tulle.features.published_ports.local_servers import HostListeners, UdpBackends
 from tulle.features.published_ports.planner import Plan, PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause, Obstacle, PortStatus
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers.bridge_endpoints import Veths
-from tulle.host.firewall import marks
 from tulle.host.firewall.published_ports import PublishedPortsTable
-from tulle.host.netlink.conntrack import forget_connections
 from tulle.node.node import Node
 from tulle.resources.published_ports import Backend, Port, Service
 
@@ -36,10 +34,8 @@ class PublishedPortsController:
     ) -> None:
         self._node, self._planner, self._published = node, planner, published
         self._listeners, self._udp_backends = HostListeners(), UdpBackends(veths)
-        self._failed = FailedBackends()
+        self._flows = BackendFlows()
         self._check = Check("the list of published ports", self._reconcile, debounce=PAUSE)
-        self._reused: set[int] = set()
-        """The served addresses that have gone to another container, which has names too."""
         self.status: Sequence[PortStatus] = ()
 
     def opens(self, port: Port, address: IPv4Address | IPv6Address) -> bool:
@@ -73,11 +69,15 @@ class PublishedPortsController:
 
     async def catch_up(self) -> bool:
         """Update now. Returns whether the kernel has the backends that are known; ``status`` says why not."""
-        return await self._check.catch_up() and not self._planner.waits()
+        return await self._check.catch_up() and not self._is_starting()
+
+    def _is_starting(self) -> bool:
+        """Whether the table of a previous daemon stays: it may have containers that are not known yet."""
+        return self._published.adopted and self._node.names is not None and self._node.names.is_learning
 
     async def forget_former(self, addresses: Collection[int]) -> bool:
         """Like ``catch_up``, and close the connections of the former backends with these reused addresses."""
-        self._reused |= self._planner.served.intersection(addresses)
+        self._flows.mark_reused(addresses)
         return await self.catch_up()
 
     async def update(self) -> None:
@@ -85,7 +85,7 @@ class PublishedPortsController:
         found = self._planner.services()
         await self._udp_backends.prepare(found)
         taken = await asyncio.to_thread(self._listeners.taken, found) if found else {}
-        await self._publish(self._planner.plans(taken))
+        await self._publish(self._planner.plans(taken, self._is_starting()))
 
     async def _publish(self, plans: Mapping[Port, Plan]) -> None:
         published = self._published
@@ -95,6 +95,7 @@ class PublishedPortsController:
         neighbours: dict[IPv4Address, str] = {}
         for port in sorted(plans):
             plan = plans[port]
+            self._flows.add(plan.addresses)
             if plan.status is not None and len(wanted) + len(plan.open_parts) > MAX_PORTS:
                 status.append(PortStatus(port, plan.status.service, Obstacle(Cause.TOO_MANY)))
                 continue
@@ -106,7 +107,7 @@ class PublishedPortsController:
             neighbours.update(plan.neighbours)
         wanted = dict.fromkeys(draining, frozenset[Backend]()) | wanted
         self.status = status
-        if self._planner.waits():
+        if self._is_starting():
             return
         in_kernel = published.ports, published.neighbours, published.draining
         if (wanted, neighbours, draining) != in_kernel or published.adopted:
@@ -118,20 +119,5 @@ class PublishedPortsController:
                     replace(port_status, problem=port_status.problem or refusal) for port_status in status
                 ]
                 raise
-        await self._forget_ended()
         if self._node.names is not None:
-            await self._failed.move_flows(self._node.names.directory, self._planner.served, wanted)
-
-    async def _forget_ended(self) -> None:
-        """Let clients of exited backends reach other backends. Backends that are only unhealthy keep their
-        connections.
-        """
-        if not self._planner.served:
-            return
-        ended, self._reused = self._planner.ended() | self._reused, set()
-        if ended:  # a backend that exited during this update still gets clients, until the next one
-            in_kernel = (*self._published.ports.values(), *self._published.draining.values())
-            ended -= {int(target.address) for targets in in_kernel for target in targets}
-        self._planner.forget(ended)
-        if ended:
-            await asyncio.to_thread(forget_connections, in_both_families(ended), marks.PUBLISHED, marks.MASK)
+            await self._flows.delete_stale(self._node.names.directory, published.ports, published.draining)

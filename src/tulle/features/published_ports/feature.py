@@ -6,7 +6,6 @@ from tulle.core.feature import Feature, Routes
 from tulle.core.kernel_plan import closed_ports
 from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.features.published_ports.labels import PublishLabels, without_containers
-from tulle.features.published_ports.older_hosts import OlderHosts
 from tulle.features.published_ports.planner import PortPlanner
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.published_ports.projects import ProjectRecords
@@ -35,7 +34,7 @@ class PublishedPorts(Feature):
         self._settings = PortSettings(core.runner, planner, self.controller.catch_up)
         self._labels = PublishLabels(core.containers, ports)
         self._projects = ProjectRecords(core.containers, core.runner.node.settings)
-        self._older_hosts = OlderHosts(core.rpc, core.runner.node, self._extended_ports)
+        core.rpc.serve("ingress-extended-ports", _confirm_extended_ports)
         self._unowned = UnownedAddresses(
             core.rpc, core.runner.node.hosts, self._extended_ports, ports.has_address
         )
@@ -48,7 +47,6 @@ class PublishedPorts(Feature):
 
     async def start(self) -> None:
         self._core.runner.spawn(self.controller.run())
-        self._core.runner.spawn(self._older_hosts.check.run())
         self._core.runner.spawn(self._unowned.check.run())
 
     def networks_changed(self) -> None:
@@ -82,4 +80,9 @@ class PublishedPorts(Feature):
         return found
 
     def problems(self) -> list[Problem]:
-        return [*self.listing.problems(), *self._older_hosts.problems()]
+        return self.listing.problems()
+
+
+async def _confirm_extended_ports(_body: object) -> bool:
+    """Versions 0.7 to 0.12 ask each host, and report those that do not confirm."""
+    return True

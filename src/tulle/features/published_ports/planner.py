@@ -32,12 +32,14 @@ from tulle.resources.published_ports import Backend, Port, Service, overridden, 
 @dataclass(frozen=True, slots=True)
 class Plan:
     """What a port needs on this host: the arguments of ``PublishedPortsTable.publish``. ``status`` is None if
-    only draining backends claim it."""
+    only draining backends claim it. ``addresses``: of all its backends; ``ipv4_only``: those without IPv6."""
 
     status: PortStatus | None
     open_parts: Mapping[Port, frozenset[Backend]]
     draining: frozenset[Backend]
     neighbours: Mapping[IPv4Address, str]
+    addresses: frozenset[int]
+    ipv4_only: frozenset[int]
 
 
 class PortPlanner:
@@ -58,10 +60,6 @@ class PortPlanner:
         """The hosts whose containers can reply to the external clients of other hosts, even while they have
         no daemon.
         """
-        self.served: set[int] = set()
-        """The addresses of containers that may have connections."""
-        self._ipv4_only: set[int] = set()
-        """The served addresses whose containers lack IPv6."""
         self.overlaps, self.owners = Overlaps(), AddressOwners()
         """Set by ``features/overlaps``."""
         self._names_generation = 0
@@ -89,8 +87,11 @@ class PortPlanner:
             for network in self._networks_of(backend, service.name, networks, index.directory)
         ]
 
-    def plans(self, taken: Mapping[Port, str]) -> Mapping[Port, Plan]:
-        """A plan for each port that has a name or a backend. ``taken``: see ``gaps_of``."""
+    def plans(self, taken: Mapping[Port, str], is_starting: bool) -> Mapping[Port, Plan]:
+        """A plan for each port that has a name or a backend. ``taken``: see ``gaps_of``.
+
+        ``is_starting``: only the ports of the previous daemon are open.
+        """
         index = self._current_index()
         if index is None:
             return {}
@@ -106,7 +107,7 @@ class PortPlanner:
             for network in namesakes
         ]
         owners = self.overlaps.subnets, self.owners.prefixes(), self.owners.refused
-        context = taken, rivals, numbering, self.waits(), self._shares_gateways(), owners
+        context = taken, rivals, numbering, is_starting, self._shares_gateways(), owners
         if context != self._planned_for:
             self._planned_for, self._plans = context, {}
         closed = self.open_ports.closed()
@@ -115,9 +116,13 @@ class PortPlanner:
             service = found.get(port)
             backends = {*index.running.get(port, ()), *(service.targets if service else ())}
             macs = self._reachable(backends, service.name if service else "", networks, index.directory)
+            addresses = frozenset(int(backend.address) for backend in macs)
+            ipv4_only = self._without_ipv6(addresses)
             if service is not None:
-                reachable = replace(service, targets=self._with_families(service.targets.intersection(macs)))
-                unserved = self._unserved(port, service)
+                reachable = replace(
+                    service, targets=_with_families(service.targets.intersection(macs), ipv4_only)
+                )
+                unserved = self._unserved(port, service, is_starting)
                 if reachable.targets:
                     service = reachable
                 else:
@@ -130,7 +135,7 @@ class PortPlanner:
                 open_parts = {
                     part: _shifted(service.targets, part.number - port.number) for part in status.parts
                 }
-            running = self._with_families(macs.keys() & index.running.get(port, ()))
+            running = _with_families(macs.keys() & index.running.get(port, ()), ipv4_only)
             is_lost = status is not None and bool(status.problem and status.service.targets)
             keeps_connections = not is_lost and parts_outside(port, closed)
             draining = frozenset(running - open_parts.get(port, frozenset()) if keeps_connections else ())
@@ -138,23 +143,8 @@ class PortPlanner:
             neighbours = {
                 backend.address: mac for backend, mac in macs.items() if mac and backend.address in used
             }
-            self._plans[port] = Plan(status, open_parts, draining, neighbours)
+            self._plans[port] = Plan(status, open_parts, draining, neighbours, addresses, ipv4_only)
         return self._plans
-
-    def waits(self) -> bool:
-        """Whether the table of a previous daemon stays: it may have containers that are not known yet."""
-        return self._published.adopted and self._node.names is not None and self._node.names.is_learning
-
-    def ended(self) -> set[int]:
-        """The served addresses that have no name any more."""
-        self._current_index()  # so an address that returns is planned, and served, again
-        names = self._node.names
-        return self.served.difference(names.directory.named_addresses() if names is not None else ())
-
-    def forget(self, addresses: set[int]) -> None:
-        """These addresses have no connections any more."""
-        self.served -= addresses
-        self._ipv4_only -= addresses
 
     def isolated(self) -> dict[str, list[Network]]:
         """The isolated networks, by their label in DNS. The definitions of a changed network share one."""
@@ -183,28 +173,22 @@ class PortPlanner:
             self._plans.pop(port, None)
         if names.generation != self._names_generation:
             self._names_generation = names.generation
-            self._follow_ipv6(self._index)
+            self._follow_ipv6()
         return self._index
 
-    def _follow_ipv6(self, index: BackendIndex) -> None:
+    def _follow_ipv6(self) -> None:
         """Discard the plans whose backends have gained or lost IPv6. Hosts gossip that apart from names."""
-        ipv4_only = {address for address in self.served if not self._has_ipv6(IPv4Address(address))}
-        changed, self._ipv4_only = ipv4_only ^ self._ipv4_only, ipv4_only
-        for port, backends in index.running.items() if changed else ():
-            if any(int(backend.address) in changed for backend in backends):
-                self._plans.pop(port, None)
+        planned = set[int]().union(*(plan.addresses for plan in self._plans.values()))
+        ipv4_only = self._without_ipv6(planned)
+        self._plans = {
+            port: plan for port, plan in self._plans.items() if plan.addresses & ipv4_only == plan.ipv4_only
+        }
 
-    def _has_ipv6(self, address: IPv4Address) -> bool:
-        return self._node.names is not None and self._node.names.has_ipv6(address)
-
-    def _with_families(self, backends: Collection[Backend]) -> frozenset[Backend]:
-        """The backends with ``ipv4_only`` set. ``_follow_ipv6`` watches them from now on."""
-        found = frozenset(
-            backend._replace(ipv4_only=not self._has_ipv6(backend.address)) for backend in backends
+    def _without_ipv6(self, addresses: Collection[int]) -> frozenset[int]:
+        names = self._node.names
+        return frozenset(
+            address for address in addresses if names is None or not names.has_ipv6(IPv4Address(address))
         )
-        self.served.update(int(backend.address) for backend in found)
-        self._ipv4_only.update(int(backend.address) for backend in found if backend.ipv4_only)
-        return found
 
     def _can_serve_remote_clients(self, host: PeerName) -> bool:
         """Whether containers of a host can reply to this host's external clients. It may have no daemon for
@@ -261,8 +245,8 @@ class PortPlanner:
         """DNS records have no network ID, so among several networks of one name, the host tells."""
         return self._networks.channel.needs.running(network) if len(namesakes) > 1 else set()
 
-    def _unserved(self, port: Port, service: Service) -> Cause | None:
-        if self.waits() and not self._published.has_adopted(port):
+    def _unserved(self, port: Port, service: Service, is_starting: bool) -> Cause | None:
+        if is_starting and not self._published.has_adopted(port):
             return Cause.STARTING
         if service.targets:
             return None
@@ -276,6 +260,10 @@ def _may_mean_another(
     hosts = {key.origin for key in directory.at(int(address))}
     subnets = (network.range for namesakes in networks.values() for network in namesakes)
     return len(hosts) > 1 and any(address in subnet for subnet in subnets)
+
+
+def _with_families(backends: Collection[Backend], ipv4_only: Collection[int]) -> frozenset[Backend]:
+    return frozenset(backend._replace(ipv4_only=int(backend.address) in ipv4_only) for backend in backends)
 
 
 def _shifted(targets: frozenset[Backend], offset: int) -> frozenset[Backend]:

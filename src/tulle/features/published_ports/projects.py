@@ -37,6 +37,7 @@ class ProjectRecords:
             return
         self._generation = self._settings.generation
         published = {setting.name.lower() for setting in self._settings.of_kind(PublishedPort)}
+        published |= {name.rpartition(".")[0] for name in published if "." in name}  # NAME.NETWORK
         if published != self._published:
             self._published = published
             for container in self._inventory:

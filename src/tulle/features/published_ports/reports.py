@@ -12,6 +12,7 @@ from tulle.names.short_names import some_of
 from tulle.node.hosts import Hosts
 from tulle.node.versions import Capability
 from tulle.problems import Code, Problem, limited
+from tulle.remedies import UPGRADE
 from tulle.resources.published_ports import MAX_BACKENDS, Port, Service
 
 _MAX_SHOWN = 5
@@ -68,7 +69,11 @@ class PortReports:
         """Hosts that cannot take part, ports that should forward to backends here and do not, and ports that
         several names want.
         """
-        problems = self._hosts_left_out() if self._controller.status else []
+        problems = (
+            [*self._hosts_left_out(), *self._hosts_without_extended_ports()]
+            if self._controller.status
+            else []
+        )
         for status in self._controller.status:
             problems += [*self._unavailable(status), *_left_out(status.port, status.service)]
         return limited(problems, _MAX_SHOWN, "published ports have problems", "`tulle port ls` lists all")
@@ -94,6 +99,17 @@ class PortReports:
         if status.gaps is not None and status.gaps.cause not in _INTENDED:
             yield Problem(
                 Code.PORT_UNAVAILABLE, f"a part of the range {port} is not open here: {status.gaps}"
+            )
+
+    def _hosts_without_extended_ports(self) -> Iterator[Problem]:
+        ports = [str(status.port) for status in self._controller.status if status.port.is_extended]
+        lacking = self._hosts.lacking(Capability.EXTENDED_PORTS) if ports else []
+        if hosts := [host.label for host in lacking if host.supports(Capability.PUBLISHED_PORTS)]:
+            yield Problem(
+                Code.HOST_TOO_OLD,
+                f"{some_of(hosts)} cannot open {some_of(ports)}: ranges, addresses and affinity need a"
+                " version after 0.6",
+                UPGRADE,
             )
 
     def _hosts_left_out(self) -> list[Problem]:

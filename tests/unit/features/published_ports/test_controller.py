@@ -4,11 +4,12 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from testlib.problem_codes import provoked
-from tulle.features.published_ports import local_servers
+from tulle.features.published_ports import backend_flows, local_servers
 from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.features.published_ports.planner import PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, OpenPorts
@@ -138,3 +139,19 @@ async def test_a_backend_is_on_the_definition_of_a_changed_network_that_its_host
         host.channel.tell("web", network, [uses_network(network)])
         await host.publishing.update()
         assert host.neighbours == {ADDRESS: network.id}
+
+
+async def test_connections_of_an_exited_backend_are_deleted_after_an_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        backend_flows, "forget_connections", forget := Mock(side_effect=[BlockingIOError, None])
+    )
+    host = Host("_8080-80._tcp.web")
+    await host.publishing.update()
+    host.node.names.directory = Directory(DOMAIN)
+    with pytest.raises(BlockingIOError):
+        await host.publishing.update()
+    for _ in range(2):
+        await host.publishing.update()
+    assert [ADDRESS in call.args[0] for call in forget.call_args_list] == [True, True]

@@ -10,7 +10,8 @@ from tulle.resources.labels import Labels
 
 
 @pytest.mark.parametrize(
-    ("published", "announced"), [("web", ["shop"]), ("www", ["shop"]), ("front", ["shop"]), ("db", [])]
+    ("published", "announced"),
+    [("web", ["shop"]), ("www", ["shop"]), ("front", ["shop"]), ("web.proxy", ["shop"]), ("db", [])],
 )
 def test_a_port_for_any_name_of_a_podman_container(published: str, announced: list[str]) -> None:
     labels = Labels.of({"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}, ())

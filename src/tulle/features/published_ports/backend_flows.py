@@ -1,0 +1,78 @@
+"""Deletes the conntrack entries that keep the clients of published ports at backends that are gone.
+
+A client that keeps sending from the same port keeps its conntrack entry, and with it the backend. That is
+true of UDP flows, and of TCP clients that repeat an unanswered SYN. An exited backend loses all its entries.
+On a failed host, established TCP connections stay: they continue if the host returns. Backends that are only
+unhealthy keep their connections.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv6Address
+
+from tulle.host.firewall import marks
+from tulle.host.firewall.published_ports import BackendsByPort
+from tulle.host.netlink.conntrack import ConntrackEntry, forget_connections, forget_udp, forget_unanswered
+from tulle.names.directory import Directory
+from tulle.networks.ipv6 import with_prefix
+from tulle.resources.published_ports import Backend
+
+
+def _in_both_families(containers: Iterable[int]) -> set[IPv4Address | IPv6Address]:
+    """The addresses of the containers with these IPv4 addresses."""
+    addresses = list(map(IPv4Address, containers))
+    return {*addresses, *map(with_prefix, addresses)}
+
+
+class BackendFlows:
+    """Deletes entries only after a change, because that reads the conntrack table."""
+
+    def __init__(self) -> None:
+        self._served: set[int] = set()
+        """The addresses of the backends that may have entries."""
+        self._reused: set[int] = set()
+        """The served addresses that have gone to another container, which has names too."""
+        self._handled: tuple[set[int], BackendsByPort] = set(), {}
+
+    def add(self, addresses: Iterable[int]) -> None:
+        self._served.update(addresses)
+
+    def mark_reused(self, addresses: Iterable[int]) -> None:
+        self._reused |= self._served.intersection(addresses)
+
+    async def delete_stale(
+        self, directory: Directory, ports: BackendsByPort, draining: BackendsByPort
+    ) -> None:
+        """``ports`` and ``draining`` are what the kernel has now. Raises OSError."""
+        if self._served:
+            await self._delete_exited(directory, [*ports.values(), *draining.values()])
+        await self._delete_failed(directory, ports)
+
+    async def _delete_exited(self, directory: Directory, in_kernel: Iterable[frozenset[Backend]]) -> None:
+        reused = self._reused.copy()
+        exited = self._served.difference(directory.named_addresses()) | reused
+        if exited:  # a backend that exited during this update still gets clients, until the next one
+            exited -= {int(backend.address) for backends in in_kernel for backend in backends}
+        if exited:
+            await asyncio.to_thread(
+                forget_connections, _in_both_families(exited), marks.PUBLISHED, marks.MASK
+            )
+        self._served -= exited
+        self._reused -= reused
+
+    async def _delete_failed(self, directory: Directory, ports: BackendsByPort) -> None:
+        failed = {
+            address
+            for address in (self._served if directory.failed else ())
+            if all(key.origin in directory.failed for key in directory.at(address))
+        }
+        if failed and (failed, ports) != self._handled:
+            addresses = _in_both_families(failed)
+
+            def is_stuck(flow: ConntrackEntry) -> bool:
+                return flow.mark & marks.MASK == marks.PUBLISHED and flow.translated.address in addresses
+
+            await asyncio.to_thread(forget_unanswered, is_stuck)
+            if any(port.protocol == "udp" for port in ports):
+                await asyncio.to_thread(forget_udp, is_stuck)
+        self._handled = failed, ports
