@@ -9,7 +9,7 @@ import pytest
 from tulle.host.firewall import chain_policy, docker_user, legacy_iptables
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.chain_policy import ChainPlan
-from tulle.host.firewall.iptables_syntax import format_accept
+from tulle.host.firewall.iptables_syntax import format_rule
 
 PLAIN = AcceptedTraffic("tulle")
 DOCKER = "-P FORWARD DROP\n-N DOCKER-USER\n-A FORWARD -j DOCKER-USER\n"
@@ -84,7 +84,7 @@ def test_duplicate_misplaced_and_changed_rules_are_replaced(listed: str) -> None
 def test_added_rules_need_no_repair(has_pods: bool) -> None:
     accepted = AcceptedTraffic("tulle", (IPv4Network("10.32.0.0/12"),), True, has_pods)
     (plan,) = plans(DOCKER, accepted)
-    added = "".join(f"-A FORWARD {format_accept(rule)}\n" for rule in plan.rules if rule.is_ours)
+    added = "".join(f"-A FORWARD {format_rule(rule)}\n" for rule in plan.rules if rule.is_ours)
     assert [plan.differs for plan in plans(DOCKER + added, accepted)] == [False]
 
 
@@ -113,10 +113,29 @@ def test_nothing_waits_while_another_program_holds_the_lock(
     program.write_text("#!/bin/sh\n[ $2 = 1 ] && exit 4\nsleep 10\n")
     program.chmod(0o755)
     monkeypatch.setattr(legacy_iptables, "SYSTEM_PATH", str(tmp_path))
-    monkeypatch.setattr(legacy_iptables, "_exists", lambda *_: True)
+    monkeypatch.setattr(legacy_iptables, "_existing", lambda _: {"filter"})
     monkeypatch.setattr(legacy_iptables, "_LOCK_FILE", lock)
     assert legacy_iptables.read_unless_locked() is None
     program.unlink()
     with lock.open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
         assert legacy_iptables.read_unless_locked() is None
+
+
+@pytest.mark.parametrize(
+    ("appended", "comes_first"),
+    [
+        ("-i docker_gwbridge -o docker_gwbridge -j DROP", False),
+        ("-i wg0 -j ACCEPT", False),
+        ("-j VPN\n-A VPN -o wg0 -j ACCEPT", False),
+        (BAN, True),
+        (f"-j BANS\n-A BANS {BAN}", True),
+    ],
+)
+def test_accepted_clients_do_not_reach_the_logging_of_ufw(appended: str, comes_first: bool) -> None:
+    chains = "ufw-before-forward", "ufw-after-logging-forward", "ufw-track-forward"
+    ufw = "".join(f"-N {chain}\n-A FORWARD -j {chain}\n" for chain in chains)
+    accepted = AcceptedTraffic("tulle", routed=True)
+    (plan,) = plans(f"-P FORWARD DROP\n{ufw}-A FORWARD {appended}", accepted)
+    later = [rule.target for rule in plan.rules[plan.rules.index(accepted.published) + 1 :]]
+    assert later[:1] == ([] if comes_first else ["ufw-after-logging-forward"])

@@ -1,8 +1,10 @@
 """The traffic that the chains of other firewalls must accept. ``chain_policy`` places the rules."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, collapse_addresses
 
+from tulle.datapath.wireguard import INSIDE
 from tulle.host.firewall import marks
 from tulle.host.firewall.foreign_rules import (
     COMMENT_PREFIX,
@@ -13,8 +15,10 @@ from tulle.host.firewall.foreign_rules import (
     Verdict,
     addresses,
 )
+from tulle.host.firewall.reverse_path import Source
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted
 from tulle.networks.docker_subnets import GWBRIDGE
+from tulle.networks.ipv6 import PREFIX
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +31,8 @@ class AcceptedTraffic:
     has_pods: bool = False
     wireguard: str = ""
     docker_ports: bool = False
+    sources: tuple[Source, ...] = ()
+    """What reverse-path rules must accept."""
 
     @classmethod
     def of(cls, config: FirewallConfig, wanted: Wanted) -> "AcceptedTraffic":
@@ -34,7 +40,8 @@ class AcceptedTraffic:
         networks = {exposed.address.network for exposed in wanted.exposed}
         forwards = bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients
         routed = config.gateway is not None and forwards
-        return cls(config.bridge, tuple(sorted(networks)), routed, config.has_pods, config.wireguard)
+        exposed, sources = tuple(sorted(networks)), tuple(_sources(config, wanted))
+        return cls(config.bridge, exposed, routed, config.has_pods, config.wireguard, sources=sources)
 
     def internal(self, hook: str, family: str) -> list[ForeignRule]:
         """The rules for packets that use only tulle's own interfaces, such as containers' DNS queries."""
@@ -91,6 +98,18 @@ class AcceptedTraffic:
                 self.published,
             ]
         return rules
+
+
+def _sources(config: FirewallConfig, wanted: Wanted) -> Iterator[Source]:
+    """A Kubernetes node has a route to its pods. VPN clients have addresses of container networks."""
+    if config.wireguard:
+        yield Source(config.wireguard, INSIDE, is_tunnel=True)
+    if config.gateway is None or config.has_pods:
+        return
+    subnets = list(collapse_addresses(filter(None, (config.gateway.inside, *wanted.routed.networks))))
+    for link in filter(None, (config.bridge, config.wireguard if wanted.has_clients else "")):
+        yield from (Source(link, subnet) for subnet in subnets)
+        yield Source(link, PREFIX)
 
 
 def _accept(comment: str, *conditions: Condition) -> ForeignRule:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from tulle.host.firewall import default_deny
 from tulle.host.firewall.foreign_rules import (
     ANY_UPLINK,
+    FAMILIES_OF,
     Field,
     ForeignTable,
     Packet,
@@ -25,7 +26,6 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.problems import Code, Problem, limited
 
-_FAMILIES: dict[Value, tuple[str, ...]] = {"ipv4": ("ip", "inet"), "ipv6": ("ip6", "inet")}
 _INTERNET_ADDRESS = IPv4Address("192.0.2.1")
 _MAX_SHOWN = 3
 _MAX_HOSTS = 32
@@ -64,7 +64,7 @@ class Obstacles:
 
     def of(self, flow: Flow) -> Iterator[Obstacle]:
         for table, base, denies in self._chains:
-            if base.hook != flow.hook or table.family not in _FAMILIES[flow.packet[Field.FAMILY]]:
+            if base.hook != flow.hook or table.family not in FAMILIES_OF[flow.packet[Field.FAMILY]]:
                 continue
             overridden = denies
             if flow.is_internal and denies:
@@ -86,6 +86,7 @@ class Obstacles:
         packet = {**_new("udp", port, address.version), Field.SOURCE: own, Field.DESTINATION: own}
         flows = (
             Flow("output", {**packet, Field.OUTGOING: "lo"}),
+            Flow("prerouting", {**packet, Field.INCOMING: "lo"}),
             Flow("input", {**packet, Field.INCOMING: "lo"}),
         )
         return next((found.rule for flow in flows for found in self.of(flow)), "")

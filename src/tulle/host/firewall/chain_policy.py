@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tulle.host.firewall import default_deny
+from tulle.host.firewall import default_deny, reverse_path
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.default_deny import PROTOCOLS, first_position
 from tulle.host.firewall.foreign_rules import (
@@ -22,6 +22,7 @@ from tulle.host.firewall.foreign_rules import (
     Field,
     ForeignRule,
     ForeignTable,
+    Packet,
     Place,
     Verdict,
 )
@@ -73,7 +74,7 @@ def needs_accepts(table: ForeignTable, base: BaseChain) -> bool:
     """
     if base.hook == "prerouting" and any(rule.verdict is Verdict.DROP for rule in table.rules(base.name)):
         return True
-    return bool(default_deny.find(table, base))
+    return bool(reverse_path.checks(table, base) or default_deny.find(table, base))
 
 
 def plans(table: ForeignTable, accepted: AcceptedTraffic | None) -> list[ChainPlan]:
@@ -99,12 +100,16 @@ def _accepts(
     first = Place(base.name, first_position(table, base.name))
     if needs_accepts(table, base):
         yield from ((first, rule) for rule in accepted.internal(base.hook, table.family))
+    checks = reverse_path.checks(table, base)
+    for source in accepted.sources:
+        for place, rules in reverse_path.exemptions(table, checks, source):
+            yield from ((place, rule) for rule in rules)
     if first.position and (base.hook, table.family) == ("forward", "ip"):
         targets = list(enumerate(rule.target for rule in table.rules(base.name)))[first.position :]
         position = next((index for index, target in targets if target in _DOCKER_PORT_CHAINS), first.position)
         yield from ((Place(base.name, position), rule) for rule in accepted.after_docker_user())
     for deny in default_deny.find(table, base):
-        place = _before_logging(table, deny.place)
+        place = _before_logging(table, _before_appended(table, deny.place, base.hook, accepted.bridge))
         rules = accepted.external(base.hook, table.family)
         if accepted.published in rules and not _is_on_main_path(table, base, deny.place):
             rules.remove(accepted.published)
@@ -125,6 +130,31 @@ def _with_family(rule: ForeignRule, family: str) -> tuple[Condition, ...]:
     if family == "inet" and any(condition.field is Field.DESTINATION for condition in rule.conditions):
         return Condition(Field.FAMILY, ("ipv4",)), *rule.conditions
     return rule.conditions
+
+
+def _before_appended(table: ForeignTable, deny: Place, hook: str, bridge: str) -> Place:
+    """The place just after ufw's chains, if the rules that others have appended there leave tulle alone.
+
+    ufw logs a packet as blocked before these rules see it.
+    """
+    packets: list[Packet] = (
+        [{Field.INCOMING: bridge}, {Field.OUTGOING: bridge}] if hook == "forward" else [{}]
+    )
+    for position, rule in reversed(list(enumerate(table.rules(deny.chain)[: deny.position], 1))):
+        if rule.target.startswith(_UFW_DEFAULT_CHAINS):
+            return Place(deny.chain, position)
+        if not _only_accepts(table, rule, packets):
+            break
+    return deny
+
+
+def _only_accepts(table: ForeignTable, rule: ForeignRule, packets: Sequence[Packet]) -> bool:
+    """Whether a rule and the chains that it calls do nothing to these packets but accept or log them."""
+    matching = [packet for packet in packets if rule.matches(packet) is not False]
+    if matching and rule.verdict is Verdict.JUMP:
+        called = (each for each in table.rules(rule.target) if each.verdict is not Verdict.RETURN)
+        return all(_only_accepts(table, each, matching) for each in called)
+    return not matching or rule.verdict in (Verdict.ACCEPT, Verdict.LOG)
 
 
 def _before_logging(table: ForeignTable, deny: Place) -> Place:

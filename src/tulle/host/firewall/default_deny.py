@@ -44,8 +44,15 @@ def first_position(table: ForeignTable, chain: str) -> int:
     return max(jumps, default=0)
 
 
+def is_editable(chain: str) -> bool:
+    """Whether tulle may add rules to a chain."""
+    return not chain.startswith((*_EXPLICIT_CHAINS, _ANONYMOUS_CHAINS))
+
+
 def find(table: ForeignTable, base: BaseChain) -> list[DefaultDeny]:
     """The default denies that packets can reach from this chain."""
+    if base.hook == "postrouting":  # all its rules are explicit
+        return []
     search = _Search(table, base.hook)
     search.visit(base.name, is_partial=False, return_drops=base.has_drop_policy)
     if base.hook != "input" and all(deny.is_partial for deny in search.found):

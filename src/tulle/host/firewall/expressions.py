@@ -59,6 +59,10 @@ def prefix(network: IPv4Network | IPv6Network) -> Expression:
     return {"prefix": {"addr": str(network.network_address), "len": network.prefixlen}}
 
 
+def jump(chain: str) -> Expression:
+    return {"jump": {"target": chain}}
+
+
 def any_of(values: Sequence[object]) -> Expression:
     return {"set": list(values)}
 
@@ -85,6 +89,11 @@ HAS_SOCKET = match({"socket": {"key": "transparent"}}, {"range": [0, 1]})
 """Match arriving packets that a local socket waits for. Some kernels lack it (``nft_socket``)."""
 
 TCP_UDP = match(meta("l4proto"), any_of(["tcp", "udp"]))
+_UNTRACKED_STATE = 1 << 6
+TRACKED = match(bits(connection("state"), _UNTRACKED_STATE), 0)
+UNTRACKED = match(bits(connection("state"), _UNTRACKED_STATE), 0, "!=")
+IS_FIRST = match(bits(connection("status"), 1 << 3), 0)
+"""Match the first packet of a connection: the kernel has not confirmed it yet."""
 _DESTINATION_REPLACED = 1 << 5
 TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
 NOT_TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), 0)

@@ -8,14 +8,21 @@ import errno
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
-from ipaddress import IPv4Address, summarize_address_range
 from typing import NamedTuple
 
 from tulle.host.firewall import chain_policy, nft
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.chain_policy import ChainPlan
-from tulle.host.firewall.expressions import ACCEPT, Expression, bits, field, match, meta, prefix
-from tulle.host.firewall.foreign_rules import BaseChain, Condition, Field, ForeignRule, ForeignTable, Mark
+from tulle.host.firewall.expressions import Expression, bits, field, match, meta, prefix
+from tulle.host.firewall.foreign_rules import (
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Mark,
+    subnet_of,
+)
 from tulle.host.firewall.legacy_iptables import SYSTEM_PATH
 from tulle.host.firewall.nfnetlink import (
     APPEND,
@@ -45,14 +52,14 @@ from tulle.host.netlink.netlink_socket import attribute, name_bytes
 from tulle.host.netlink.notifications import attributes
 
 _FAMILIES = "ip", "ip6", "inet", "bridge"
-_HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output"}
+_HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output", 4: "postrouting"}
 _HOOK_NUMBER, _CHAIN_TYPE = 1, 7
 _SKIPPED_TABLES = OWN_TABLE, POLICY_TABLE, "kube-proxy"
 """kube-proxy's table has no default deny, and grows with the cluster."""
 _IPTABLES_TABLES = "filter", "raw", "mangle", "security"
 _MAX_RETRIES = 5
-_COUNT_AND_ACCEPT: list[Expression] = [{"counter": {"packets": 0, "bytes": 0}}, ACCEPT]
-"""The counters are needed because iptables expects one in every rule that it lists."""
+_COUNTER: Expression = {"counter": {"packets": 0, "bytes": 0}}
+"""iptables expects one in every rule that it lists."""
 
 
 class _Decoded(NamedTuple):
@@ -189,7 +196,8 @@ def _requests(plan: ChainPlan) -> Iterator[Message]:
             continue
         uses_xt = isinstance(table, NftTable) and table.needs_xt_marks
         expressions = [_expression(condition, uses_xt) for condition in rule.conditions]
-        body = place + nft.encode_accept(table.family, rule.comment, [*expressions, *_COUNT_AND_ACCEPT])
+        expressions += [_COUNTER, {rule.verdict: None}]
+        body = place + nft.encode_accept(table.family, rule.comment, expressions)
         following = next((later for later in plan.rules[index:] if not later.is_ours), None)
         if following is None:
             yield Message(NEWRULE, family, body, CREATE | APPEND)
@@ -211,8 +219,8 @@ def _expression(condition: Condition, uses_xt: bool) -> Expression:
             return {"xt mark": (*value, condition.negated)}
         return match(bits(meta("mark"), value.mask), value.value, operator)
     if isinstance(value, range):
-        (subnet,) = summarize_address_range(IPv4Address(value[0]), IPv4Address(value[-1]))
-        return match(field("ip", condition.field), prefix(subnet), operator)
+        subnet = subnet_of(value)
+        return match(field("ip" if subnet.version == 4 else "ip6", condition.field), prefix(subnet), operator)
     return match(meta(condition.field), value, operator)
 
 

@@ -6,7 +6,7 @@ Only common conditions are understood. Any other one may be true or false, so a 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import StrEnum, auto
 from fnmatch import fnmatchcase
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
 
 COMMENT_PREFIX = "tulle: "
@@ -28,6 +28,8 @@ class Field(StrEnum):
     STATE = "ct state"
     TCP_FLAGS = "tcp flags"
     MARK = "mark"
+    REVERSE_PATH = "fib saddr . iif"
+    """It is "valid" if the route back to the source uses the incoming interface."""
     UNSELECTIVE = "unselective"
     """Such as a rate limit, or "for this host": it selects neither clients nor services."""
     OTHER = "other"
@@ -56,10 +58,18 @@ Packet = Mapping[Field, Value]
 """What is known about some packets."""
 ANY_UPLINK = "any uplink"
 """In a packet: any interface but loopback."""
+FAMILIES_OF: Mapping[Value, tuple[str, ...]] = {"ipv4": ("ip", "inet"), "ipv6": ("ip6", "inet")}
+"""The families of the tables that see the packets of an IP version."""
 
 
 def addresses(network: IPv4Network | IPv6Network) -> range:
     return range(int(network.network_address), int(network.broadcast_address) + 1)
+
+
+def subnet_of(span: range) -> IPv4Network | IPv6Network:
+    """The smallest subnet with these addresses. Numbers of up to 32 bits are IPv4 addresses."""
+    last = ip_address(span[-1])
+    return ip_network((last, last.max_prefixlen - (span[0] ^ span[-1]).bit_length()), strict=False)
 
 
 def single(number: int) -> range:
@@ -90,6 +100,10 @@ class Condition(NamedTuple):
 
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
+
+
+def reverse_path(is_valid: bool) -> Condition:
+    return Condition(Field.REVERSE_PATH, ("valid",), negated=not is_valid)
 
 
 def _covers(value: Value, actual: Value) -> bool | None:

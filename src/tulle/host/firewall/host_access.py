@@ -23,6 +23,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from tulle.host.firewall import marks, nft
 from tulle.host.firewall.default_gateway import Gateway
 from tulle.host.firewall.expressions import (
+    IS_FIRST,
     IS_LOCAL,
     RETURN,
     TCP_UDP,
@@ -64,8 +65,6 @@ _CHAINS = (
     nft.Chain("answers", "prerouting", "filter", -150),
 )
 """Each base chain slows all of the host's packets, so the main table (``ruleset``) removes the marks."""
-_IS_FIRST = match(bits(connection("status"), 1 << 3), 0)
-"""Match the first packet of a connection: the kernel has not confirmed it yet."""
 _ROUTING_TABLE = 6786
 _LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), 32768, first=False)
 """The firewall gets no packet for which there is no route, as on hosts without a default route."""
@@ -173,7 +172,7 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     ours = marks.has(marks.CONNECTION, marks.OF_HOST)
     number = zlib.crc32(gateway.mac.encode()) % SOURCES.num_addresses
     tunnels = [match(field("th", "dport"), {"range": [port, port + 1]}), TCP_UDP]
-    yield "chosen", "new connections", [_IS_FIRST, {"jump": {"target": "first_packets"}}]
+    yield "chosen", "new connections", [IS_FIRST, {"jump": {"target": "first_packets"}}]
     yield "source", "other traffic", [marks.has(marks.CONNECTION, marks.OF_HOST, "!="), RETURN]
     yield "first_packets", "other hosts", [*tunnels, RETURN]
     for protocol, own, shared in (

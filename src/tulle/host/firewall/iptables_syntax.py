@@ -2,9 +2,19 @@
 
 import shlex
 from collections.abc import Collection, Iterator, Sequence
-from ipaddress import IPv4Address, ip_network, summarize_address_range
+from ipaddress import ip_network
 
-from tulle.host.firewall.foreign_rules import UNKNOWN, Condition, Field, ForeignRule, Mark, Verdict, addresses
+from tulle.host.firewall.foreign_rules import (
+    UNKNOWN,
+    Condition,
+    Field,
+    ForeignRule,
+    Mark,
+    Verdict,
+    addresses,
+    reverse_path,
+    subnet_of,
+)
 from tulle.host.firewall.nft_rules import XT_TARGETS
 from tulle.host.firewall.xt_matches import tcp_flags
 
@@ -14,6 +24,7 @@ _NAMED = {"-i": Field.INCOMING, "-o": Field.OUTGOING, "-p": Field.PROTOCOL}
 _ADDRESSES = {"-s": Field.SOURCE, "-d": Field.DESTINATION}
 _OPTIONS = {field: option for option, field in (_NAMED | _ADDRESSES).items()}
 _KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state"
+_RPFILTER_OPTIONS = "--invert", "--validmark", "--accept-local"
 _WHOLE_MARK = "0xffffffff"
 
 
@@ -43,6 +54,11 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
         arguments = words[index + 1 : index + 3]
         if not option.startswith("-") or (option == "-m" and arguments and arguments[0] in _KNOWN_MATCHES):
             continue
+        if option in _RPFILTER_OPTIONS:
+            continue
+        if [option, *arguments[:1]] == ["-m", "rpfilter"] and "--loose" not in words:
+            yield reverse_path(is_valid="--invert" not in words)
+            continue
         try:
             yield _condition(option, arguments, negated=index > 0 and words[index - 1] == "!")
         except (ValueError, IndexError):  # such as a netmask that is no prefix
@@ -68,9 +84,10 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
     return UNKNOWN
 
 
-def format_accept(rule: ForeignRule) -> str:
+def format_rule(rule: ForeignRule) -> str:
     """One of tulle's rules."""
-    return " ".join([*map(_format, rule.conditions), f'-m comment --comment "{rule.comment}" -j ACCEPT'])
+    action = f'-m comment --comment "{rule.comment}" -j {rule.verdict.upper()}'
+    return " ".join([*map(_format, rule.conditions), action])
 
 
 def _format(condition: Condition) -> str:
@@ -79,5 +96,5 @@ def _format(condition: Condition) -> str:
     if isinstance(value, Mark):
         return f"-m mark {negation}--mark {value.value:#x}/{value.mask:#x}"
     if isinstance(value, range):
-        value = str(next(summarize_address_range(IPv4Address(value[0]), IPv4Address(value[-1]))))
+        value = str(subnet_of(value))
     return f"{negation}{_OPTIONS[condition.field]} {value.replace('*', '+')}"

@@ -22,7 +22,7 @@ _TIMEOUT = 10
 _SHORT_TIMEOUT = 1
 """The same for a check."""
 _LOCK_FILE = Path("/run/xtables.lock")
-_TABLES = "filter", "raw"
+_TABLES = "filter", "raw", "mangle"
 _LOCKED = 4
 """Exit status if another process holds the lock for longer."""
 
@@ -38,17 +38,21 @@ class _Locked(IptablesRefused):
 class LegacyTable(ForeignTable):
     """The handle of a rule is its text."""
 
+    @property
+    def command(self) -> str:
+        return _PROGRAMS[self.family] + ("" if self.name == "filter" else f" -t {self.name}")
+
     def chain_name(self, chain: str) -> str:
-        return f"{_PROGRAMS[self.family]} {chain}"
+        return f"{self.command} {chain}"
 
     def rule_name(self, place: Place) -> str:
         text = self.rules(place.chain)[place.position].handle
-        return f"the rule `-A {place.chain} {text}` of {_PROGRAMS[self.family]}"
+        return f"the rule `-A {place.chain} {text}` of {self.command}"
 
 
 def in_use() -> bool:
     """Whether this host has legacy tables. Faster than passing that question to a thread."""
-    return any(_exists(family, "filter") for family in _PROGRAMS)
+    return any(not _existing(family).isdisjoint(_TABLES) for family in _PROGRAMS)
 
 
 def read_tables(timeout: int = _TIMEOUT) -> list[LegacyTable]:
@@ -87,7 +91,7 @@ def apply(plan: ChainPlan) -> None:
     """Replace tulle's rules in a chain, in one transaction."""
     lines = [f"-D {plan.chain} {rule.handle}" for rule in plan.actual if rule.is_ours]
     lines += [
-        f"-I {plan.chain} {number} {iptables_syntax.format_accept(rule)}"
+        f"-I {plan.chain} {number} {iptables_syntax.format_rule(rule)}"
         for number, rule in enumerate(plan.rules, 1)
         if rule.is_ours
     ]
@@ -114,15 +118,15 @@ def _is_locked() -> bool:
 
 
 def _is_usable(family: str, table: str) -> bool:
-    return _exists(family, table) and shutil.which(_PROGRAMS[family], path=SYSTEM_PATH) is not None
+    return table in _existing(family) and shutil.which(_PROGRAMS[family], path=SYSTEM_PATH) is not None
 
 
-def _exists(family: str, table: str) -> bool:
-    """Calling the program would create the table."""
+def _existing(family: str) -> set[str]:
+    """The names of the tables. Calling the program would create one."""
     try:
-        return table in (_TABLES_IN_USE / f"{family}_tables_names").read_text().split()
+        return set((_TABLES_IN_USE / f"{family}_tables_names").read_text().split())
     except OSError:
-        return False
+        return set()
 
 
 def _run(family: str, *arguments: str, timeout: int, script: str = "") -> str:

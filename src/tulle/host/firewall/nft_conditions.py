@@ -15,6 +15,7 @@ from tulle.host.firewall.foreign_rules import (
     Mark,
     Value,
     Verdict,
+    reverse_path,
 )
 from tulle.host.firewall.nfnetlink import FAMILIES, Attributes, NftSocket, key_of, text_of
 from tulle.host.firewall.nft_rules import (
@@ -43,7 +44,9 @@ _INTERVAL_END, _CATCH_ALL = 1, 2
 _OBJECT_TYPE, _COUNTER_OBJECT = 1, 1
 _LIMIT_FLAGS, _LIMIT_OVER = 5, 1
 _DYNSET_STATEMENTS = frozenset({7, 10})
-_FIB_FLAGS, _FIB_DESTINATION = 3, 2
+_FIB_RESULT, _FIB_FLAGS = 2, 3
+_FIB_INTERFACE = 1
+_FIB_DESTINATION, _FIB_SOURCE_AND_INCOMING = 2, 1 | 8
 _NETWORK, _TRANSPORT = 1, 2
 _ANONYMOUS = "__"
 _LOADS = "meta", "ct", "payload", "fib"
@@ -51,6 +54,7 @@ _ACTIONS = frozenset({"counter", "log", "immediate", "reject", "target"})
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 64: "untracked"}
 _NAMES = {Field.PROTOCOL: {6: "tcp", 17: "udp"}, Field.FAMILY: {2: "ipv4", 10: "ipv6"}}
 _NUMERIC = Field.SOURCE, Field.DESTINATION, Field.PORT
+_WITHOUT_SETS = Field.OTHER, Field.TCP_FLAGS, Field.REVERSE_PATH
 _INDEX_SIZE = 4
 
 
@@ -132,7 +136,7 @@ class Decoder(NamedTuple):
 
     def _lookup(self, loaded: _Loaded, found: Attributes) -> Condition:
         name, negated = text_of(found[_LOOKUP_SET]), number_of(found.get(_LOOKUP_INVERTED, b"")) == 1
-        if loaded.field in (Field.OTHER, Field.TCP_FLAGS) or loaded.mask or _LOOKUP_RESULT in found:
+        if loaded.field in _WITHOUT_SETS or loaded.mask or _LOOKUP_RESULT in found:
             return UNKNOWN
         if loaded.field in _NUMERIC and not name.startswith(_ANONYMOUS):
             return Condition(loaded.field, (), negated, partial(self._has_member, name, loaded.size))
@@ -160,7 +164,10 @@ def _load(kind: str, found: Attributes, is_ipv6: bool) -> _Loaded:
     if _LOAD_REGISTER not in found:
         return _OTHER
     if kind == "fib":
-        return _Loaded(Field.UNSELECTIVE) if number_of(found[_FIB_FLAGS]) == _FIB_DESTINATION else _OTHER
+        flags, result = number_of(found[_FIB_FLAGS]), number_of(found[_FIB_RESULT])
+        if (flags & _FIB_SOURCE_AND_INCOMING, result) == (_FIB_SOURCE_AND_INCOMING, _FIB_INTERFACE):
+            return _Loaded(Field.REVERSE_PATH)
+        return _Loaded(Field.UNSELECTIVE) if flags == _FIB_DESTINATION else _OTHER
     if kind != "payload":
         return _KEYS.get((kind, number_of(found[_KEY])), _OTHER)
     headers = {_NETWORK: _NETWORK_FIELDS["ipv6" if is_ipv6 else "ipv4"], _TRANSPORT: _TRANSPORT_FIELDS}
@@ -189,6 +196,8 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
     value: Value
     if field is Field.UNSELECTIVE:
         return UNSELECTIVE
+    if field is Field.REVERSE_PATH:
+        return reverse_path(is_valid=bool(number) != negated)
     if field is Field.TCP_FLAGS:
         return xt_matches.tcp_flags(xt_matches.SYN & bits == number, negated)
     if field is Field.STATE:

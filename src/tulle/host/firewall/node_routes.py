@@ -24,12 +24,11 @@ from tulle.host.firewall import marks, nft
 from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
+    IS_FIRST,
     MASQUERADE,
     TCP_UDP,
     TRANSLATED,
     any_of,
-    bits,
-    connection,
     field,
     match,
     meta,
@@ -58,7 +57,6 @@ _CHAINS = (
     nft.Chain("source", "postrouting", "nat", 99),
     nft.Chain("leaving", "postrouting", "filter", 300),
 )
-_IS_FIRST_PACKET = match(bits(connection("status"), 1 << 3), 0)
 _ONLINK, _UNICAST = 4, 1
 _HAS_MAC_ADDRESS = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states of a neighbour: reachable, stale, delay, probe and permanent."""
@@ -140,7 +138,7 @@ class Selection(NamedTuple):
         is_routed, bridge = marks.has(marks.CONNECTION, marks.OF_HOST), self.bridge
         to_node = match(field("ip", "daddr"), "@routed")
         for chain in ("forwarded", "local"):
-            yield chain, "new connections", [_IS_FIRST_PACKET, to_node, {"jump": {"target": "select"}}]
+            yield chain, "new connections", [IS_FIRST, to_node, {"jump": {"target": "select"}}]
             yield chain, "routed connections", [is_routed, marks.give(marks.PACKET, marks.OF_HOST)]
         ports = any_of(sorted(self.underlay_ports))
         for end in ("sport", "dport"):

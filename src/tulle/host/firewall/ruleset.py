@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Network
 
-from tulle.host.firewall import after_dnat, marks, missing_routes, nft, pods
+from tulle.host.firewall import after_dnat, lost_marks, marks, missing_routes, nft, pods
 from tulle.host.firewall import default_gateway as gateway
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.early_exit import with_early_exits
@@ -105,6 +105,10 @@ class Wanted:
     has_clients: bool = False
     can_reject: bool = False
 
+    @property
+    def forwards_by_marks(self) -> bool:
+        return bool(self.routed.networks) or self.publishes
+
 
 def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) -> list[Command]:
     """The commands that create the table, or replace an existing one."""
@@ -115,7 +119,9 @@ def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) 
     for name, networks in wanted.routed.sets().items():
         kind = "ipv6_addr" if name in (gateway.ROUTED_6, gateway.UNROUTED_6) else "ipv4_addr"
         sets.append(nft.Set(name, kind, list(map(prefix, networks)), {"flags": ["interval"]}))
-    return nft.whole_table(OWN_TABLE, _CHAINS, all_rules(config, wanted), sets)
+    rules = all_rules(config, wanted)
+    called = sorted({chain for chain, _, _ in rules} - {chain.name for chain in _CHAINS})
+    return nft.whole_table(OWN_TABLE, [*map(Chain, called), *_CHAINS], rules, sets)
 
 
 _CHAINS = (
@@ -151,7 +157,7 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *(match(meta("iifname"), device) for device in (config.bridge, config.wireguard)),
         marks.has(marks.PACKET, 0, "!="),
         marks.has(marks.CONNECTION, marks.ROUTED),
-        match(meta("oifname"), config.wireguard),
+        *(match(meta("oifname"), device) for device in (config.wireguard, config.bridge)),
     ]
     chains = [chain.name for chain in _CHAINS]
     return _before_early_exits(config) + with_early_exits(_rules(config, wanted), chains, selectors)
@@ -180,6 +186,7 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
             *([("leaving", "no mark for tunnels", marks.remove())] if wanted.drops_output else ()),
         ]
     return [
+        *(lost_marks.rules(config.bridge) if config.gateway is not None and wanted.forwards_by_marks else ()),
         *_bridged(config),
         *_spoofed(config),
         *_encrypted_traffic(config),

@@ -10,13 +10,28 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import NamedTuple
 
 from tulle.host.firewall import marks, nft
-from tulle.host.firewall.expressions import RETURN, TCP_UDP, Expression, any_of, field, match, meta, prefix
+from tulle.host.firewall.expressions import (
+    RETURN,
+    TCP_UDP,
+    UNTRACKED,
+    Expression,
+    any_of,
+    field,
+    jump,
+    match,
+    meta,
+    prefix,
+)
 from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import PREFIX
 
 TABLE = "tulle-clients"
-_CHAINS = nft.Chain("passing", "prerouting", "filter", -301), nft.Chain("names", "prerouting", "nat", -102)
-"""Before connection tracking, and before the port mappings of others."""
+_CHAINS = (
+    nft.Chain("passing"),
+    nft.Chain("arriving", "prerouting", "filter", -301),  # before connection tracking
+    nft.Chain("names", "prerouting", "nat", -102),  # before the port mappings of others
+    nft.Chain("forward", "forward", "filter", -6),  # after the mangle table: see ``lost_marks``
+)
 _DNS = 53
 
 
@@ -40,7 +55,13 @@ def table(
     rules = [
         rule for segment in sorted(clients) for rule in _rules(segment, clients[segment], device, bridge, dns)
     ]
-    return nft.whole_table(TABLE, _CHAINS, rules) if rules else []
+    is_lost = [marks.has(marks.PACKET, marks.PUBLISHED, "!="), UNTRACKED]
+    hooks: list[nft.Rule] = [("arriving", "", [jump("passing")])]
+    hooks += [
+        ("forward", "lost marks", [match(meta(key), device), *is_lost, jump("passing")])
+        for key in ("iifname", "oifname")
+    ]
+    return nft.whole_table(TABLE, _CHAINS, [*rules, *hooks]) if rules else []
 
 
 def _rules(

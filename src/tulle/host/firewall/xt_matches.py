@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Iterator
 
-from tulle.host.firewall.foreign_rules import UNKNOWN, Condition, Field, Mark
+from tulle.host.firewall.foreign_rules import UNKNOWN, Condition, Field, Mark, reverse_path
 
 SYN = 0x02
 _ALL_PORTS = 0, 0xFFFF
@@ -15,6 +15,7 @@ _CONNTRACK = struct.Struct("=146x3H")
 _ONLY_STATE, _STATE_ALIAS = 1, 1 << 13
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
 _NAT_STATES = 64 | 128
+_RPFILTER_LOOSE, _RPFILTER_INVERT = 1, 8
 
 
 def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
@@ -38,6 +39,8 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         states = tuple(state for bit, state in _STATES.items() if bit & bits)
         is_known = compared & ~_STATE_ALIAS == _ONLY_STATE and not bits & _NAT_STATES
         yield Condition(Field.STATE, states, bool(inverted)) if is_known else UNKNOWN
+    elif name == "rpfilter" and not info[0] & _RPFILTER_LOOSE:
+        yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT)
     else:
         yield UNKNOWN
 

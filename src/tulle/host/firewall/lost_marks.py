@@ -1,0 +1,39 @@
+"""Gives forwarded packets their mark again, after the mangle table has changed it.
+
+Shorewall clears the lowest byte of each mark there, and rules for traffic shaping replace whole marks. The
+forward chains of tulle and its accept rules in other firewalls come later, and decide by the mark. These
+rules derive it from the connection, as ``default_gateway`` and ``after_dnat`` do before routing.
+"""
+
+from tulle.host.firewall import marks
+from tulle.host.firewall.default_gateway import ROUTED, ROUTED_6, UNROUTED, UNROUTED_6
+from tulle.host.firewall.expressions import TRACKED, TRANSLATED, connection, field, jump, match, meta
+from tulle.host.firewall.nft import Rule
+
+_CHAIN = "lost_marks"
+
+
+def rules(bridge: str) -> list[Rule]:
+    """The first rules of the chain "forward". In the chain that they call, the last match decides."""
+    is_lost = [marks.has(marks.PACKET, mark, "!=") for mark in (marks.ROUTED, marks.PUBLISHED)]
+    from_bridge, to_bridge = (match(meta(key), bridge) for key in ("iifname", "oifname"))
+    request, reply = (match(connection("direction"), direction) for direction in ("original", "reply"))
+    is_egress, is_published = (marks.has(marks.CONNECTION, mark) for mark in (marks.ROUTED, marks.PUBLISHED))
+    routed, published = (marks.give(marks.PACKET, mark) for mark in (marks.ROUTED, marks.PUBLISHED))
+    found: list[Rule] = [
+        ("forward", "lost marks from containers", [*is_lost, TRACKED, from_bridge, jump(_CHAIN)]),
+        ("forward", "lost marks to containers", [*is_lost, TRACKED, to_bridge, jump(_CHAIN)]),
+        (_CHAIN, "replies of containers", [from_bridge, reply, routed]),
+        (_CHAIN, "replies to containers", [is_egress, reply, routed]),
+        (_CHAIN, "published ports", [is_published, request, to_bridge, published]),
+    ]
+    for protocol, networks, without in (("ip", ROUTED, UNROUTED), ("ip6", ROUTED_6, UNROUTED_6)):
+        source, to_container = field(protocol, "saddr"), match(field(protocol, "daddr"), f"@{networks}")
+        has_egress = [match(source, f"@{networks}"), match(source, f"@{without}", "!=")]
+        translated = [TRANSLATED, to_bridge, to_container]
+        found += [
+            (_CHAIN, f"egress from {networks}", [is_egress, from_bridge, *has_egress, routed]),
+            (_CHAIN, f"port mappings to {networks}", [request, *translated, published]),
+            (_CHAIN, f"port mappings within {networks}", [from_bridge, *translated, published]),
+        ]
+    return found

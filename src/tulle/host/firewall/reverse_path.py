@@ -1,0 +1,121 @@
+"""Lets containers' packets pass the reverse-path rules of other firewalls, such as ``-m rpfilter``.
+
+Such a rule looks for a route back to the source, and the host has none to containers (``marks``). Netfilter
+cannot skip a single rule. So tulle's rules before it decide as the rest of the chain would for a packet that
+passes the check. If they cannot express that, there are none, because explicit rules take precedence.
+"""
+
+from collections.abc import Iterator
+from ipaddress import IPv4Network, IPv6Network
+from typing import NamedTuple
+
+from tulle.host.firewall import default_deny
+from tulle.host.firewall.foreign_rules import (
+    COMMENT_PREFIX,
+    FAMILIES_OF,
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Packet,
+    Place,
+    Verdict,
+    addresses,
+    subnet_of,
+)
+
+_PASSING = Verdict.ACCEPT, Verdict.RETURN
+
+
+class Source(NamedTuple):
+    """Addresses that belong on an interface. ``is_tunnel``: their packets are for the same subnet."""
+
+    link: str
+    subnet: IPv4Network | IPv6Network
+    is_tunnel: bool = False
+
+    @property
+    def family(self) -> str:
+        return f"ipv{self.subnet.version}"
+
+    def packet(self, passes: bool) -> Packet:
+        ends = (Field.SOURCE, Field.DESTINATION) if self.is_tunnel else (Field.SOURCE,)
+        return {
+            Field.FAMILY: self.family,
+            Field.INCOMING: self.link,
+            Field.REVERSE_PATH: "valid" if passes else "invalid",
+            **dict.fromkeys(ends, addresses(self.subnet)),
+        }
+
+
+def checks(table: ForeignTable, base: BaseChain) -> list[Place]:
+    """The reverse-path rules of a chain. firewalld's rule uses tulle's marks, and so finds its routes."""
+    if base.hook != "prerouting" or table.name.startswith("firewalld"):
+        return []
+    return [
+        place
+        for place, rule in table.reachable(base.name)
+        if any(condition.field is Field.REVERSE_PATH for condition in rule.conditions)
+    ]
+
+
+def exemptions(
+    table: ForeignTable, places: list[Place], source: Source
+) -> Iterator[tuple[Place, list[ForeignRule]]]:
+    """For the first of these ``checks`` in each chain that concerns a source: the rules to put before it."""
+    if table.family not in FAMILIES_OF[source.family]:
+        return
+    first: dict[str, Place] = {}
+    for place in places:
+        if _results(table.rules(place.chain)[place.position], source) != {False}:
+            first.setdefault(place.chain, place)
+    for place in first.values():
+        yield place, _stand_ins(table, place, source) if default_deny.is_editable(place.chain) else []
+
+
+def _results(rule: ForeignRule, source: Source) -> set[bool | None]:
+    """Whether a rule matches with a valid reverse path, and with an invalid one."""
+    return {rule.matches(source.packet(passes)) for passes in (True, False)}
+
+
+def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[ForeignRule]:
+    """Later drops for a destination, as Docker 28 has for each container, are repeated for all its ports.
+    That drops nothing new if the check drops all packets anyway."""
+    rest, packet = table.rules(check.chain)[check.position :], source.packet(passes=True)
+    drops_all = any(
+        _results(rule, source) == {True, False} and rule.verdict is not Verdict.LOG for rule in rest
+    )
+    scope = [Condition(Field.INCOMING, (source.link,))]
+    if table.family == "inet":
+        scope.append(Condition(Field.FAMILY, (source.family,)))
+    rules, verdict = [], Verdict.RETURN
+    for rule in rest:
+        matches = rule.matches(packet)
+        if matches and rule.verdict in _PASSING:
+            verdict = rule.verdict
+            break
+        if matches is False or rule.verdict in (*_PASSING, Verdict.LOG):
+            continue
+        destination = _destination(rule, source.subnet.version)
+        if destination is None or rule.verdict is not Verdict.DROP or not drops_all:
+            return []
+        rules.append(
+            ForeignRule((*scope, destination), Verdict.DROP, comment=f"{COMMENT_PREFIX}a later drop")
+        )
+    from_subnet = Condition(Field.SOURCE, (addresses(source.subnet),))
+    return [
+        *rules,
+        ForeignRule((*scope, from_subnet), verdict, comment=f"{COMMENT_PREFIX}valid reverse path"),
+    ]
+
+
+def _destination(rule: ForeignRule, version: int) -> Condition | None:
+    """A condition with one subnet that contains all destinations of a rule."""
+    for condition in rule.conditions:
+        match condition:
+            case Condition(Field.DESTINATION, (range() as span,), False):
+                subnet = subnet_of(span)
+                if subnet.version == version and addresses(subnet) == span:
+                    return condition
+    return None

@@ -1,0 +1,95 @@
+"""Reverse-path rules and rules that change marks leave containers connected, as on Docker's bridge."""
+
+import asyncio
+from collections.abc import Iterator
+from ipaddress import IPv4Address
+
+import pytest
+
+from lab.namespace import Namespace
+from lab.reach import ANSWERED, Echo, attempt, is_allowed
+from netns.support import Run
+from netns.test_gateway import OUTSIDE, Boxes, boxes, serve
+from tulle.core.containers.port_mappings import commands
+from tulle.core.requests import Published
+from tulle.host.firewall import nft
+from tulle.host.firewall.published_ports import PublishedPortsTable
+from tulle.host.firewall.table import Firewall
+from tulle.resources.published_ports import Backend, Port
+
+__all__ = ["boxes"]
+pytestmark = pytest.mark.slow
+
+HERE, BANNED, BACKEND = "192.168.7.1", "192.168.7.3", IPv4Address("10.40.1.1")
+RPFILTER = "-t raw -A PREROUTING -m rpfilter --invert -j DROP"
+SHOREWALL = "-t mangle -A FORWARD -j MARK --set-xmark 0/0xff"
+
+
+def iptables(*rules: str, program: str = "iptables-nft") -> str:
+    return "; ".join(f"{program} {rule}" for rule in rules)
+
+
+def nftables(hook: str, rules: str) -> str:
+    return f"nft 'table inet admin {{ chain c {{ type filter hook {hook}; {rules}; }}; }}'"
+
+
+@pytest.fixture
+def servers(boxes: Boxes) -> Iterator[None]:
+    boxes["outside"].ip(f"address add {BANNED}/24 dev wire")
+    with Echo(boxes["outside"], 80), Echo(boxes["back"], 80):
+        yield
+
+
+async def publish(firewall: Firewall) -> None:
+    """Port 8080 on all hosts, and port 8081 as for Podman."""
+    table = PublishedPortsTable(firewall, "tulle")
+    await table.publish({Port("tcp", 8080): frozenset({Backend(BACKEND, 80)})}, {})
+    await asyncio.to_thread(nft.apply_here, commands("tl1", 4, {4: BACKEND}, [Published(80, 8081)]))
+    assert await firewall.differences(complete=True) == [], "its rules read back as they were written"
+
+
+@pytest.mark.usefixtures("servers")
+@pytest.mark.parametrize(
+    "script",
+    [
+        iptables(RPFILTER),
+        iptables(RPFILTER.replace("raw", "mangle"), program="iptables-legacy"),
+        iptables(
+            "-N c",
+            "-A c -m rpfilter --validmark -j RETURN",
+            "-A c -j DROP",
+            "-A PREROUTING -j c",
+            program="iptables-nft -t raw",
+        ),
+        nftables("prerouting priority raw", "fib saddr . iif oif missing drop"),
+        nftables("prerouting priority mangle + 10", "policy drop; fib saddr . mark . iif oif exists accept"),
+        iptables(SHOREWALL),
+        iptables("-t mangle -A FORWARD -j MARK --set-mark 2"),
+    ],
+    ids=["rpfilter", "legacy", "called chain", "fib", "drop policy", "Shorewall", "whole marks"],
+)
+def test_egress_and_published_ports_work(host: Namespace, run: Run, boxes: Boxes, script: str) -> None:
+    host.run("sh", "-ec", script)
+    serve(run, during=publish)
+    assert is_allowed(boxes["front"], OUTSIDE, 80)
+    assert all(
+        is_allowed(boxes[client], HERE, port) for client in ("outside", "front") for port in (8080, 8081)
+    )
+    assert attempt(boxes["inner"], OUTSIDE, 80) != ANSWERED
+    assert attempt(boxes["front"], BACKEND, 80) != ANSWERED
+
+
+@pytest.mark.usefixtures("servers")
+@pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
+@pytest.mark.parametrize("match", [f"-d {BANNED} ! -i docker0", f"-m iprange --dst-range {BANNED}-{BANNED}"])
+def test_drops_after_a_reverse_path_rule_apply(
+    host: Namespace, run: Run, boxes: Boxes, program: str, match: str
+) -> None:
+    host.run("sh", "-ec", iptables(RPFILTER, f"-t raw -A PREROUTING {match} -j DROP", program=program))
+    before = host.run(program, "-t", "raw", "-S").stdout
+    serve(run, during=publish)
+    host.run(f"{program}-restore", text=host.run(f"{program}-save", "-t", "raw").stdout)
+    assert attempt(boxes["front"], BANNED, 80) != ANSWERED
+    assert "iprange" in match or is_allowed(boxes["front"], OUTSIDE, 80)
+    serve(run, during=Firewall.remove)
+    assert host.run(program, "-t", "raw", "-S").stdout == before
