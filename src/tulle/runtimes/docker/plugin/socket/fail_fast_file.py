@@ -9,6 +9,7 @@ import json
 import logging
 from pathlib import Path
 
+from tulle.host.state.atomic_files import replace_file
 from tulle.runtimes.docker.plugin.socket.responder import REFUSAL
 
 DIRECTORY = Path("/etc/docker/plugins")
@@ -22,10 +23,13 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
     path = directory / f"{driver}.json"
     wanted = {"Name": driver, "Addr": f"{_NO_PROTOCOL}{REFUSAL['Err']}"}
     try:
-        remove(driver, directory)  # an earlier version may have written another one
-        if not any(path.with_suffix(kind).exists() for kind in (".json", ".spec")):
+        # Up to version 0.12, a full disk or a power failure could leave an empty file.
+        is_foreign = path.exists() and path.stat().st_size > 0 and not exists(driver, directory)
+        if path.with_suffix(".spec").exists():
+            remove(driver, directory)
+        elif not is_foreign:
             directory.mkdir(parents=True, exist_ok=True)
-            path.write_text(json.dumps(wanted))
+            replace_file(path, json.dumps(wanted).encode(), 0o644)
     except OSError as error:
         log.info("Docker will wait for tulle at boot: %s", error)
 

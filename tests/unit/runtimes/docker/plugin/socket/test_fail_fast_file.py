@@ -22,3 +22,9 @@ def test_our_own_goes(tmp_path: Path) -> None:
     fail_fast_file.remove("tulle", place)
     assert not list(place.iterdir())
     fail_fast_file.remove("tulle", place)
+
+
+def test_an_empty_file_is_replaced(tmp_path: Path) -> None:
+    (tmp_path / "tulle.json").touch()
+    fail_fast_file.write("tulle", tmp_path)
+    assert fail_fast_file.exists("tulle", tmp_path)
