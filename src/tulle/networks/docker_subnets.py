@@ -25,6 +25,9 @@ MAX_HELD = len(DOCKER) - MIN_FREE - 3
 """If tulle networks hold more, new networks may fail: ``docker0``, ``docker_gwbridge`` and a LAN take one
 subnet each. Networks of version 0.9 or earlier, or with subnets that users chose, can hold that many."""
 
+MAX_BORROWED = len(_SMALL) // 2
+"""How many of the scarce subnets tulle networks may hold in order to keep their Docker IDs."""
+
 GWBRIDGE = "docker_gwbridge"
 """The network and the bridge through which Docker publishes the ports of containers on tulle networks."""
 _GWBRIDGE_SUBNETS = IPv4Network("172.16.212.0/22"), IPv4Network("10.213.212.0/22")
@@ -48,6 +51,11 @@ def count_free(taken: Iterable[IPv4Network]) -> int:
 def is_left_to_hosts(subnet: IPv4Network, taken: Iterable[IPv4Network]) -> bool:
     """Whether a tulle network must not keep a subnet that Docker chose. ``taken``: in use on any host."""
     return subnet in _SMALL and _are_scarce(taken)
+
+
+def may_borrow(subnet: IPv4Network, networks: Set[IPv4Network], routes: Set[IPv4Network]) -> bool:
+    """Whether a network that must keep its Docker ID may have a subnet that ``is_left_to_hosts``."""
+    return len(networks & set(_SMALL)) < MAX_BORROWED and not any(map(subnet.overlaps, routes))
 
 
 def to_reserve(

@@ -47,6 +47,9 @@ TRANSIENT = f"{OWN_LABELS}transient"
 """The label of networks that were created in the engine of an ephemeral host. Its value is random, so each
 creation makes a new network: see ``NetworkChannel.is_transient``."""
 
+UNCONFIRMED = f"{OWN_LABELS}unconfirmed"
+"""The label of networks that have Docker's subnet and allocator, although a host has not confirmed them."""
+
 _ID_SIZE = 8
 
 
@@ -104,10 +107,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     def closed(self) -> bool:
         """Whether the network is default-deny: its containers accept only what their allow rules permit. True
         even if the option is invalid."""
-        try:
-            return chosen_options.closed(self.options)
-        except UserError:
-            return True
+        return chosen_options.is_default_deny(self.options)
 
     @cached_property
     def ipv6(self) -> bool:
@@ -171,7 +171,9 @@ its names have no zone, and hosts with Weave Net see no other network."""
 
 def without_subnet(network: Network) -> Network:
     """What remains of a definition without the subnet that one engine has chosen."""
-    labels = {name: value for name, value in network.labels.items() if name != HOST_ADDRESS}
+    labels = {
+        name: value for name, value in network.labels.items() if name not in (HOST_ADDRESS, UNCONFIRMED)
+    }
     return msgspec.structs.replace(network, subnet="", labels=labels)
 
 

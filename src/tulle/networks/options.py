@@ -29,17 +29,25 @@ def mtu(options: Mapping[str, str], largest: int = _MAX_MTU) -> int | None:
 
 def multicast(options: Mapping[str, str], default: bool = True) -> bool:
     """Whether containers send multicast through the network. Raises UserError if that is not valid."""
-    return _switch(options, MULTICAST, default)
+    return switch(options, MULTICAST, default)
 
 
 def closed(options: Mapping[str, str]) -> bool:
     """Whether the network is default-deny. Raises UserError if that is not valid."""
-    return _switch(options, (CLOSED,), False)
+    return switch(options, (CLOSED,), False)
+
+
+def is_default_deny(options: Mapping[str, str]) -> bool:
+    """Like ``closed``, for an existing network: an invalid value fails closed."""
+    try:
+        return closed(options)
+    except UserError:
+        return True
 
 
 def ipv6(options: Mapping[str, str], default: bool = True) -> bool:
     """Whether containers get IPv6 addresses. Raises UserError if that is not valid."""
-    return _switch(options, IPV6, default)
+    return switch(options, IPV6, default)
 
 
 def specifies_ipv6(options: Mapping[str, str]) -> bool:
@@ -63,7 +71,7 @@ def suggestion(unknown: str) -> str:
     return f"it has {', '.join(known[:-1])} and {known[-1]}"
 
 
-def _switch(options: Mapping[str, str], names: Sequence[str], default: bool) -> bool:
+def switch(options: Mapping[str, str], names: Sequence[str], default: bool) -> bool:
     text = _first(options, names)
     if text is None:
         return default

@@ -75,6 +75,11 @@ class Code(Enum):
         "tulle creates no such bridge device, so change any firewall rule that refers to it. A container"
         " whose `ports` use `eth1` keeps working; restart it when convenient.",
     )
+    NETWORK_NOT_ISOLATED = (
+        Severity.INFO,
+        "A Compose network has `ipam: {driver: tulle}`, which makes it a part of the shared network.",
+        "Unless that is intended, run `docker compose down`, remove the setting, and start the project.",
+    )
     HOST_NETWORK_LIMITED = (
         Severity.INFO,
         "A service with `network_mode: host` cannot reach its project's isolated networks on other hosts.",

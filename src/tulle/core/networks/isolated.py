@@ -111,6 +111,11 @@ class IsolatedNetworks:
         """The name of this host, with which a network names the engine that allocates its addresses."""
         return format_name(self._runner.node.mesh.self_name)
 
+    def is_cut_off(self) -> bool:
+        """Whether this host knows of other hosts, and reaches none."""
+        node = self._runner.node
+        return not node.hosts.others() and bool(self.creation_lock.others() or node.mesh.targets())
+
     # -- networks
 
     def all(self) -> list[Network]:

@@ -64,7 +64,7 @@ KINDS = (
     RecordKind(
         network_records.KIND,
         json_of(network_records.NetworkRecord),
-        "remove that Docker network and create it again",
+        "it is recovered from Docker and the other hosts",
     ),
     RecordKind(
         former_addresses.KIND, json_of(former_addresses.Holder), "an updated container may get a new address"

@@ -27,6 +27,9 @@ from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.problems import Code
+from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.protocol.plugin_messages import AddressRequest
+from tulle.runtimes.docker.plugin.protocol.pools import Pool
 
 SMALL = IPv4Network("198.18.0.0/28")
 
@@ -295,3 +298,14 @@ async def test_a_reserved_address_on_a_second_network_leaves_the_first_stand_in(
     assert second.ip not in blog.shared_addresses
     assert await networks.addresses.allocate(shop, "web") == first
     assert networks.addresses.held() == {"web": [first, second]}
+
+
+async def test_a_recovered_copy_allocates_on_the_successor_of_its_pools_network(
+    networks: IsolatedNetworks, small: Network
+) -> None:
+    ipam = Ipam(Mock(networks=networks), IPv4Network("10.32.0.0/12"))
+    request = AddressRequest(Pool(SMALL, SMALL, "0" * 16).ident)
+    assert IPv4Interface((await ipam.request_address(request))["Address"]).network == SMALL
+    networks.remove(small)
+    with pytest.raises(UserError, match="has just been removed"):
+        await ipam.request_address(request)

@@ -112,6 +112,8 @@ class Driver:
         self._background = Tasks()
         self._routing: asyncio.Task[None] | None = None
         """The last call of ``route`` that a network has caused."""
+        self._without_record: set[str] = set()
+        """The host-side veths that ``start`` has found on networks whose records were lost."""
         self._gwbridge = gwbridge
         self.finisher = Finisher(containers, networks, wire.prefix, wire.resolver, names)
         self._naming = self.finisher.naming
@@ -133,11 +135,18 @@ class Driver:
                 self._background.spawn(self.containers.veths.complete(endpoint.veth))
         await self.route()
 
+    async def apply_recovered_records(self) -> None:
+        veths, self._without_record = self._without_record, set()
+        for veth in veths:
+            await self._note_settings(veth)
+
     async def _note_settings(self, veth: str) -> None:
         """Record whether an endpoint gets a default gateway and IPv6, before its interface is completed."""
         async with self.containers.veths.locked(veth) as endpoint:
             if endpoint is not None:
                 network = self.networks.find(endpoint.engine_network)
+                if network is None or network.scope is Scope.UNKNOWN:
+                    self._without_record.add(veth)
                 has_egress = self._routed is not None and network is not None and network.routed
                 if network is not None and (network.scope is Scope.SHARED or network.swarm):
                     endpoint = replace(endpoint, requests_ipv6=network.ipv6)

@@ -41,13 +41,17 @@ from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
-from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks, networks_of
+from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks, networks_of, remove_network
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
-from tulle.runtimes.docker.plugin.networks.network_problems import ignored_options
+from tulle.runtimes.docker.plugin.networks.network_problems import (
+    ignored_options,
+    shared_projects,
+    stray_containers,
+)
 from tulle.runtimes.docker.plugin.networks.network_reconciler import NetworkReconciler
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.network_sync import SharedOnly
-from tulle.runtimes.docker.plugin.networks.removal import remove_all_networks, remove_network
+from tulle.runtimes.docker.plugin.networks.removal import remove_all_networks
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
 from tulle.runtimes.docker.plugin.socket.socket_lease import Lease, borrow, socket_paths
 from tulle.runtimes.docker.rechecks import Rechecks
@@ -93,11 +97,19 @@ class Plugin:
         requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
         self._ipam = Ipam(containers, options.ipalloc_range, on_idle, former, requester)
+        self.repair = ContainerRepair(engine, name, containers.endpoints, store, records)
         self._isolated = None
         if containers.addresses.default_subnet is not None:
             needs = LocalNeeds(isolated, Runtime.DOCKER, records, keep)
             self._isolated = IsolatedNetworkSync(
-                engine, isolated, self._networks, self._ipam, name, needs, is_leaving
+                engine,
+                isolated,
+                self._networks,
+                self._ipam,
+                name,
+                needs,
+                is_leaving,
+                self.repair.disconnect_for_replacement,
             )
             isolated.listeners.append(self._networks_changed)
         self._reconciler = NetworkReconciler(
@@ -120,7 +132,6 @@ class Plugin:
         )
         self._server = DriverServer(self._driver)
         containers.addresses.release_handlers.append(self._ipam.release_if_unused)
-        self.repair = ContainerRepair(engine, name, containers.endpoints, store, records)
         self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._lease: Lease | None = None
         self.problem = ""
@@ -185,7 +196,7 @@ class Plugin:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """See Listener. Docker does not report networks that were deleted while it was disconnected."""
-        self._reconciler.unconfirmed = self._networks.idents()
+        self._reconciler.engine_reconnected()
         self._request_reconcile()
         self._rechecks.request(self._read_engine_info)
 
@@ -250,12 +261,13 @@ class Plugin:
 
     async def _reconcile(self) -> float | None:
         """Containers follow the networks: a repair needs their routes, and the needs their local names."""
-        changes = self._changes
+        changes, unknown = self._changes, self._networks.unknown()
         await self._listen()
         pause = await self._reconciler.reconcile(self._containers.addresses.default_subnet)
         await self._driver.route()  # slow, and users may wait for a network
+        await self._driver.apply_recovered_records()
         self._has_networks.set()
-        if changes != self._changes_seen:
+        if changes != self._changes_seen or unknown != self._networks.unknown():
             self._changes_seen = changes
             self._rechecks.request(self._read_containers)
             self._rechecks.request(self.repair.survey)
@@ -305,7 +317,9 @@ class Plugin:
         """What keeps Docker containers from joining networks."""
         problems = self._isolated.problems() if self._isolated is not None else []
         problems += self._reconciler.status.problems() + self.repair.problems()
-        return problems + ignored_options(self._reconciler.listed)
+        listed = self._reconciler.listed
+        problems += stray_containers(listed, self._networks, self._driver.endpoints())
+        return problems + shared_projects(listed, self._networks) + ignored_options(listed)
 
     def unapplied(self) -> list[Unapplied]:
         """The options of networks and containers that have no effect."""
@@ -351,10 +365,10 @@ class Plugin:
             used = networks_of(await self._engine.containers())
             for network in await list_networks(self._engine, driver):
                 if network.name == driver and network.id not in used:
-                    await remove_network(self._engine, network)
+                    await remove_network(self._engine, network.id)
             return bool(await list_networks(self._engine, driver))
         except EngineStopped:  # as in each shutdown
             return True
         except UserError as error:
-            log.info("Docker did not list its networks: %s", error)
+            log.info("Docker keeps its tulle networks: %s", error)
             return True

@@ -131,7 +131,7 @@ class Ipam:
         return _address(address, pool)
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None, container_name: str) -> IPv4Address:
-        network = self._networks.behind_copy(pool.isolated) if pool.isolated else SHARED
+        network = self._network_of(pool) if pool.isolated else SHARED
         if wanted is not None:
             address = wanted
             await self.claim(address, pool.subnet, network)
@@ -144,6 +144,19 @@ class Ipam:
         if self._former is not None:
             self._former.allocated(network, address, to_successor=False)
         return address
+
+    def _network_of(self, pool: Pool) -> Network:
+        """A recovered copy may be linked to a successor with the same subnet, but Docker keeps its pool.
+
+        The endpoint is refused later unless that is so.
+        """
+        channel = self._networks.channel
+        try:
+            return self._networks.behind_copy(pool.isolated)
+        except UserError:
+            if len(successors := channel.with_subnet(pool.subnet)) != 1:
+                raise
+            return successors[0]
 
     async def _allocate_former(self, network: Network, pool: Pool, container_name: str) -> IPv4Address | None:
         """The address of the container that the requester succeeds; None if there is none, or it is taken."""

@@ -249,18 +249,22 @@ class ContainerRepair:
             command = f"network connect {network}"
             with self._step(found, command, f"connected to the network {network} again", command):
                 if place is not None and place.endpoint == old_endpoint:
-                    self._set_intent(
-                        container_id, network, await self._read_settings(container_id, network, kept)
-                    )
-                    await self._store.saved()
-                    body = {"Container": container_id, "Force": True}
-                    await self._engine.request(
-                        "POST", f"/networks/{network}/disconnect", body=body, timeout=None
-                    )
+                    await self._disconnect(container_id, network, kept)
                     is_connected = False
                 if not is_connected and (intent := self._intents.get((container_id, network))):
                     await self._connect(intent)
             self._set_intent(container_id, network, None)
+
+    async def disconnect_for_replacement(self, container_id: str, network: str) -> None:
+        """The next ``survey`` connects the container to the network that has this name by then."""
+        async with self._locks.of(container_id):
+            await self._disconnect(container_id, network, _KEPT)
+
+    async def _disconnect(self, container_id: str, network: str, kept: Iterable[str]) -> None:
+        self._set_intent(container_id, network, await self._read_settings(container_id, network, kept))
+        await self._store.saved()
+        body = {"Container": container_id, "Force": True}
+        await self._engine.request("POST", f"/networks/{network}/disconnect", body=body, timeout=None)
 
     def _set_intent(self, container_id: str, network: str, intent: Reconnection | None) -> None:
         key = f"{container_id} {network}"

@@ -4,8 +4,7 @@ A container that starts between the removal and the creation fails with "network
 hook before it looks a network up. But it reads the image's configuration to create a container, and a file
 lease (see fcntl(2)) makes that ``open`` wait. Leases change no file, and end with this process.
 
-Engines with containerd's image store have no such files. From version 28 on, they look networks up only after
-they have created the container's process, which takes longer than the replacement.
+With containerd's image store, it is containerd that opens the manifest and the configuration.
 """
 
 import asyncio
@@ -13,27 +12,34 @@ import fcntl
 import logging
 import os
 import signal
+import tomllib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tulle.host.concurrency import failures
 from tulle.problems import Code
-from tulle.runtimes.docker.client import SWARM_TIMEOUT
+from tulle.runtimes.docker.client import SWARM_TIMEOUT, Info
 
 log = logging.getLogger(__name__)
 
 MAX_DELAY = SWARM_TIMEOUT
 """Seconds after which Docker continues in any case."""
-MAX_IMAGES = 256
-"""Each lease takes a file descriptor, so only the newest images get one."""
+MAX_FILES = 512
+"""Each lease takes a file descriptor, so only the newest files get one."""
+MAX_SIZE = 128 * 1024
+"""Bytes. containerd stores layers beside the manifests and configurations, and most layers are larger."""
+
+CONTAINERD_CONFIG, _CONTAINERD_ROOT = Path("/etc/containerd/config.toml"), "/var/lib/containerd"
+CONTAINERD_SOCKET = Path("/run/containerd/containerd.sock")
+_BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 
 
 @contextmanager
-def delayed_containers(data_root: Path) -> Iterator[None]:
+def delayed_containers(engine: Info) -> Iterator[None]:
     failures.cured("file leases")
     with ExitStack() as leases:
-        for path in _image_configurations(data_root):
+        for path in _image_files(engine):
             try:
                 descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
                 leases.callback(os.close, descriptor)
@@ -45,12 +51,34 @@ def delayed_containers(data_root: Path) -> Iterator[None]:
         yield
 
 
-def _image_configurations(data_root: Path) -> list[Path]:
+def _image_files(engine: Info) -> list[Path]:
+    modified: dict[Path, float] = {}
     try:
-        return sorted(data_root.glob("image/*/imagedb/content/sha256/*"), key=os.path.getmtime)[-MAX_IMAGES:]
+        for directory in _image_directories(engine):
+            for path in directory.glob("*"):
+                with suppress(FileNotFoundError):  # its image was just removed
+                    if (status := path.stat()).st_size <= MAX_SIZE:
+                        modified[path] = status.st_mtime
     except OSError as error:
         _report(error)
-        return []
+    return sorted(modified, key=modified.__getitem__)[-MAX_FILES:]
+
+
+def _image_directories(engine: Info) -> list[Path]:
+    """Docker uses the system's containerd if its socket exists, and otherwise starts its own."""
+    data_root = Path(engine.docker_root_dir)
+    if not engine.has_containerd_images:
+        return list(data_root.glob("image/*/imagedb/content/sha256"))
+    if CONTAINERD_SOCKET.exists():
+        return [Path(_containerd_root(), _BLOBS)]
+    return [data_root / "containerd/daemon" / _BLOBS]
+
+
+def _containerd_root() -> str:
+    try:
+        return str(tomllib.loads(CONTAINERD_CONFIG.read_text()).get("root") or _CONTAINERD_ROOT)
+    except (FileNotFoundError, ValueError):  # an invalid file is not in effect
+        return _CONTAINERD_ROOT
 
 
 def _report(error: OSError) -> None:

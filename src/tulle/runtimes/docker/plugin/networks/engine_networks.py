@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from tulle.networks.network import HOST_ADDRESS
+from tulle.networks.options import is_default_deny
 from tulle.runtimes.docker.client import SWARM_TIMEOUT, TIMEOUT, DockerClient, Summary, unless_missing
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, make_network
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
@@ -45,6 +46,10 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
     options: dict[str, str] | None = None
     labels: dict[str, str] | None = None
 
+    @property
+    def is_default_deny(self) -> bool:
+        return is_default_deny(self.options or {})
+
     def ipv4_configs(self) -> Sequence[IpamConfig]:
         return [config for config in self.ipam.config or () if config.subnet and ":" not in config.subnet]
 
@@ -63,9 +68,10 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         return [IPv4Network(text, strict=False) for text in given if text]
 
     def overlaps(self, other: "ListedNetwork") -> bool:
-        """Whether they have addresses in common."""
+        """Whether they have addresses in common. Older engines list a subnet as typed: 10.9.0.1/24."""
         mine, theirs = (
-            [IPv4Network(config.subnet) for config in each.ipv4_configs()] for each in (self, other)
+            [IPv4Network(config.subnet, strict=False) for config in each.ipv4_configs()]
+            for each in (self, other)
         )
         return any(subnet.overlaps(another) for subnet in mine for another in theirs)
 
@@ -109,6 +115,11 @@ async def create_network(engine: DockerClient, settings: Mapping[str, object]) -
     body = {**settings, "CheckDuplicate": True}
     await engine.request("POST", "/networks/create", body=body, timeout=SWARM_TIMEOUT)
     log.info("created the network %s in Docker", settings["Name"])
+
+
+async def remove_network(engine: DockerClient, ident: str) -> None:
+    """Raises as ``list_networks``, but not for a network that is gone."""
+    await unless_missing(engine.request("DELETE", f"/networks/{ident}"))
 
 
 async def inspect_network(engine: DockerClient, ident: str, timeout: float = TIMEOUT) -> ListedNetwork | None:

@@ -10,6 +10,7 @@ container there uses it. Then tulle allocates everywhere. The same happens immed
 cannot keep Docker's choices.
 
 ``network_publisher`` handles a user's new networks, and ``network_lifecycle`` a user's removals.
+``network_recovery`` handles lost records, and ``network_merger`` networks that were created twice.
 
 An engine can have a local network with the name of a cluster-wide network. There the cluster-wide network has
 another name (``name_here``), so containers can join either.
@@ -21,20 +22,20 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from ipaddress import IPv4Network
-from pathlib import Path
 
 import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.networks.local_needs import LocalNeeds
 from tulle.errors import StorageError, UserError
+from tulle.host.concurrency.checks import REPORT_DELAY
 from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.host.concurrency.waiting import within
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.problems import Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, Summary
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info, Summary
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks import network_plan
 from tulle.runtimes.docker.plugin.networks.copy_settings import creation_request
@@ -44,17 +45,26 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import (
     create_network,
     inspect_network,
     networks_of,
+    remove_network,
 )
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
+from tulle.runtimes.docker.plugin.networks.network_merger import Disconnect, NetworkMerger
 from tulle.runtimes.docker.plugin.networks.network_plan import Action, Copy, Create, Remove, State
 from tulle.runtimes.docker.plugin.networks.network_problems import (
     refused_removal,
     renamed_network,
     subnet_shortage,
+    unusable_network,
 )
 from tulle.runtimes.docker.plugin.networks.network_publisher import NetworkPublisher
-from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
+from tulle.runtimes.docker.plugin.networks.network_records import (
+    NetworkRecord,
+    NetworkRecords,
+    Scope,
+    unknown_network,
+)
+from tulle.runtimes.docker.plugin.networks.network_recovery import NetworkRecovery
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
 from tulle.runtimes.docker.plugin.networks.network_sync import NetworkSync
 
@@ -86,6 +96,7 @@ class IsolatedNetworkSync(NetworkSync):
         driver: str,
         needs: LocalNeeds,
         is_leaving: Callable[[], bool],
+        disconnect: Disconnect,
     ) -> None:
         self.networks = networks
         self._engine = engine
@@ -98,13 +109,14 @@ class IsolatedNetworkSync(NetworkSync):
         self._orphans: set[str] = set()
         """The engine's networks whose cluster-wide network was already removed at the previous plan."""
         self._ipam = ipam
-        self._links = NetworkLinks(networks, known, self._suffix)
-        self.link_listed = self._links.recovered
+        self._links = NetworkLinks(networks, known)
         self.lifecycle = NetworkLifecycle(engine, networks, known, needs, self.name_here)
         self.publisher = NetworkPublisher(
             engine, networks, known, self._links, ipam, self.lifecycle.is_given_up
         )
         self.publish = self.publisher.publish
+        self._recovery = NetworkRecovery(networks, known, self._links, self.publisher, ipam, driver)
+        self._merger = NetworkMerger(engine, networks, disconnect)
         self.status = NetworkStatus()
         self.pinned: set[str] = set()
         """The Docker IDs of copies that keep Docker's IPAM driver, because a container needs that ID."""
@@ -124,19 +136,27 @@ class IsolatedNetworkSync(NetworkSync):
         """The tulle network behind a Docker network."""
         if record.scope is Scope.SHARED:
             return SHARED
+        if record.scope is Scope.UNKNOWN:
+            raise unknown_network(record.ident)
         too_slow = "Docker did not return the name of this network in time; try again"
         network_id = record.network_id or (await within(TIMEOUT, self.publish(record.ident), too_slow)).id
         network, channel = self.networks.behind_copy(network_id), self.networks.channel
         is_duplicate = not channel.owns_name(network) and not channel.is_superseded(network)
-        if network.range != record.subnet or (is_duplicate and not self.networks.used(network.id)):
+        if network.range != record.subnet or (is_duplicate and not self._is_used(record.ident, network.id)):
             raise UserError(
                 f"tulle is replacing the network {network.name} to match the cluster; try again", 503
             )
         return network
 
+    def _is_used(self, docker_id: str, network_id: str) -> bool:
+        return self.networks.used(network_id) and docker_id not in self._merger.vacated
+
     async def admit(self, record: NetworkRecord) -> NetworkRecord:
         """Refuses a subnet that a user's network cannot have in this engine."""
         record = self.link_created(record)
+        if record.scope is Scope.SHARED and not self._ipam.covers(record.subnet):
+            # Only a copy gets such a pool, so our request has timed out, or was the previous daemon's.
+            raise UserError("tulle was interrupted while it created this network; try again", 503)
         if record.scope is Scope.UNPUBLISHED:
             here = {other.network_id for other in self._records.all()}
             # A network that is not here may be this network, whose name Docker does not tell yet.
@@ -152,23 +172,23 @@ class IsolatedNetworkSync(NetworkSync):
         """
         self._user_creations.add(ident)
         try:
-            data_root = Path((await self.publisher.read_engine_info(ident)).docker_root_dir)
+            engine_info = await self.publisher.read_engine_info(ident)
             await self.networks.creation_lock.request(ident)
             timeout = asyncio.get_running_loop().call_later(SYNC_TIMEOUT, resume_docker)
             async with self._synchronizing:
                 timeout.cancel()
-                await self._publish_and_replace(ident, data_root, resume_docker)
+                await self._publish_and_replace(ident, engine_info, resume_docker)
         finally:
             resume_docker()
             self.networks.creation_lock.release(ident)
             self._user_creations.discard(ident)
 
     async def _publish_and_replace(
-        self, ident: str, data_root: Path, resume_docker: Callable[[], None]
+        self, ident: str, engine_info: Info, resume_docker: Callable[[], None]
     ) -> None:
         with ExitStack() as delay:
             if is_foreseen := self.publisher.may_need_replacement(ident):
-                delay.enter_context(delayed_containers(data_root))
+                delay.enter_context(delayed_containers(engine_info))
             resume_docker()
             listed = await self.publisher.find(ident)
             network = self.publisher.publish_listed(listed)
@@ -177,7 +197,8 @@ class IsolatedNetworkSync(NetworkSync):
             if not self.is_being_replaced(record):
                 return
             if not is_foreseen:
-                delay.enter_context(delayed_containers(data_root))
+                delay.enter_context(delayed_containers(engine_info))
+            await self._records.saved()  # after the removal, only the definition is left
             self._local_names.discard(listed.name)
             await self._remove(record, listed.name)
             if all(copy.network_id != network.id for copy in self._records.all()):
@@ -253,13 +274,17 @@ class IsolatedNetworkSync(NetworkSync):
             return False
         async with self._synchronizing:
             for part in list(self._pruned_parts.values()):
-                await self.status.attempt(part.id, part.name, partial(self._restore_part, part))
+                await self.status.attempt(
+                    part.id, partial(self._restore_part, part), partial(unusable_network, part.name)
+                )
             listed_before = self._listed
             records = await self._find_copies({network.id: network for network in listed})
             copied = {record.network_id for record in records.values()}
             if (copied | self.lifecycle.needs.needed) - self.networks.channel.live.keys():
                 await self.lifecycle.read_needs()
             should_retry = self.lifecycle.finish_removals()
+            await self._merger.vacate(records, self._listed, self.status)
+            should_retry |= bool(self._merger.vacated)
             for action in await self._plan(records, listed_before):
                 should_retry |= await self._apply(action, records)
             should_retry |= self.lifecycle.remove_shadowed()
@@ -323,7 +348,8 @@ class IsolatedNetworkSync(NetworkSync):
         """Returns whether to plan again soon."""
         match action:
             case Remove(docker_id):
-                return await self._remove(records[docker_id], self._listed[docker_id].name)
+                await self._remove(records[docker_id], self._listed[docker_id].name)
+                return False
             case Create(network) if self._may_create(network):
                 replaced = (ident for ident, record in records.items() if record.network_id == network.id)
                 await self._create(network, any(self._listed[ident].attachable for ident in replaced))
@@ -345,15 +371,13 @@ class IsolatedNetworkSync(NetworkSync):
 
     async def _link(self, networks: Mapping[str, ListedNetwork]) -> None:
         """Find the cluster-wide networks behind the engine's networks."""
+        await self._recovery.recover(networks, self.status)
         for record in self._records.all():
             listed = networks.get(record.ident)
             if listed is not None and record.scope is Scope.UNPUBLISHED:
                 # The daemon may have stopped before it published the network.
-                await self.status.attempt(listed.id, listed.name, partial(self.publish, listed.id))
-            elif listed is not None and record.scope is Scope.SHARED:
-                found = self.link_listed(listed, record)
-                if found.network_id:  # our state was lost, and other hosts have told us of this network since
-                    self._records.add(found)
+                describe = partial(unusable_network, listed.name)
+                await self.status.attempt(listed.id, partial(self.publish, listed.id), describe)
 
     def _state(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> State:
         return network_plan.compare(
@@ -361,7 +385,7 @@ class IsolatedNetworkSync(NetworkSync):
             ip_ranges,
             self.networks.channel,
             own_name=self.networks.own_name,
-            is_used=self.networks.used(record.network_id),
+            is_used=self._is_used(record.ident, record.network_id),
             had_endpoint=record.ident in self._records.joined,
         )
 
@@ -373,7 +397,8 @@ class IsolatedNetworkSync(NetworkSync):
         self.networks.end_reuse(network.range)
         self._ipam.creating = network
         try:
-            await self.status.attempt(network.id, network.name, partial(self._request, wanted))
+            describe = partial(unusable_network, network.name)
+            await self.status.attempt(network.id, partial(self._request, wanted), describe)
         finally:
             self._ipam.creating = None
 
@@ -385,23 +410,22 @@ class IsolatedNetworkSync(NetworkSync):
             if await inspect_network(self._engine, str(wanted["Name"])) is None:
                 raise
 
-    async def _remove(self, record: NetworkRecord, name: str) -> bool:
-        """Remove a network from the engine, which refuses while containers use it.
+    async def _remove(self, record: NetworkRecord, name: str) -> None:
+        """A refusal may pass: the engine reports the last container's exit before it allows the removal."""
+        remove = partial(self._remove_unless_used, record, name)
+        await self.status.attempt(
+            f"remove {record.ident}", remove, partial(refused_removal, name), REPORT_DELAY
+        )
 
-        Returns whether to try again soon: the engine reports the exit of the last container before it allows
-        the removal.
-        """
+    async def _remove_unless_used(self, record: NetworkRecord, name: str) -> None:
         self._removing.add(record.ident)
         try:
-            await self._engine.request("DELETE", f"/networks/{record.ident}")
-        except EngineRefused as error:
-            log.debug("Docker keeps the network %s: %s", name, error)
-            if self.networks.channel.hosts.uses(record.network_id):
-                return False
-            self.status.report_if_lasting(record.ident, refused_removal(name, error))
-            return True
+            await remove_network(self._engine, record.ident)
+        except EngineRefused:
+            if not self.networks.channel.hosts.uses(record.network_id):
+                raise
+        else:
+            log.info("the network %s was removed", name)
+            self.status.retry_now()
         finally:
             self._removing.discard(record.ident)
-        log.info("the network %s was removed", name)
-        self.status.retry_now()
-        return False

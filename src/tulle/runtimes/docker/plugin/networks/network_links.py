@@ -4,15 +4,12 @@ import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.networks.network import Network
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
 
 
 class NetworkLinks:
-    """``suffix`` follows the name of a network if the engine has a local network with that name."""
-
-    def __init__(self, networks: IsolatedNetworks, records: NetworkRecords, suffix: str) -> None:
-        self._networks, self._records, self._suffix = networks, records, suffix
+    def __init__(self, networks: IsolatedNetworks, records: NetworkRecords) -> None:
+        self._networks, self._records = networks, records
         self._legacy: set[str] = set()
         """The ids of the networks whose interfaces are named as in version 0.7."""
 
@@ -28,20 +25,6 @@ class NetworkLinks:
             gateway=network.gateway or None,
             eth_names=record.eth_names and not is_legacy,
         )
-
-    def recovered(self, listed: ListedNetwork, record: NetworkRecord) -> NetworkRecord:
-        """The record of an existing network of the engine, after our state was lost."""
-        names = listed.name, listed.name.removesuffix(self._suffix)
-        alike = [
-            network
-            for network in self._networks.channel.with_subnet(record.subnet)
-            if network.name in names and (record.own_ipam or network.engine == self._networks.own_name)
-        ]
-        if not alike:
-            return msgspec.structs.replace(record, isolated=None)
-        # The definitions of a changed network differ in the digest that Compose puts into a label.
-        labels = (listed.labels or {}).items()
-        return self.linked(record, max(alike, key=lambda network: labels <= network.labels.items()))
 
     def share_interface_names(self) -> None:
         """Only the engines that had a network in version 0.7 know its age, so they tell the others."""

@@ -1,13 +1,17 @@
 """What keeps the containers of an engine from using the cluster's networks, for ``status``."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
 
+from tulle import remedies
+from tulle.errors import UserError
+from tulle.networks.definitions import compose_project
 from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free
+from tulle.networks.endpoints import Endpoint
 from tulle.problems import Code, Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
-from tulle.runtimes.docker.plugin.networks.network_records import IGNORED
+from tulle.runtimes.docker.plugin.networks.network_records import IGNORED, NetworkRecords, Scope
 
 
 def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> Problem:
@@ -24,7 +28,51 @@ def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> 
     )
 
 
-def refused_removal(name: str, error: EngineRefused) -> Problem:
+def unusable_network(name: str, error: Exception, remedy: str = "") -> Problem:
+    facts = f"Docker containers here cannot use tulle's network {name}: {error}"
+    return Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
+
+
+def duplicate_network(network: ListedNetwork, error: Exception) -> Problem:
+    facts = f"Docker here has two networks called {network.name}, and refuses to remove one: {error}"
+    remedy = f"stop the containers that `docker network inspect {network.id[:12]}` lists"
+    return Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
+
+
+def stray_containers(
+    networks: Collection[ListedNetwork], records: NetworkRecords, endpoints: Iterable[Endpoint]
+) -> list[Problem]:
+    """The isolated networks with containers that started before the network was recovered."""
+    affected = {endpoint.engine_network for endpoint in endpoints if not endpoint.network.isolated}
+    affected &= {record.ident for record in records.all() if record.scope is Scope.ISOLATED}
+    return [
+        Problem(
+            Code.NETWORK_SPLIT,
+            f"the record of the network {network.name} was lost, so containers that started earlier are"
+            " outside of it: they do not reach its other containers, and may lack its isolation",
+            remedies.network_created_twice("on this host"),
+        )
+        for network in networks
+        if network.id in affected
+    ]
+
+
+def shared_projects(networks: Collection[ListedNetwork], records: NetworkRecords) -> list[Problem]:
+    """The Compose networks with ``ipam: {driver: tulle}``, which looks like the proper spelling."""
+    shared = {record.ident for record in records.all() if record.scope is Scope.SHARED}
+    return [
+        Problem(
+            Code.NETWORK_NOT_ISOLATED,
+            f"the Compose network {network.name} is not isolated: `ipam: {{driver: {network.driver}}}`"
+            " makes it a part of the shared network",
+            "to isolate it, run `docker compose down`, remove that setting, and start the project again",
+        )
+        for network in sorted(networks, key=lambda network: network.name)
+        if network.id in shared and compose_project(network.labels) and network.ipam.driver == network.driver
+    ]
+
+
+def refused_removal(name: str, error: Exception) -> Problem:
     """Docker keeps a copy that no container uses, and so cannot get its replacement.
 
     Since version 28.1, Docker can cache an endpoint again while it deletes it, if another request lists the
@@ -32,7 +80,7 @@ def refused_removal(name: str, error: EngineRefused) -> Problem:
     """
     facts = f"Docker here refuses to remove its outdated copy of the network {name}: {error}"
     remedy = "remove that cause; tulle tries again by itself"
-    if error.status == 403:
+    if isinstance(error, UserError) and error.status == 403:
         remedy = (
             f"stop the containers that `docker network inspect {name}` lists. If none of them runs, use"
             " `systemctl restart docker`, which stops all containers unless live-restore is on."

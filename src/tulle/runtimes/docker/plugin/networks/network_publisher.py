@@ -5,7 +5,8 @@ a Compose file has changed, it becomes the next generation of the network; other
 
 Engines choose subnets and addresses independently. So a new network keeps Docker's choices only if this host
 holds the ``CreationLock``. Otherwise its definition has nothing that depends on the host: equal Compose files
-give one network on both sides of a partition, and different files give different subnets.
+give one network on both sides of a partition, and different files give different subnets. ``id_keeping``
+has the exception.
 """
 
 import logging
@@ -18,15 +19,16 @@ from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.errors import Kind, UserError
 from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.definitions import check_change, differences, is_same_file
-from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts
-from tulle.networks.network import SWARM_ENGINE, Network, with_subnet, without_subnet
+from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts, may_borrow
+from tulle.networks.network import SWARM_ENGINE, UNCONFIRMED, Network, with_subnet, without_subnet
 from tulle.networks.subnets import PREFIX
 from tulle.runtimes.docker.client import TIMEOUT, DockerClient, EngineUnreachable, Info
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_settings import definition
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, inspect_network
+from tulle.runtimes.docker.plugin.networks.id_keeping import keeps_id
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
-from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
 from tulle.runtimes.docker.plugin.networks.requested_subnets import (
     Requested,
     configured_pools,
@@ -92,7 +94,9 @@ class NetworkPublisher:
         if record.network_id:
             return self._networks.behind_copy(record.network_id)
         wanted, existing = self._definition(listed, record), self._networks.channel.find(listed.name)
-        if existing is None:
+        if existing is None and self._keeps_id(listed):
+            network = self._create(listed, requested, generation=0)
+        elif existing is None:
             automatic_lengths = () if requested.ipv4 else (wanted.range.prefixlen, PREFIX)
             former = self._networks.bring_back(wanted, automatic_lengths, listed.id)
             network = former or self._create(listed, requested, generation=0)
@@ -109,6 +113,10 @@ class NetworkPublisher:
         self._networks.end_reuse(record.subnet)
         return network
 
+    def _keeps_id(self, listed: ListedNetwork) -> bool:
+        """A recovered network may have containers, which prevent its replacement."""
+        return keeps_id(listed) or self._records.get(listed.id).scope is Scope.UNKNOWN
+
     def _definition(self, listed: ListedNetwork, record: NetworkRecord, generation: int = 0) -> Network:
         wanted = definition(listed, record, self._networks.own_name, self._ipam.covers(record.subnet))
         wanted = wanted.with_ipv6_default(self._networks.ipv6_by_default)
@@ -119,13 +127,17 @@ class NetworkPublisher:
         record = self._records.get(listed.id)
         wanted = self._definition(listed, record, generation)
         is_movable = not requested.ipv4 and not wanted.gateway
-        must_move = is_movable and self._must_move(wanted.range, wanted.name)
+        must_move = is_movable and self._must_move(wanted.range, wanted.name, self._keeps_id(listed))
         is_tiny = wanted.range.num_addresses < MIN_DIVIDED_SIZE
         if (is_tiny and not is_movable) or (
             self._networks.creation_lock.is_held(listed.id) and not must_move
         ):
             log.info("Docker's network %s (%s) is available on all hosts", wanted.name, wanted.subnet)
             return self._networks.create(wanted)
+        if self._keeps_id(listed) and not must_move:
+            log.info("Docker's network %s keeps %s without confirmation", wanted.name, wanted.subnet)
+            labels = {**wanted.labels, UNCONFIRMED: "true"}
+            return self._networks.create(msgspec.structs.replace(wanted, labels=labels))
         if not requested.ipv6:
             wanted = self._definition(listed.without_ipv6_subnet(), record, generation)
         if not self._networks.would_be_transient(wanted):  # a transient network ends with its engine's host
@@ -136,12 +148,13 @@ class NetworkPublisher:
         log.info("tulle chooses the addresses of Docker's network %s, in %s", wanted.name, wanted.subnet)
         return self._networks.create(wanted)
 
-    def _must_move(self, subnet: IPv4Network, name: str = "") -> bool:
+    def _must_move(self, subnet: IPv4Network, name: str = "", needs_id: bool = False) -> bool:
         """Whether Docker has chosen a subnet that another network has, or that bridges need."""
         channel = self._networks.channel
         others = (other for other in channel.live.values() if other.name != name)
         is_taken = any(other.range.overlaps(subnet) for other in others)
-        return is_taken or is_left_to_hosts(subnet, channel.taken())
+        is_borrowed = needs_id and may_borrow(subnet, channel.subnets, channel.hosts.routes())
+        return is_taken or (is_left_to_hosts(subnet, channel.taken()) and not is_borrowed)
 
     async def find(self, ident: str) -> ListedNetwork:
         """The engine's description of a network that it is still creating.

@@ -4,14 +4,19 @@ from collections.abc import Callable
 from functools import partial
 from ipaddress import IPv4Network
 
-from tulle.host.concurrency.checks import RETRY_DELAY
+from tulle.host.concurrency.checks import REPORT_DELAY, RETRY_DELAY
 from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.runtimes.docker.client import DockerClient
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, create_network, list_networks
+from tulle.runtimes.docker.plugin.networks.engine_networks import (
+    ListedNetwork,
+    create_network,
+    list_networks,
+    remove_network,
+)
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
+from tulle.runtimes.docker.plugin.networks.network_problems import duplicate_network, unusable_network
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
-from tulle.runtimes.docker.plugin.networks.removal import remove_network
 
 UNLISTED_TIMEOUT = 60.0
 """Seconds for which a network that the engine does not list may still be in its creation or removal."""
@@ -33,10 +38,14 @@ class NetworkReconciler:
         self.status = isolated.status if isolated is not None else NetworkStatus()
         self.listed: list[ListedNetwork] = []
         """The engine's tulle networks in the last pass."""
-        self.unconfirmed = records.idents()
+        self._unconfirmed = records.idents()
         """The networks that the engine may have removed without telling the driver."""
         self._listed_ids: set[str] = set()
         self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
+
+    def engine_reconnected(self) -> None:
+        """A network that the engine has never listed is not affected: it may be in its creation."""
+        self._unconfirmed |= self._listed_ids
 
     async def reconcile(self, default_subnet: IPv4Network | None) -> float | None:
         """One pass. Returns the seconds until the next. Raises UserError if the engine fails as a whole."""
@@ -55,18 +64,18 @@ class NetworkReconciler:
 
     async def _update_records(self) -> None:
         unlisted = self._records.idents() - self._listed_ids
-        for ident in (unlisted & self.unconfirmed) | self._unlisted.expired(unlisted):
+        for ident in (unlisted & self._unconfirmed) | self._unlisted.expired(unlisted):
             self._records.remove(ident)
-        self.unconfirmed.clear()
+        self._unconfirmed.clear()
         for network in self.listed:
             if self._records.find(network.id) is None and network.id not in self._records.just_removed:
-                remedy = "remove it, and create it again"
-                await self.status.attempt(network.id, network.name, partial(self._adopt, network), remedy)
+                describe = partial(unusable_network, network.name, remedy="remove it, and create it again")
+                await self.status.attempt(network.id, partial(self._adopt, network), describe)
 
     async def _adopt(self, network: ListedNetwork) -> None:
         """Record a network again after our state was lost."""
         record = self._as_record(network)
-        self._records.add(record if self._isolated is None else self._isolated.link_listed(network, record))
+        self._records.add(record if self._isolated is None else record.as_unknown())
 
     async def _ensure_default_network(self, subnet: IPv4Network) -> None:
         name = self._driver
@@ -78,6 +87,12 @@ class NetworkReconciler:
                 "IPAM": {"Driver": name, "Config": [{"Subnet": str(subnet)}]},
             }
             remedy = "remove a Docker network that conflicts with it, or let Docker connect to tulle's socket"
-            await self.status.attempt(name, name, partial(create_network, self._engine, wanted), remedy)
-        for duplicate in existing[1:]:  # Docker accepts two of one name that are created at the same time
-            await remove_network(self._engine, duplicate)
+            describe = partial(unusable_network, name, remedy=remedy)
+            await self.status.attempt(name, partial(create_network, self._engine, wanted), describe)
+        # Docker accepts two of one name that are created at the same time, and lists them in any order.
+        existing.sort(key=lambda network: (network.id not in self._records.joined, network.id))
+        for duplicate in existing[1:]:
+            remove = partial(remove_network, self._engine, duplicate.id)
+            await self.status.attempt(
+                duplicate.id, remove, partial(duplicate_network, duplicate), REPORT_DELAY
+            )

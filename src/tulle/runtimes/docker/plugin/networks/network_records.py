@@ -17,6 +17,7 @@ from tulle.events import Save
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.state.store import Change, Record
 from tulle.networks import options as network_options
+from tulle.networks.network import OWN_LABELS
 from tulle.networks.options import CLOSED, IPV6
 from tulle.runtimes.docker.plugin.protocol import plugin_messages
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import NetworkCreation
@@ -28,6 +29,11 @@ _REMOVED = "docker-network-removed"
 
 SWARM = "tulle.swarm"
 """An option that managers of a swarm add: the name of the network, which the swarm's nodes isolate."""
+
+KEEP_ID = f"{OWN_LABELS}keep-id"
+"""An option: see ``id_keeping``. Hosts with version 0.12 refuse a copy with a new option named tulle.*."""
+
+_UNKNOWN = "?"
 
 _OF_BRIDGES = "com.docker.network.bridge."
 _FIXED = {
@@ -54,6 +60,8 @@ class Scope(Enum):
     UNPUBLISHED = auto()
     """An isolated network that was just created, and that other hosts do not have yet."""
     ISOLATED = auto()
+    UNKNOWN = auto()
+    """Its record was lost: see ``network_recovery``. This scope is never stored."""
 
 
 class NetworkRecord(msgspec.Struct, frozen=True):
@@ -83,12 +91,17 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     def scope(self) -> Scope:
         if self.isolated is None:
             return Scope.SHARED
+        if self.isolated == _UNKNOWN:
+            return Scope.UNKNOWN
         return Scope.ISOLATED if self.isolated else Scope.UNPUBLISHED
 
     @property
     def network_id(self) -> str:
         """The cluster-wide ID; empty unless the scope is ISOLATED."""
-        return self.isolated or ""
+        return self.isolated if self.isolated and self.scope is Scope.ISOLATED else ""
+
+    def as_unknown(self) -> "NetworkRecord":
+        return msgspec.structs.replace(self, isolated=_UNKNOWN)
 
     @property
     def subnet(self) -> IPv4Network:
@@ -134,10 +147,7 @@ class NetworkRecords:
         """The network with this id. Raises UserError."""
         network = self._known.get(ident)
         if network is None:
-            raise UserError(
-                f"tulle does not know the network {ident[:12]}, perhaps because its state was lost; remove"
-                " the network and create it again"
-            )
+            raise unknown_network(ident)
         return network
 
     def find(self, ident: str) -> NetworkRecord | None:
@@ -150,6 +160,9 @@ class NetworkRecords:
 
     def idents(self) -> set[str]:
         return set(self._known)
+
+    def unknown(self) -> set[str]:
+        return {ident for ident, network in self._known.items() if network.scope is Scope.UNKNOWN}
 
     def reserved(self) -> set[IPv4Address]:
         """Addresses that are not allocated automatically."""
@@ -184,7 +197,8 @@ class NetworkRecords:
         for other in self._known.values():
             if other.ident != network.ident:
                 self._check_apart(network, other)
-        self._store.save_soon([Save(KIND, network.ident, msgspec.json.encode(network))])
+        if network.scope is not Scope.UNKNOWN:
+            self._store.save_soon([Save(KIND, network.ident, msgspec.json.encode(network))])
         self._known[network.ident] = network
 
     async def add_durably(self, network: NetworkRecord) -> None:
@@ -227,6 +241,15 @@ class NetworkRecords:
             " choose another --subnet",
             409,
         )
+
+
+def unknown_network(ident: str) -> UserError:
+    """The error is temporary, so containers with a restart policy are started later."""
+    return UserError(
+        f"tulle does not know the network {ident[:12]} yet, because its record was lost; try again in a"
+        " minute, or remove the network and create it again",
+        503,
+    )
 
 
 def make_network(
@@ -277,8 +300,9 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
             )
     if request.ipv6 and not network_options.ipv6(given):
         raise UserError(f"--ipv6 (enable_ipv6: true) contradicts {IPV6[0]}=false; leave one of them out")
+    network_options.switch(given, (KEEP_ID,), default=False)
     for name, value in given.items():
-        if name in (*network_options.ALL, *IGNORED, SWARM):
+        if name in (*network_options.ALL, *IGNORED, SWARM, KEEP_ID):
             continue
         default, advice = _FIXED.get(name, ("", "leave it out"))
         if value.lower() != default and (default, value) != ("true", "1"):

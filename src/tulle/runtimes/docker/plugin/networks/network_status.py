@@ -6,9 +6,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from tulle.errors import StorageError, UserError
-from tulle.host.concurrency.checks import REPORT_DELAY, RETRY_DELAY
-from tulle.host.concurrency.grace_period import GracePeriod
-from tulle.problems import Code, Problem
+from tulle.host.concurrency.checks import RETRY_DELAY
+from tulle.problems import Problem
 from tulle.runtimes.docker.client import EngineUnreachable
 
 log = logging.getLogger(__name__)
@@ -20,8 +19,10 @@ MAX_BACKOFF = 10.0
 @dataclass
 class _Failure:
     problem: Problem
-    backoff: float
-    retry_at: float
+    since: float
+    is_reported: bool = False
+    backoff: float = RETRY_DELAY
+    retry_at: float = 0
 
 
 class NetworkStatus:
@@ -30,35 +31,39 @@ class NetworkStatus:
     def __init__(self) -> None:
         self._failures: dict[str, _Failure] = {}
         self._attempted: set[str] = set()
-        self._suspected: dict[str, Problem] = {}
-        self._grace_period = GracePeriod(REPORT_DELAY)
-        self._lasting: list[Problem] = []
 
     async def attempt(
-        self, key: str, name: str, work: Callable[[], Awaitable[object]], remedy: str = ""
+        self,
+        key: str,
+        work: Callable[[], Awaitable[object]],
+        describe: Callable[[Exception], Problem],
+        report_delay: float = 0,
     ) -> None:
-        """Do the work for the network ``name``, unless it is backing off. Raises EngineUnreachable."""
+        """Do the work for one network, unless it is backing off. Raises EngineUnreachable.
+
+        A failure is reported, and backs off, only when it has lasted for ``report_delay`` seconds.
+        """
         self._attempted.add(key)
         last = self._failures.get(key)
-        if last is not None and time.monotonic() < last.retry_at - 1:  # a ``Check`` wakes up that early
+        # A ``Check`` wakes up as much as a second early.
+        if last is not None and last.is_reported and time.monotonic() < last.retry_at - 1:
             return
         try:
             await work()
         except EngineUnreachable:
             raise
         except (UserError, StorageError) as error:
-            facts = f"Docker containers here cannot use tulle's network {name}: {error}"
-            problem = Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
-            if last is None or last.problem != problem:
-                log.warning("%s", facts)
-            backoff = RETRY_DELAY if last is None else min(2 * last.backoff, MAX_BACKOFF)
-            self._failures[key] = _Failure(problem, backoff, time.monotonic() + backoff)
+            problem, now = describe(error), time.monotonic()
+            failure = self._failures.setdefault(key, _Failure(problem, since=now))
+            is_news = not failure.is_reported or failure.problem != problem
+            if failure.is_reported:
+                failure.backoff = min(2 * failure.backoff, MAX_BACKOFF)
+            failure.problem, failure.retry_at = problem, now + failure.backoff
+            failure.is_reported = now - failure.since >= report_delay
+            if failure.is_reported and is_news:
+                log.warning("%s", problem.facts)
         else:
             self._failures.pop(key, None)
-
-    def report_if_lasting(self, key: str, problem: Problem) -> None:
-        """Report a problem once every pass has found it for ``REPORT_DELAY``."""
-        self._suspected[key] = problem
 
     def retry_now(self) -> None:
         """A network has come or gone, which may have ended a conflict."""
@@ -69,10 +74,8 @@ class NetworkStatus:
         """Forget the networks that needed no work. Returns the seconds until the next retry."""
         self._failures = {key: failure for key, failure in self._failures.items() if key in self._attempted}
         self._attempted.clear()
-        self._lasting = [self._suspected[key] for key in sorted(self._grace_period.expired(self._suspected))]
-        self._suspected.clear()
         now = time.monotonic()
         return min((max(failure.retry_at - now, 0) for failure in self._failures.values()), default=None)
 
     def problems(self) -> list[Problem]:
-        return [failure.problem for failure in self._failures.values()] + self._lasting
+        return [failure.problem for failure in self._failures.values() if failure.is_reported]

@@ -12,7 +12,7 @@ import msgspec
 from tulle.errors import UserError
 from tulle.networks.network import SHARED, Network
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
-from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, Scope
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import NetworkAllocation, NetworkRemoval, Response
 
 
@@ -68,6 +68,8 @@ class SharedOnly(NetworkSync):
         return msgspec.structs.replace(record, isolated=None)
 
     async def of(self, record: NetworkRecord) -> Network:
+        if self.scope == "local" and record.scope is not Scope.SHARED:
+            raise UserError("isolated networks need address allocation, which is off (--ipalloc-range)")
         return SHARED
 
     async def removed(self, record: NetworkRecord) -> None:

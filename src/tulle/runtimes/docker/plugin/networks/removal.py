@@ -9,19 +9,11 @@ from pathlib import Path
 
 from tulle.errors import UserError
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
-from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, list_networks
+from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks, remove_network
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
 from tulle.runtimes.docker.plugin.socket.socket_lease import borrow
 
 log = logging.getLogger(__name__)
-
-
-async def remove_network(engine: DockerClient, network: ListedNetwork) -> None:
-    """Remove a network, unless Docker refuses. Raises EngineUnreachable."""
-    try:
-        await engine.request("DELETE", f"/networks/{network.id}")
-    except EngineRefused as error:
-        log.warning("Docker keeps the network %s: %s", network.name, error)
 
 
 async def remove_all_networks(engine: DockerClient, driver: str) -> bool:
@@ -39,7 +31,10 @@ async def remove_all_networks(engine: DockerClient, driver: str) -> bool:
                 except EngineRefused as error:
                     log.warning("Docker keeps %s connected: %s", container.name, error)
     for network in networks.values():
-        await remove_network(engine, network)
+        try:
+            await remove_network(engine, network.id)
+        except EngineRefused as error:
+            log.warning("Docker keeps the network %s: %s", network.name, error)
     return not await list_networks(engine, driver)
 
 

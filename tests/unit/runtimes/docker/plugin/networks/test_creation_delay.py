@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from tulle.host.concurrency import failures
+from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.networks import creation_delay
 from tulle.runtimes.docker.plugin.networks.creation_delay import delayed_containers
 
@@ -26,20 +27,39 @@ def open_without_waiting(path: Path) -> None:
 
 
 async def test_docker_waits_until_the_end(tmp_path: Path, image: Path) -> None:
-    with delayed_containers(tmp_path), pytest.raises(BlockingIOError):
+    with delayed_containers(Info(docker_root_dir=str(tmp_path))), pytest.raises(BlockingIOError):
         open_without_waiting(image)
     open_without_waiting(image)
 
 
 async def test_the_delay_has_a_limit(tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(creation_delay, "MAX_DELAY", 0)
-    with delayed_containers(tmp_path):
+    with delayed_containers(Info(docker_root_dir=str(tmp_path))):
         await asyncio.sleep(0.01)
         open_without_waiting(image)
 
 
 async def test_a_file_system_without_leases_is_reported(tmp_path: Path, image: Path) -> None:
-    with patch("fcntl.fcntl", side_effect=OSError(errno.EINVAL, "invalid")), delayed_containers(tmp_path):
+    with (
+        patch("fcntl.fcntl", side_effect=OSError(errno.EINVAL, "invalid")),
+        delayed_containers(Info(docker_root_dir=str(tmp_path))),
+    ):
         assert "cannot be leased" in str(failures.problems())
-    with image.open(), delayed_containers(tmp_path):  # Docker is reading it
+    with image.open(), delayed_containers(Info(docker_root_dir=str(tmp_path))):  # Docker is reading it
         assert failures.problems() == []
+
+
+@pytest.mark.parametrize("root", ["docker/containerd/daemon", "system"])
+async def test_containerd_waits_too(tmp_path: Path, root: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    manifest = tmp_path / root / "io.containerd.content.v1.content/blobs/sha256/0123"
+    manifest.parent.mkdir(parents=True)
+    manifest.touch()
+    monkeypatch.setattr(creation_delay, "CONTAINERD_SOCKET", tmp_path / "containerd.sock")
+    monkeypatch.setattr(creation_delay, "CONTAINERD_CONFIG", tmp_path / "config.toml")
+    if root == "system":
+        creation_delay.CONTAINERD_SOCKET.touch()
+        creation_delay.CONTAINERD_CONFIG.write_text(f'root = "{tmp_path / root}"')
+    store = ["driver-type", "io.containerd.snapshotter.v1"]
+    engine = Info(docker_root_dir=str(tmp_path / "docker"), driver_status=[store])
+    with delayed_containers(engine), pytest.raises(BlockingIOError):
+        open_without_waiting(manifest)

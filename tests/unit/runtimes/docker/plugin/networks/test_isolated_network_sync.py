@@ -6,7 +6,7 @@ import time
 from ipaddress import IPv4Network
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import Mock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import msgspec
 import pytest
@@ -46,7 +46,7 @@ from tulle.runtimes.docker.plugin.networks.isolated_network_sync import Isolated
 from tulle.runtimes.docker.plugin.networks.network_reconciler import NetworkReconciler
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
 
-from ..conftest import Records
+from ..conftest import WHOLE, Records
 
 NOW = Instant(1000.0, 1_700_000_000.0)
 TWO = PeerName(2)
@@ -67,6 +67,7 @@ class Here:
         self.creation_lock = Mock(CreationLock)
         self.unseen_removals = UnseenRemovals(PeerName(1), self.channel, list, Mock(), (), Mock())
         self.is_ephemeral = False
+        self.is_cut_off = Mock(return_value=False)
 
     def would_be_transient(self, wanted: Network) -> bool:
         return self.is_ephemeral
@@ -108,6 +109,7 @@ class FakeEngine(DockerClient):
         super().__init__()
         self.there: dict[str, dict[str, Any]] = {}
         self.has_unique_names = False
+        self.store, self.disconnect = Records(), AsyncMock()
         self.busy = 0
         self.refusal = "has active endpoints", 403
         self.pruning = False
@@ -130,9 +132,10 @@ class FakeEngine(DockerClient):
         return self.ours.problems() + self.reconciler.status.problems()
 
     def make(self, name: str, subnet: str, **more: Any) -> str:
+        """As the command line does."""
         ident = f"{len(self.there)}{name}"
         config = {"Subnet": subnet, "Gateway": str(IPv4Network(subnet)[1])}  # as if Docker had chosen it
-        here = {"IPAM": {"Driver": "default", "Config": [config]}, **more}
+        here = {"IPAM": {"Driver": "default", "Config": [config], "Options": {}}, **more}
         self.there[ident] = {"Id": ident, "Name": name, "Driver": "tulle", **here}
         own_ipam = here["IPAM"]["Driver"] == "tulle"
         record = NetworkRecord(
@@ -194,13 +197,15 @@ def engine() -> FakeEngine:
 
 
 def new_engine() -> FakeEngine:
-    made = FakeEngine()
-    made.known = NetworkRecords(cast(Any, Records()), (), IPv4Network("10.32.0.0/12"))
-    ipam = cast(Any, SimpleNamespace(creating=None, covers=lambda subnet: False))
-    here = cast(Any, Here())
+    return start_daemon(FakeEngine(), Here())
+
+
+def start_daemon(made: FakeEngine, here: Any) -> FakeEngine:
+    made.known = NetworkRecords(cast(Any, made.store), made.store.kept.values(), WHOLE)
+    ipam = cast(Any, SimpleNamespace(creating=None, covers=WHOLE.supernet_of))
     needs = LocalNeeds(here, Runtime.DOCKER, (), lambda record: None)
     made.ours = IsolatedNetworkSync(
-        cast(Any, made), here, made.known, ipam, "tulle", needs, lambda: made.is_leaving
+        cast(Any, made), here, made.known, ipam, "tulle", needs, lambda: made.is_leaving, made.disconnect
     )
     made.reconciler = NetworkReconciler(
         made, made.known, "tulle", lambda listed: listed.as_network("tulle", 1376, True), made.ours
@@ -292,7 +297,7 @@ async def replace_on_another_host(engine: FakeEngine) -> Network:
 async def refused_pass(engine: FakeEngine, at: float) -> bool:
     """A pass in which Docker refuses a removal. Returns whether another is due."""
     engine.busy = 1
-    with patch.object(grace_period, "time", SimpleNamespace(monotonic=lambda: at)):
+    with patch.object(network_status, "time", SimpleNamespace(monotonic=lambda: at)):
         is_due = await engine.synchronize()
     assert engine.busy == 0
     return is_due
@@ -314,6 +319,7 @@ async def test_an_unused_copy_that_docker_keeps_is_a_problem(
     assert problem.code is Code.DOCKER_NETWORK_REFUSED
     assert problem.facts.endswith(f"shop: {message}")
     assert ("systemctl restart docker" in problem.remedy) == needs_restart
+    engine.reconciler.status.retry_now()
     await engine.synchronize()
     assert engine.problems() == []
     assert [record.subnet_text for record in engine.known.all()] == ["10.9.1.0/24"]
@@ -1172,3 +1178,27 @@ async def test_the_first_container_does_not_wait_for_info_again(engine: FakeEngi
     with patch.object(engine, "request", wraps=engine.request) as request:
         assert (await engine.ours.of(engine.known.get(ident))).name == "shop"
     assert [call.args for call in request.call_args_list] == [("GET", f"/networks/{ident}")]
+
+
+async def test_a_duplicate_default_network_that_docker_keeps_is_a_problem(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ipam = {"Driver": "tulle", "Config": [{"Subnet": str(WHOLE)}]}
+    _, used = (engine.make("tulle", str(WHOLE), IPAM=ipam) for _ in range(2))
+    engine.known.joined.add(used)
+    engine.busy = 2
+    await engine.reconciler.reconcile(WHOLE)
+    let_time_pass(monkeypatch)
+    await engine.reconciler.reconcile(WHOLE)
+    assert "two networks called tulle" in provoked_alone(Code.DOCKER_NETWORK_REFUSED, engine.problems())
+    engine.reconciler.status.retry_now()
+    await engine.reconciler.reconcile(WHOLE)
+    assert (list(engine.there), engine.problems()) == ([used], [])
+
+
+async def test_a_bridge_whose_subnet_has_host_bits_does_not_break_the_status(engine: FakeEngine) -> None:
+    engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    engine.there["own"] = {"Id": "own", "Name": "shop", "IPAM": {"Config": [{"Subnet": "10.9.0.1/24"}]}}
+    for _ in range(2):
+        await engine.synchronize()
+    assert "the same addresses" in provoked_alone(Code.NETWORK_RENAMED, engine.problems())

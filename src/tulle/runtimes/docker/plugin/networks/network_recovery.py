@@ -1,0 +1,120 @@
+"""Finds out what a Docker network is in the cluster, after its record was lost.
+
+Until then its scope is UNKNOWN: it is reported, and no container joins it. A guess could put containers on
+the shared network, or make a second network with the name of a cluster-wide network.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+
+import msgspec
+
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.errors import UserError
+from tulle.host.concurrency.grace_period import GracePeriod
+from tulle.networks.network import OWN_LABELS, SWARM_ENGINE, Network
+from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
+from tulle.runtimes.docker.plugin.networks.network_problems import unusable_network
+from tulle.runtimes.docker.plugin.networks.network_publisher import NetworkPublisher
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
+from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
+
+LEARNING_TIME = 30.0
+"""Seconds in which other hosts connect, and send their networks. After that, they have none of this name."""
+
+_REMEDY = (
+    "connect this host to its cluster. If this lasts a minute longer, remove the network and create it again"
+)
+
+
+class NetworkRecovery:
+    """``driver`` is also the name of the default network."""
+
+    def __init__(
+        self,
+        networks: IsolatedNetworks,
+        records: NetworkRecords,
+        links: NetworkLinks,
+        publisher: NetworkPublisher,
+        ipam: Ipam,
+        driver: str,
+    ) -> None:
+        self._networks, self._records, self._links = networks, records, links
+        self._publisher, self._ipam, self._driver = publisher, ipam, driver
+        self._learning = GracePeriod(LEARNING_TIME)
+        for record in filter(self._is_wrongly_shared, records.all()):
+            records.add(record.as_unknown())
+
+    def _is_wrongly_shared(self, record: NetworkRecord) -> bool:
+        """Versions up to 0.12 took an unknown network for a part of the shared network.
+
+        A real part has Docker's IPAM driver only if it is older than isolated networks.
+        """
+        may_be_old_part = not record.eth_names and self._ipam.covers(record.subnet)
+        return record.scope is Scope.SHARED and not record.own_ipam and not may_be_old_part
+
+    async def recover(self, engine_networks: Mapping[str, ListedNetwork], status: NetworkStatus) -> None:
+        """One pass over the networks that the engine lists, by Docker ID."""
+        unknown = self._records.unknown()
+        learned = self._learning.expired(() if not unknown or self._networks.is_cut_off() else unknown)
+        for listed in engine_networks.values():
+            record = self._records.find(listed.id)
+            if record is None or record.scope not in (Scope.UNKNOWN, Scope.SHARED):
+                continue
+            if (network := self._find(listed, record)) is not None:
+                self._records.add(self._links.linked(record, network))
+            elif record.scope is Scope.UNKNOWN:
+                decide = partial(self._decide, listed, record, listed.id in learned)
+                await status.attempt(
+                    listed.id, decide, partial(unusable_network, listed.name, remedy=_REMEDY)
+                )
+
+    def _find(self, listed: ListedNetwork, record: NetworkRecord) -> Network | None:
+        """The cluster's network of this name, unless it is less strict. An outdated copy is then replaced.
+
+        The host that has created the network is ignored, because this host may have lost its peer ID too.
+        """
+        if record.scope is Scope.SHARED and not record.own_ipam:
+            return None
+        names = listed.name, listed.name.removesuffix(f".{self._driver}")
+        may_be_shared = self._may_be_shared(listed, record)
+        candidates = [
+            network
+            for network in self._networks.all()
+            if network.name in names
+            and network.engine != SWARM_ENGINE
+            and (network.range == record.subnet or not may_be_shared)
+            and (network.closed or not listed.is_default_deny)
+            and (network.internal or not listed.internal)
+        ]
+
+        def likeness(network: Network) -> tuple[bool, ...]:
+            # The definitions of a changed network differ in the digest that Compose puts into a label.
+            has_labels = (listed.labels or {}).items() <= network.labels.items()
+            is_used, is_current = self._networks.used(network.id), self._networks.channel.owns_name(network)
+            return network.range == record.subnet, has_labels, is_used, is_current
+
+        return max(candidates, key=likeness, default=None)
+
+    def _may_be_shared(self, listed: ListedNetwork, record: NetworkRecord) -> bool:
+        """A copy has tulle's IPAM driver too, and may have a subnet inside the shared range."""
+        if record.scope is Scope.SHARED or (record.own_ipam and listed.name == self._driver):
+            return True
+        is_copy = listed.is_default_deny or any(name.startswith(OWN_LABELS) for name in listed.labels or ())
+        return record.own_ipam and self._ipam.covers(record.subnet) and not is_copy
+
+    async def _decide(self, listed: ListedNetwork, record: NetworkRecord, has_learned: bool) -> None:
+        """Decide on a network that the cluster lacks. Raises UserError while it stays unknown."""
+        has_namesake = self._networks.channel.find(listed.name) is not None
+        if not (has_learned or has_namesake or listed.name == self._driver):
+            raise UserError("its record was lost, and no other host has reported it yet")
+        if self._may_be_shared(listed, record):
+            self._records.add(msgspec.structs.replace(record, isolated=None))
+        elif has_namesake:
+            raise UserError("its record was lost, and on other hosts it is not internal, or not default-deny")
+        elif record.own_ipam:  # Docker's address pool has the ID of the lost definition
+            raise UserError("its record was lost, and no other host has it")
+        else:
+            self._publisher.publish_listed(listed)

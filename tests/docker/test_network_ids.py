@@ -1,0 +1,38 @@
+"""API clients keep the ID that Docker returns for a new network, even if a host is unreachable."""
+
+from test_plugin import start, wait_reached
+
+from lab import wait_until
+from lab.address_space import wait_for_address_space
+from lab.engines import IMAGE, Engine
+
+
+def create(engine: Engine, name: str) -> str:
+    status, created = engine.api("POST", "/networks/create", {"Name": name, "Driver": "tulle"})
+    assert status == 201, created
+    return str(created["Id"])
+
+
+def test_ids_last_in_a_partition_and_equal_networks_merge_afterwards(joined: list[Engine]) -> None:
+    one, two = joined
+    lab = one.host.lab
+    wait_for_address_space(lab.hosts)
+    lab.partition([one.host], [two.host])
+    for engine, name in ((one, "db"), (two, "web")):
+        create(engine, "shop")
+        start(engine, name, "--network-alias", f"{name}-alias", network="shop")
+    by_option = "network", "create", "-d", "tulle", "-o", "com.docker.network.tulle.keep-id=true", "job"
+    for creation in (lambda: create(one, "job"), lambda: one.docker(*by_option).stdout.strip()):
+        ident = creation()
+        one.docker("network", "connect", ident, "db")
+        one.docker("network", "disconnect", ident, "db")
+        one.docker("run", "--rm", "--network", ident, IMAGE, "true")
+        one.docker("network", "rm", ident)
+    pids = one.pid("db"), two.pid("web")
+    lab.heal()
+    lab.wait_connected(lab.hosts)
+    wait_reached(one, "db", "web-alias")
+    wait_reached(two, "web", "db-alias")
+    assert (one.pid("db"), two.pid("web")) == pids
+    wait_until(lambda: all(len(host.json("network", "ls")["networks"]) == 1 for host in lab.hosts))
+    wait_until(lambda: all("no problems" in host.view("status") for host in lab.hosts))

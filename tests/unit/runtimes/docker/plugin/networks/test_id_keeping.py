@@ -1,0 +1,71 @@
+"""An API client's network keeps its Docker ID until a conflict appears."""
+
+from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
+
+import msgspec
+import pytest
+
+from tulle.networks.docker_subnets import DOCKER, MAX_BORROWED
+from tulle.runtimes.docker.client import Summary
+from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
+
+from .test_isolated_network_sync import PROJECT, FakeEngine, Here, new_engine, preferred, use_elsewhere
+
+
+async def create(engine: FakeEngine, name: str, subnet: str, by_api: bool = True, **settings: Any) -> bool:
+    """Create a network while a host is off. Returns whether it was not replaced."""
+    cast(Here, engine.ours.networks).creation_lock.is_held.return_value = False
+    ident = engine.make(name, subnet, **settings)
+    if by_api:
+        engine.there[ident]["IPAM"]["Options"] = None
+    await engine.ours.follow_creation(ident, Mock())
+    return not engine.known.all()[-1].own_ipam
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_kept"),
+    [
+        ({}, True),
+        ({"Labels": PROJECT}, False),
+        ({"Options": {KEEP_ID: "false"}}, False),
+        ({"by_api": False}, False),
+        ({"by_api": False, "Options": {KEEP_ID: "true"}}, True),
+    ],
+)
+async def test_which_clients_keep_the_id(settings: dict[str, Any], is_kept: bool) -> None:
+    assert await create(new_engine(), "shop", "172.18.0.0/16", **settings) == is_kept
+
+
+async def test_half_of_the_scarce_subnets_are_left_to_bridges() -> None:
+    engine = new_engine()
+    kept = [await create(engine, f"job{index}", str(subnet)) for index, subnet in enumerate(DOCKER[:24])]
+    assert kept == [True] * (15 + MAX_BORROWED) + [False]
+
+
+@pytest.mark.parametrize("obstacle", ["", "fixed address", "ID", "other settings", "unused winner"])
+async def test_running_containers_move_to_an_equal_network(
+    obstacle: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = new_engine()
+    engine.has_unique_names = True
+    here = cast(Here, engine.ours.networks)
+    await create(engine, "shop", "172.18.0.0/16", Internal=obstacle == "other settings")
+    (own,), (ident,) = here.all(), engine.there
+    winner = here.create(preferred(own))
+    here.in_use, engine.known.joined = {own.id}, {ident}
+    if obstacle != "unused winner":
+        use_elsewhere(engine, winner)
+    place = {"IPAMConfig": {"IPv4Address": "172.18.0.9"}} if obstacle == "fixed address" else {}
+    web = {
+        "Id": "web",
+        "State": "running",
+        "HostConfig": {"NetworkMode": ident if obstacle == "ID" else "shop"},
+        "NetworkSettings": {"Networks": {"shop": place}},
+    }
+    monkeypatch.setattr(engine, "containers", AsyncMock(return_value=[msgspec.convert(web, Summary)]))
+    await engine.synchronize()
+    assert [call.args for call in engine.disconnect.await_args_list] == (
+        [] if obstacle else [("web", "shop")]
+    )
+    assert [record.network_id for record in engine.known.all()] == [own.id if obstacle else winner.id]
