@@ -3,12 +3,13 @@
 import os
 import shlex
 import signal
+import subprocess
 import time
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from lab import Lab, Mode, run, wait_until
+from lab import CommandFailed, Lab, Mode, run, wait_until
 from lab.address_space import wait_for_address_space
 from lab.engines import Engine
 from lab.lookups import add_name_server, use_name_server
@@ -18,6 +19,18 @@ from stress.operations.podman_engine import PodmanEngine
 from stress.operations.workloads import HOSTS, IMAGE, PODMAN_HOST, SICK_FILE, build_image, compose_file
 
 _FIND_COMPOSE = Path(__file__).parents[3] / "scripts/docker-compose"
+
+
+def _use_network_by_id(engine: Engine, name: str) -> None:
+    """Create, use and remove a network as Testcontainers does. Raises CommandFailed."""
+    status, created = engine.api("POST", "/networks/create", {"Name": name, "Driver": "tulle"})
+    if status != 201:
+        raise CommandFailed(subprocess.CompletedProcess(["POST", name], status, "", str(created)))
+    try:
+        engine.docker("run", "--name", name, "--network", created["Id"], IMAGE, "true")
+    finally:
+        engine.docker("rm", "--force", name, check=False)
+        engine.docker("network", "rm", created["Id"])
 
 
 class Cluster:
@@ -143,6 +156,8 @@ class Cluster:
                 self.drained.discard(host)
             case ["tulle", *arguments]:
                 engine.host.tulle(*arguments)
+            case ["api-client", name]:
+                _use_network_by_id(engine, name)
             case ["crash", name]:
                 self._crash(host, name)
             case ["healthy" | "unhealthy" as health, name]:

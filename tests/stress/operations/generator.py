@@ -70,6 +70,9 @@ class Generator:
             for _ in range(_STEPS_PER_FOCUS):
                 if self._cluster.has_fault and self._chance(0.25):
                     yield self._pick(self._cluster.repairs())
+                elif self._chance(0.2 if self._cluster.has_fault else 0.03):
+                    host = self._pick([host for host in HOSTS if not self._cluster.has_podman(host)])
+                    yield f"{host} api-client job{self._rng.randrange(10**6)}"
                 elif self._model.containers and self._chance(0.15):
                     yield self._pick(_FAULTS).format(self._pick(HOSTS))
                 elif not self._cluster.has_fault and self._chance(0.06):
