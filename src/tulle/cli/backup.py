@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from tulle.cli import service
-from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, json_option, pass_session, say_result
+from tulle.cli.session import Session, inform, json_option, pass_session, say_result
 from tulle.errors import UserError
 from tulle.host.state.state_backup import write_backup
 from tulle.host.state.store import STATE_FILE, Record
@@ -24,8 +24,8 @@ def backup(session: Session, file: str, as_json: bool) -> None:
     The copy contains the cluster's password and this host's key, so only its owner can read it. An existing
     FILE is replaced only after the copy is complete.
     """
-    selects_service = session.state_dir == DEFAULT_STATE_DIR and service.manages(session)
-    state_dir = Path(service.state_dir_of(session) if selects_service else session.state_dir)
+    service.adopt_settings(session)
+    state_dir = Path(session.state_dir)
     write_backup(_state_file(state_dir), _target(file, state_dir), _require_permanent_host)
     if as_json:
         say_result(True, {"file": os.path.abspath(file)})

@@ -69,7 +69,7 @@ _CLUSTER = {
     "encrypt": Entry("lock:lock", "Encrypt a running, unauthenticated cluster.", "--yes"),
     "rotate": Entry("members:rotate", "Change the password of all hosts.", "--password-file new-password"),
     "owner-key": Entry("members:owner_key", "Create the key that outranks all hosts.", "> owner.key"),
-    "leave": Entry("lifecycle:reset", "Leave the cluster, and delete this host's state.", "", _BOTH),
+    "leave": Entry("lifecycle:leave", "Leave the cluster, and delete this host's state.", "", _BOTH),
 }
 _NETWORK = {
     "ls": Entry("networks:list_networks", "List all networks.", "--json"),
@@ -175,7 +175,7 @@ _DAEMON = {
     "run": Entry(
         "launch:launch", "Start the daemon without a service.", "--password-file password 192.0.2.7", _BOTH
     ),
-    "stop": Entry("lifecycle:stop", "Stop the daemon, and with it DNS and sleeve traffic.", "", _BOTH),
+    "stop": Entry("lifecycle:stop", "Stop the daemon, and with it DNS and userspace tunnels.", "", _BOTH),
     "wait": Entry("peers:prime", "Wait until addresses can be allocated."),
     "expose": Entry("containers:expose", "Give this host an address on the container network.", "-h h1"),
     "hide": Entry("containers:hide", "Remove that address again."),
@@ -217,8 +217,10 @@ SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
         "dns": Noun("List, add and look up DNS names.", _DNS),
     },
     "This host": {
-        "up": Entry("service:up", "Start the service, now and at boot.", "", _BOTH),
-        "down": Entry("service:disable", "Stop the service, and with it DNS and sleeve traffic.", "", _BOTH),
+        "up": Entry("service_commands:up", "Start the service, now and at boot.", "", _BOTH),
+        "down": Entry(
+            "service_commands:down", "Stop the service, and with it DNS and userspace tunnels.", "", _BOTH
+        ),
         "set": Entry(
             "set_options:set_options",
             "Change or show the service's options.",
@@ -273,7 +275,7 @@ ALIASES = {
 
 SUPERSEDED = {
     "enable": Entry(
-        "service:enable", "Install and start the service, with peers and options.", "--cni", _BOTH
+        "service_commands:enable", "Install and start the service, with peers and options.", "--cni", _BOTH
     ),
     "invite": Entry("invite:invite", "Print the command that joins a new host.", "--hours 24"),
     "publish": Entry("publishing:publish", "Publish a port on all hosts.", "443 web:8080"),

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import new_host, service
+from tulle.cli import new_host, not_set_up, service, service_settings
 from tulle.cli.flags import shared_options
+from tulle.cli.interruptions import despite_hangup
 from tulle.cli.password_file import read_new_password, read_password
-from tulle.cli.running_cluster import require_same_cluster
+from tulle.cli.running_cluster import differing_options, how_to_set, require_same_cluster
 from tulle.cli.service_options import current_options
-from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
-from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set
+from tulle.cli.session import Session, if_needed_option, inform, json_option, note, say_result, text_output
+from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost
 from tulle.cli.uplink_mtu import uplink_note
 from tulle.errors import UserError
 from tulle.host.state import safeguards
@@ -39,25 +40,51 @@ def init(
     session = ctx.find_object(Session)
     assert session is not None
     service.need_root("init")
-    is_done = if_needed and session.client.is_running()
+    service.adopt_settings(session)
+    is_running, awaits_setup = session.client.is_running(), not_set_up.awaits_setup(session)
+    is_done = if_needed and is_running and not awaits_setup
     with text_output(as_json):
         if is_done:
             password = None if password_file is None else read_password(password_file)
             require_same_cluster(session, shared, password=password)
             inform("this host is in an encrypted cluster already; nothing has changed")
+        elif is_running and awaits_setup and not not_set_up.is_disposable(session):
+            _encrypt_in_place(session, shared, password_file)
         else:
             _start(ctx, session, shared, password_file)
+        if not is_done:
+            _advise(session, shared)
     if as_json:
         say_result(not is_done)
+
+
+def _encrypt_in_place(session: Session, shared: Mapping[str, str | None], password_file: str | None) -> None:
+    from tulle.cli.lock import wait_until_encrypted
+    from tulle.cli.set_options import apply_changes
+
+    service.check_options((), None, shared)
+    password = None if password_file is None else read_new_password(password_file)
+    report, is_service = session.client.get_json("report"), service.runs_daemon(session)
+    if words := differing_options(report, shared):
+        if not is_service:
+            raise UserError(f"the daemon runs with other options: {how_to_set(session, words)}")
+        apply_changes(session, {field: value for field, value in shared.items() if value is not None})
+    with despite_hangup():
+        session.client.post("lock", body={"expected": [report["Router"]["Name"]]})
+        wait_until_encrypted(session.client, members=1)
+        if password is not None:
+            session.client.post("rotate", body={"password": password})
+        if is_service:
+            service.install(session, (), None, {})
 
 
 def _start(
     ctx: click.Context, session: Session, shared: Mapping[str, str | None], password_file: str | None
 ) -> None:
     state, password = Path(session.state_dir, "tulle.db"), Path(session.state_dir, "password")
-    if not session.client.is_running() and state.exists():
-        raise UserError(new_host.STOPPED)
-    if session.client.is_running():
+    if (state.exists() or session.client.is_running()) and not not_set_up.is_disposable(session):
+        if not session.client.is_running():
+            raise UserError(new_host.STOPPED)
         raise UserError(
             "this host is in a cluster already, which `tulle status` shows: `tulle cluster encrypt` encrypts"
             " an unauthenticated one, and `tulle cluster leave` leaves it"
@@ -73,21 +100,30 @@ def _start(
         _check_settings()
     chosen = secrets.token_urlsafe(18) if password_file is None else read_new_password(password_file)
     new_host.start(ctx, shared, password=chosen)
+
+
+def _advise(session: Session, shared: Mapping[str, str | None]) -> None:
+    variables = service_settings.effective_variables() if service.manages(session) else os.environ
+    options = current_options(variables) | {field: value for field, value in shared.items() if value}
     inform("only hosts that you add or invite can join: `tulle host add root@HOST`, or `tulle host invite`")
-    if note := uplink_note(_chosen_mtu(session, shared)):
-        inform(note)
-
-
-def _chosen_mtu(session: Session, shared: Mapping[str, str | None]) -> int:
-    """The MTU with which the daemon has started, and which is therefore a number."""
-    variables = service.variables() if service.manages(session) else os.environ
-    return int(str(shared.get("mtu") or current_options(variables).get("mtu") or DEFAULT_MTU))
+    if advice := uplink_note(int(str(options.get("mtu", DEFAULT_MTU)))):
+        inform(advice)
+    if "container_ipv6" not in options:
+        how = (
+            "run `tulle set --container-ipv6 on-request`"
+            if service.manages(session)
+            else "restart the daemon with --container-ipv6 on-request"
+        )
+        note(
+            "note: all containers get IPv6 addresses, so proxies may fail to reach servers that listen only"
+            f" on IPv4; for Docker's behaviour, {how} before you add hosts or networks"
+        )
 
 
 def _check_settings() -> None:
     """Raise UserError if the service would join another cluster."""
-    settings = SETTINGS.read_bytes() if SETTINGS.exists() else b""
-    if is_set(settings, PASSWORD):
+    settings = service_settings.content()
+    if service_settings.has_password() or lost(settings, PASSWORD):
         raise UserError(
             f"{SETTINGS} has the password of a cluster: `tulle up` joins that cluster; for a new one, remove"
             " the password and the peers first"

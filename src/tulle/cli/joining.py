@@ -8,8 +8,9 @@ from typing import Any
 import click
 
 from tulle.api.client import Client, Refused
-from tulle.cli import new_host, service
+from tulle.cli import new_host, not_set_up, service, service_settings
 from tulle.cli.flags import shared_options
+from tulle.cli.interruptions import despite_hangup
 from tulle.cli.password_file import note_mistakes, read_password
 from tulle.cli.peers import CONNECT_TIMEOUT, PEER, is_connected_to
 from tulle.cli.readmission import is_refused_by_own_cluster, readmit, require_usable_key
@@ -73,13 +74,15 @@ def join(
     invitation = None if invitation is None else bare_token(invitation)
     password = None if password_file is None else read_password(password_file)
     note_mistakes(password or "")
+    service.adopt_settings(session)
+    is_disposable = bool(password or invitation) and not_set_up.is_disposable(session)
     changed = []
     is_done = if_needed and is_in_cluster_of(session, peers)
     with text_output(as_json):
         if is_done:
             require_same_role(session, password, invitation)
             require_same_cluster(session, shared, encrypted=bool(password or invitation), password=password)
-        elif session.client.is_running():
+        elif session.client.is_running() and not is_disposable:
             require_same_role(session, password, invitation)
             if invitation:
                 require_usable_key(session)
@@ -88,8 +91,9 @@ def join(
             if (password or invitation) and is_refused_by_own_cluster(session, peers, invitation):
                 readmit(session, peers, password, invitation)
             else:
-                changed = _move(session, peers, password, invitation)
-        elif Path(session.state_dir, "tulle.db").exists():
+                with despite_hangup():
+                    changed = _move(session, peers, password, invitation)
+        elif Path(session.state_dir, "tulle.db").exists() and not is_disposable:
             raise UserError(new_host.STOPPED)
         else:
             _check_credentials(session, password, invitation)
@@ -152,7 +156,7 @@ def _completed(
     """Ask the cluster for the options that the command line lacks."""
     from tulle.cli.cluster_options import Credentials, completed
 
-    return completed(shared, peers, Credentials(password, invitation), service.variables())
+    return completed(shared, peers, Credentials(password, invitation), service_settings.variables())
 
 
 def _check_options(
@@ -168,7 +172,7 @@ def _check_options(
     if password or invitation:
         shared = {
             **shared,
-            **if_reachable(shared, peers, Credentials(password, invitation), service.variables()),
+            **if_reachable(shared, peers, Credentials(password, invitation), service_settings.variables()),
         }
     if words := differing_options(session.client.get_json("report"), shared):
         raise UserError(f"this host is not new, and a move keeps its options: {how_to_set(session, words)}")
@@ -219,4 +223,4 @@ def _change_service(session: Session, peers: tuple[str, ...], other_password: bo
     """Let the service start with these peers from now on. The daemon itself has the new password."""
     if service.runs_daemon(session):
         former = dict.fromkeys(("TULLE_PASSWORD", "TULLE_PASSWORD_FILE") if other_password else ())
-        service.change_settings({"TULLE_PEERS": " ".join(peers), **former})
+        service_settings.change_settings({"TULLE_PEERS": " ".join(peers), **former})

@@ -4,10 +4,13 @@ import os
 
 import click
 
-from tulle.api.client import Client, NotRunning
+from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli import service, service_settings, systemctl
 from tulle.cli.daemon_process import wait_until_exited
+from tulle.cli.interruptions import despite_hangup
 from tulle.cli.session import (
+    DEFAULT_STATE_DIR,
     Session,
     inform,
     json_option,
@@ -18,8 +21,6 @@ from tulle.cli.session import (
     text_output,
 )
 from tulle.errors import UserError
-
-_AT_BOOT = "/etc/systemd/system/multi-user.target.wants/tulle.service"
 
 
 @click.command()
@@ -45,11 +46,10 @@ def stop(session: Session, as_json: bool) -> None:
 
 def _stop_starting_service(session: Session) -> bool:
     """Between two restarts, no daemon takes the request. Returns whether the service was stopped."""
-    from tulle.cli import service
 
-    is_starting = os.geteuid() == 0 and service.manages(session) and service.is_starting()
+    is_starting = os.geteuid() == 0 and service.manages(session) and systemctl.is_starting()
     if is_starting:
-        service.stop()
+        systemctl.stop()
     return is_starting
 
 
@@ -57,7 +57,7 @@ def _stop_starting_service(session: Session) -> bool:
 @click.option("--force", is_flag=True, help="Even if no other host can take over the addresses.")
 @json_option()
 @pass_session
-def reset(session: Session, force: bool, as_json: bool) -> None:
+def leave(session: Session, force: bool, as_json: bool) -> None:
     """Leave the cluster, and hand this host's addresses to other hosts.
 
     This stops the daemon, and removes its interfaces, firewall rules, networks and state. Containers lose
@@ -66,35 +66,64 @@ def reset(session: Session, force: bool, as_json: bool) -> None:
 
     Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
-    from tulle.daemon.state.cut_off import CutOffContainers, instructions
-    from tulle.host.state import safeguards
-
-    client = session.client
+    service.adopt_settings(session)
     password = os.path.join(session.state_dir, "password")
-    was_encrypted = os.path.exists(password) or safeguards.is_encrypted(session.state_dir)
-    cut_off = CutOffContainers(session.state_dir)
-    try:
-        pid = client.pid()
-        tokens = _own_reusable_tokens(client) if was_encrypted else []
-        response = client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
-    except NotRunning:
-        with text_output(as_json):
-            modified = _clean_up(session)
-        _note_all(instructions(cut_off.read()))
-    else:
-        # Before the wait, because in tulle's own container this command exits with the daemon.
-        _note_all([*instructions(cut_off.read()), *response.text.splitlines()])
-        wait_until_exited(client, pid)
-        modified = True
-        if tokens:
-            note(
-                f"this host's reusable join tokens have ended: {', '.join(tokens)}; replace them with `tulle"
-                " host invite` on another host"
-            )
-    if session.socket == DEFAULT_SOCKET and os.path.lexists(_AT_BOOT):
-        _prepare_next_boot(password if was_encrypted else "")
+    is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
+    is_enabled = is_service and os.path.lexists(systemctl.AT_BOOT)
+    would_be_open = (
+        is_enabled and _is_encrypted(session) and not service_settings.has_password(except_file=password)
+    )
+    with despite_hangup(), text_output(as_json):
+        if would_be_open:  # first, because the daemon deletes the password
+            systemctl.set_enabled(False)
+        try:
+            modified = _leave(session, force)
+        except Refused:
+            if would_be_open:
+                systemctl.set_enabled(True)
+            raise
+        if is_service and service_settings.variables().get("TULLE_PASSWORD_FILE") == password:
+            service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
+    if would_be_open:
+        note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
+    elif is_enabled:
+        note("the service tulle still starts at boot, as a new host; `tulle down` ends that")
     if as_json:
         say_result(modified)
+
+
+def _is_encrypted(session: Session) -> bool:
+    """The service's daemon leaves even if ``--state-dir`` specifies another directory than its own."""
+    from tulle.host.state import safeguards
+
+    directories = session.state_dir, DEFAULT_STATE_DIR
+    return any(os.path.exists(f"{path}/password") or safeguards.is_encrypted(path) for path in directories)
+
+
+def _leave(session: Session, force: bool) -> bool:
+    """Returns whether there was anything to remove."""
+    from tulle.daemon.state.cut_off import CutOffContainers, instructions
+
+    client, cut_off = session.client, CutOffContainers(session.state_dir)
+    try:
+        pid = client.pid()
+        losses = _ending_with_host(client)
+        response = client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
+    except NotRunning:
+        modified = remove_leftovers(session)
+        inform(
+            "no daemon was running: everything was removed from this machine, but other hosts do not know it"
+        )
+        _note_all(instructions(cut_off.read()))
+        return modified
+    # Before the wait, because in tulle's own container this command exits with the daemon.
+    _note_all([*instructions(cut_off.read()), *response.text.splitlines(), *losses])
+    wait_until_exited(client, pid)
+    if pid and os.path.exists(f"{session.state_dir}/tulle.db") and session.service_flags is not None:
+        raise UserError(
+            f"the daemon has exited, but its state is still in {session.state_dir}; repeat this command"
+        )
+    return True
 
 
 def _note_all(lines: list[str]) -> None:
@@ -102,46 +131,39 @@ def _note_all(lines: list[str]) -> None:
         note(line)
 
 
-def _own_reusable_tokens(client: Client) -> list[str]:
-    """The IDs of the tokens that end with this host, and that a launch template may still use."""
+def _ending_with_host(client: Client) -> list[str]:
+    """Notes about this host's VPN clients, and its join tokens that a launch template may still use."""
     try:
         tokens = [token for token in client.get_json("join-tokens")["tokens"] if token["reusable"]]
-        if not tokens:
-            return []
+        vpn_clients = client.get_json("clients")["clients"]
         router = client.get_json("report")["Router"]
-    except UserError:  # a daemon of version 0.7 has no such tokens, and no error may prevent leaving
+    except UserError:  # an unauthenticated cluster has neither, and no error may prevent leaving
         return []
     names = router["NickName"], router["Name"], f"{router['NickName']} ({router['Name']})"
-    return [token["id"] for token in tokens if token["created_by"] in names]
+    notes = []
+    if ended := [token["id"] for token in tokens if token["created_by"] in names]:
+        notes.append(
+            f"this host's reusable join tokens have ended: {', '.join(ended)}; replace them with `tulle"
+            " host invite` on another host"
+        )
+    if removed := [vpn_client["name"] for vpn_client in vpn_clients if vpn_client["added_by"] in names]:
+        notes.append(
+            f"the VPN clients that this host added are removed: {', '.join(removed)}; add them again with"
+            " `tulle client add` on another host"
+        )
+    return notes
 
 
-def _prepare_next_boot(password: str) -> None:
-    """Let the service start as a new host, unless it would start unauthenticated without this file."""
-    from tulle.cli.service import change_settings, stop_at_boot
-    from tulle.cli.settings_file import PASSWORD, SETTINGS, is_set, read_settings
-
-    settings = SETTINGS.read_bytes() if SETTINGS.exists() else b""
-    if password and read_settings(settings).variables.get("TULLE_PASSWORD_FILE") == password:
-        change_settings({"TULLE_PASSWORD_FILE": None})
-        settings = SETTINGS.read_bytes()
-    if password and not is_set(settings, PASSWORD):
-        stop_at_boot()
-        note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
-    else:
-        note("the service tulle still starts at boot, as a new host; `tulle down` ends that")
-
-
-def _clean_up(session: Session) -> bool:
+def remove_leftovers(session: Session) -> bool:
     """Remove what a daemon has left. Returns whether there was anything."""
     import asyncio
 
     from tulle.api import single_instance
-    from tulle.cli import service
     from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_everything
 
-    if session.socket == DEFAULT_SOCKET:
-        service.stop()  # a daemon that fails immediately is started again, and would write new state
+    if service.manages(session):
+        systemctl.stop()  # a daemon that fails immediately is started again, and would write new state
     running = single_instance.find()
     if running is not None:
         raise UserError(
@@ -151,5 +173,4 @@ def _clean_up(session: Session) -> bool:
     has_leftovers = has_state or service.has_bridge(session)
     warnings = asyncio.run(remove_everything(parse_options(session.launch_flags)))
     _note_all(warnings)
-    inform("no daemon was running: everything was removed from this machine, but other hosts do not know it")
     return has_leftovers

@@ -48,7 +48,7 @@ def lock(
         _confirm(preview)
     terms["expected"] = [member["name"] for member in preview["members"]]
     locked = session.client.post("lock", body=terms)
-    _wait(session.client, sum(not member["off"] for member in locked["members"]))
+    wait_until_encrypted(session.client, sum(not member["off"] for member in locked["members"]))
     if as_json:
         say_result(True, locked)
     else:
@@ -76,15 +76,18 @@ def _confirm(preview: Any) -> None:
         raise UserError("nothing was changed")
 
 
-def _wait(client: Client, members: int) -> None:
-    """Wait until the hosts are connected again."""
-    deadline = time.monotonic() + RECONNECT_TIMEOUT
+def wait_until_encrypted(client: Client, members: int) -> None:
+    """Wait until the hosts are connected again. Raises UserError unless at least this host is encrypted."""
+    deadline, is_encrypted = time.monotonic() + RECONNECT_TIMEOUT, False
     while time.monotonic() < deadline:
         time.sleep(PAUSE)
         try:
             router = client.get_json("report")["Router"]
         except UserError:  # the daemon is restarting
             continue
-        if router["Encryption"] and len(router["UnicastRoutes"] or ()) >= members:
+        is_encrypted = router["Encryption"]
+        if is_encrypted and len(router["UnicastRoutes"] or ()) >= members:
             return
+    if not is_encrypted:
+        raise UserError("the daemon has not restarted with encryption; see `tulle status` and `tulle logs`")
     note("not all hosts are back yet; `tulle status` says which")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import service
+from tulle.cli import service, systemctl
 from tulle.cli.session import Session, pass_session
 from tulle.errors import UserError
 
@@ -43,4 +43,4 @@ def _is_run_by_hand(session: Session, file: Path) -> bool:
     """Whether the running daemon, or else the usual one, logs to this file instead of the journal."""
     if not os.path.exists(file) or service.runs_daemon(session):
         return False
-    return session.client.is_running() or not service.is_in_use()
+    return session.client.is_running() or not systemctl.is_in_use()

@@ -1,7 +1,8 @@
 """Starts the daemon for the first time, in an encrypted cluster: the common part of ``init`` and ``join``.
 
 Writes the password file, and under systemd the settings file and the units. After a failure the host is new
-again, so the command can be repeated, and nothing starts at boot without the password.
+again, so the command can be repeated, and nothing starts at boot without the password. A killed command
+undoes nothing, so the order is: the credentials, the settings, the start at boot, the daemon.
 """
 
 import contextlib
@@ -12,8 +13,9 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import service
+from tulle.cli import not_set_up, service, service_settings
 from tulle.cli.admission import wait_for_admission
+from tulle.cli.interruptions import interruptible
 from tulle.cli.service_options import configured_path
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
 from tulle.cli.settings_file import SETTINGS
@@ -43,7 +45,10 @@ def start(
     if uses_service:
         _check_state_dir(session)
     _note_missing_features()
-    with _undone_on_failure(session):
+    if not_set_up.is_disposable(session):
+        service.check_options(peers, invitation, shared)
+        not_set_up.discard(session)
+    with interruptible(), _undone_on_failure(session):
         if password is not None:
             _write_password(Path(session.state_dir, "password"), password)
         if uses_service:
@@ -59,7 +64,7 @@ def start(
         inform(f"tulle is running, but nothing starts it at boot: let your supervisor run `{command}`")
         return
     if invitation is not None:
-        service.change_settings({"TULLE_INVITATION": None})
+        service_settings.change_settings({"TULLE_INVITATION": None})
     inform(service.RUNNING)
 
 
@@ -74,7 +79,7 @@ def _note_missing_features() -> None:
 
 def _check_state_dir(session: Session) -> None:
     """Raise UserError if the service would not find the password, and so start unauthenticated."""
-    state_dir = configured_path(service.variables(), "state_dir") or DEFAULT_STATE_DIR
+    state_dir = configured_path(service_settings.effective_variables(), "state_dir") or DEFAULT_STATE_DIR
     if Path(state_dir).resolve() != Path(session.state_dir).resolve():
         raise UserError(
             f"the state directory of the service is {state_dir}, not {session.state_dir}: use --state-dir"
@@ -93,8 +98,12 @@ def _write_password(file: Path, password: str) -> None:
 
 def _remove_stored_credentials() -> None:
     """Credentials of a former cluster in the settings would take precedence over the password file."""
-    if stored := service.variables().keys() & {"TULLE_PASSWORD", "TULLE_PASSWORD_FILE", "TULLE_INVITATION"}:
-        service.change_settings(dict.fromkeys(stored))
+    if stored := service_settings.variables().keys() & {
+        "TULLE_PASSWORD",
+        "TULLE_PASSWORD_FILE",
+        "TULLE_INVITATION",
+    }:
+        service_settings.change_settings(dict.fromkeys(stored))
 
 
 def _launch(root: click.Context, words: list[str]) -> None:
@@ -124,15 +133,18 @@ def _undone_on_failure(session: Session) -> Generator[None]:
     files = [Path(session.state_dir, name) for name in _STATE_FILES]
     files.append(safeguards.path_of(session.state_dir, safeguards.ENCRYPTED))
     new_files = [file for file in files if not file.exists()]
-    settings = service.variables() if service.manages(session) else None
+    settings = service_settings.variables() if service.manages(session) else None
+    had_bridge = service.has_bridge(session)
     try:
         yield
     except BaseException:
         if settings is not None:
-            service.uninstall()
-            service.restore_settings(settings)
+            service.uninstall()  # first: without the password, it must not start
+            service_settings.restore_settings(settings)
         is_in_use = Path(session.state_dir, "tulle.db").exists() and single_instance.find() is not None
         if not is_in_use:
+            if not had_bridge and service.has_bridge(session):
+                service.shut_down(session)
             for file in new_files:
                 safeguards.remove(file)
         raise

@@ -5,9 +5,10 @@ The service restarts once with the new credentials. The host keeps its key, its 
 
 import time
 
-from tulle.cli import service
+from tulle.cli import service, service_settings, systemctl
 from tulle.cli.admission import TIMEOUT
 from tulle.cli.forgotten_peers import connect_forgotten
+from tulle.cli.interruptions import interruptible
 from tulle.cli.peers import is_connected_to, refusal_by
 from tulle.cli.running_cluster import is_any_configured, own_states
 from tulle.cli.session import Session
@@ -45,18 +46,19 @@ def readmit(session: Session, peers: tuple[str, ...], password: str | None, invi
             f"the cluster refuses this host ({reason}); restart the daemon with the join"
             " token in --invitation, or with the current password in --password-file"
         )
-    before = service.variables()
+    before = service_settings.variables()
     credentials = {"TULLE_INVITATION": invitation, "TULLE_PASSWORD": password, "TULLE_PASSWORD_FILE": None}
-    service.change_settings({**credentials, "TULLE_PEERS": " ".join(peers)})
-    try:
-        service.restart()
-        connect_forgotten(session.client, peers)
-        _wait_until_connected(session, peers)
-    except BaseException:
-        service.restore_settings(before)
-        service.restart()
-        raise
-    service.change_settings(dict.fromkeys(credentials))  # it is known by its key again
+    with interruptible():
+        service_settings.change_settings({**credentials, "TULLE_PEERS": " ".join(peers)})
+        try:
+            systemctl.restart()
+            connect_forgotten(session.client, peers)
+            _wait_until_connected(session, peers)
+        except BaseException:
+            service_settings.restore_settings(before)
+            systemctl.restart()
+            raise
+    service_settings.change_settings(dict.fromkeys(credentials))  # it is known by its key again
 
 
 def _wait_until_connected(session: Session, peers: tuple[str, ...]) -> None:

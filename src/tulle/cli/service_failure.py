@@ -3,7 +3,7 @@
 import os
 import time
 
-from tulle.cli import service
+from tulle.cli import service, systemctl
 from tulle.cli.session import Session
 
 ATTEMPT_TIMEOUT = 5.0
@@ -33,7 +33,7 @@ def why_not_running(session: Session) -> str:
 
 
 def _properties() -> dict[str, str]:
-    return service.properties("LoadState", "ActiveState", "NRestarts", "Result", "StatusText")
+    return systemctl.properties("LoadState", "ActiveState", "NRestarts", "Result", "StatusText")
 
 
 def _is_retrying(unit: dict[str, str]) -> bool:

@@ -58,7 +58,7 @@ def normalized(field: str, value: Value) -> Value:
 
 
 def configured_path(variables: Mapping[str, str], field: str) -> str:
-    """The ``socket`` or ``state_dir`` that the service gets from these variables; "" for the default."""
+    """The ``socket``, ``state_dir`` or ``password_file`` in these variables; "" for the default."""
     words = [word for written in _written(variables) for word in written.words]
     path = variables.get(_variable(field), "")
     for word, following in pairwise([*words, ""]):

@@ -31,6 +31,10 @@ class Session:
     personality: Personality
     socket: str = DEFAULT_SOCKET
     state_dir: str = DEFAULT_STATE_DIR
+    given: frozenset[str] = frozenset()
+    """Which of the two the user has specified."""
+    service_flags: Mapping[str, str] | None = None
+    """See ``service.adopt_settings``."""
 
     @property
     def client(self) -> Client:
@@ -45,6 +49,7 @@ class Session:
             "interface": self.personality.interface,
             "dns_domain": self.personality.domain,
             "plugin_name": self.personality.network,
+            **(self.service_flags or {}),
             "socket": self.socket or DEFAULT_SOCKET,
             "state_dir": self.state_dir or DEFAULT_STATE_DIR,
         }
@@ -243,3 +248,4 @@ def _remember(ctx: click.Context, param: click.Parameter, value: str | None) -> 
     elif not path or "\0" in path:
         raise click.UsageError("the state directory must not be empty or hold a NUL", ctx)
     setattr(ctx.obj, param.name or "", path)
+    ctx.obj.given |= {param.name}

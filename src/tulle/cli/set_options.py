@@ -9,8 +9,9 @@ from typing import Any
 
 import click
 
-from tulle.cli import service
+from tulle.cli import service, service_settings, systemctl
 from tulle.cli.flags import FLAGS, launch_options
+from tulle.cli.interruptions import despite_hangup
 from tulle.cli.launch import Launch
 from tulle.cli.program_name import Personality
 from tulle.cli.service_options import Value, changed_variables, current_options, normalized
@@ -94,7 +95,8 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
         _show(as_json)
         return
     _check(changes)
-    outcome = _apply(session, changes)
+    service.adopt_settings(session)
+    outcome = apply_changes(session, changes)
     if outcome in (_Outcome.RESTARTED, _Outcome.FOR_NEXT_START):
         for field in sorted(changes.keys() & set(SHARED)):
             note(f"note: {_spelling(field)} must be the same on all hosts of the cluster")
@@ -108,7 +110,7 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
 def _field(name: str) -> str:
     """The field of an option that was typed as metrics-addr, --metrics-addr or TULLE_METRICS_ADDR."""
     field = name.lstrip("-").replace("-", "_").lower().removeprefix("tulle_")
-    if field not in _FIELDS and field not in _unknown_options(service.variables()):
+    if field not in _FIELDS and field not in _unknown_options(service_settings.variables()):
         close = difflib.get_close_matches(field, _FIELDS, 1)
         hint = f"; did you mean {close[0].replace('_', '-')}?" if close else ""
         raise click.UsageError(f"there is no option {name!r}{hint}")
@@ -134,7 +136,7 @@ def _check(changes: Mapping[str, Value | None]) -> None:
     from tulle.config.options import FlagError, parse_options
 
     try:
-        options = {**current_options(service.variables()), **changes}
+        options = {**current_options(service_settings.variables()), **changes}
         parsed = parse_options({field: value for field, value in options.items() if value is not None})
     except FlagError as error:
         raise click.UsageError(str(error)) from None
@@ -168,34 +170,40 @@ def _is_run_by_hand(session: Session) -> bool:
     return pid is not None and not service.runs_daemon(session) and pid == session.client.pid()
 
 
+def apply_changes(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
+    """Raises UserError. An interrupted command is finished by repeating it."""
+    with despite_hangup():  # the restart may end the user's own connection
+        return _apply(session, changes)
+
+
 def _apply(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     """Store the changes, and restart the service unless it runs with them."""
-    if not service.SYSTEMD.exists() or _is_run_by_hand(session):
+    if not systemctl.SYSTEMD.exists() or _is_run_by_hand(session):
         raise UserError(
             "no service runs the daemon, so it would ignore this; give the option to the command that starts"
             " the daemon, or put it into that command's environment"
         )
-    before = service.variables()
+    before = service_settings.variables()
     stored = _options(before)
     is_stored = _is_in_effect(changes, before) and all(
         (field in stored) == (value is not None) for field, value in changes.items()
     )
     if not is_stored:
-        service.change_settings(changed_variables(before, changes))
+        service_settings.change_settings(changed_variables(before, changes))
     # Only a daemon that starts after the write is sure to read it, so ask now, in the order of the states.
-    is_starting = service.is_starting()
-    if not (is_starting or service.is_active()):
+    is_starting = systemctl.is_starting()
+    if not (is_starting or systemctl.is_active()):
         return _Outcome.UNCHANGED if is_stored else _Outcome.FOR_NEXT_START
     # The file may have been edited since the daemon started.
-    if not is_starting and _is_in_effect(changes, service.variables_in_use(session) or before):
+    if not is_starting and _is_in_effect(changes, service_settings.variables_in_use(session) or before):
         return _Outcome.UNCHANGED if is_stored else _Outcome.SAVED
     try:
-        service.restart()
+        systemctl.restart()
     except UserError as error:
-        service.restore_settings(before)
+        service_settings.restore_settings(before)
         text = f"the former options were restored, because {error}"
         try:
-            service.restart()
+            systemctl.restart()
         except UserError as former_error:
             text += f". Even with the former options, {former_error}"
         raise UserError(text) from None
@@ -203,7 +211,7 @@ def _apply(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
 
 
 def _shown_options() -> dict[str, Value]:
-    options = current_options(service.variables())
+    options = current_options(service_settings.variables())
     return {_spelling(field): value for field, value in options.items() if field not in _NOT_OPTIONS}
 
 

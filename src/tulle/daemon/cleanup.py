@@ -86,9 +86,9 @@ def remove_state(options: LaunchOptions) -> None:
     for file in (*(STATE_FILE + suffix for suffix in ("", "-wal", "-shm")), HOST_KEY_FILE, PASSWORD_FILE):
         Path(options.state_dir, file).unlink(missing_ok=True)
     TraefikFiles(options.state_dir).remove()
-    safeguards.forget_encryption(options.state_dir)
     if (files := installed_files(options.plugin_name, options.socket)) is not None:
         files.remove()
+    safeguards.forget_encryption(options.state_dir)  # last: until now, a restart needs credentials
     log.info("left the cluster; nothing of it remains on this machine")
 
 

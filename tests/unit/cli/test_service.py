@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tulle.cli import service
+from tulle.cli import service, service_commands, service_settings, systemctl
 from tulle.cli.command_line import run
 from tulle.cli.program_name import TULLE
 from tulle.cli.settings_file import read_settings
@@ -28,8 +28,8 @@ def _no_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The files of a machine without systemd, where everybody may do what root may."""
-    monkeypatch.setattr(service, "SYSTEMD", tmp_path / "no systemd")
-    monkeypatch.setattr(service, "SETTINGS", tmp_path / "default")
+    monkeypatch.setattr(systemctl, "SYSTEMD", tmp_path / "no systemd")
+    monkeypatch.setattr(service_settings, "SETTINGS", tmp_path / "default")
     monkeypatch.setattr(service, "WRITTEN_UNITS", tmp_path)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     return tmp_path
@@ -62,20 +62,20 @@ def test_no_unit_hides_the_python_that_uv_keeps_in_the_home_directory() -> None:
     ],
 )
 def test_other_settings_stay(before: str, after: str) -> None:
-    assert service.with_setting(before, "TULLE_PEERS", "192.0.2.1 b:6783") == after
+    assert service_settings.with_setting(before, "TULLE_PEERS", "192.0.2.1 b:6783") == after
 
 
 def test_a_setting_is_removed() -> None:
     before = 'A=1\nTULLE_INVITATION="x"\nB=2\n'
-    assert service.with_setting(before, "TULLE_INVITATION", None) == "A=1\nB=2\n"
-    assert service.with_setting("A=1\n", "TULLE_INVITATION", None) == "A=1\n"
+    assert service_settings.with_setting(before, "TULLE_INVITATION", None) == "A=1\nB=2\n"
+    assert service_settings.with_setting("A=1\n", "TULLE_INVITATION", None) == "A=1\n"
 
 
 def test_other_users_cannot_read_a_join_token(machine: Path) -> None:
     settings = machine / "default"
     settings.touch()
     settings.chmod(0o644)
-    service.change_settings({"TULLE_INVITATION": "secret"})
+    service_settings.change_settings({"TULLE_INVITATION": "secret"})
     assert settings.stat().st_mode & 0o777 == 0o600
 
 
@@ -83,7 +83,7 @@ def test_a_full_disk_destroys_no_settings(machine: Path, monkeypatch: pytest.Mon
     settings = machine / "default"
     settings.write_bytes(b"# Z\xfcrich\nTULLE_PASSWORD=wfvAwt7sj\n")
     settings.chmod(0o640)
-    service.change_settings({"TULLE_PEERS": "192.0.2.1"})
+    service_settings.change_settings({"TULLE_PEERS": "192.0.2.1"})
     before = settings.read_bytes()
     assert before == b'# Z\xfcrich\nTULLE_PASSWORD=wfvAwt7sj\nTULLE_PEERS="192.0.2.1"\n'
     assert settings.stat().st_mode & 0o777 == 0o640
@@ -93,7 +93,7 @@ def test_a_full_disk_destroys_no_settings(machine: Path, monkeypatch: pytest.Mon
 
     monkeypatch.setattr("os.fsync", full)
     with pytest.raises(UserError, match="default could not be changed: No space left on device"):
-        service.change_settings({"TULLE_PEERS": "192.0.2.2"})
+        service_settings.change_settings({"TULLE_PEERS": "192.0.2.2"})
     assert settings.read_bytes() == before
     assert list(machine.iterdir()) == [settings]
 
@@ -112,7 +112,7 @@ def test_a_full_disk_destroys_no_settings(machine: Path, monkeypatch: pytest.Mon
 def test_a_peer_is_not_lost_in_a_file_that_systemd_misreads(
     machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], before: bytes
 ) -> None:
-    monkeypatch.setattr(service, "SYSTEMD", machine)
+    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
     (machine / "default").write_bytes(before)
     assert run(TULLE, ["enable", "192.0.2.1"]) == 1
     assert f"tulle: {machine}/default: " in capsys.readouterr().err
@@ -151,10 +151,10 @@ def test_two_installations(
     """The service of another installation is not taken away from it."""
     other = machine / "bin-tulle"
     other.touch()
-    monkeypatch.setattr(service, "SYSTEMD", machine)
-    monkeypatch.setattr(service, "_systemctl", answering(f"[Service]\nExecStart={other} launch\n"))
+    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
+    monkeypatch.setattr(systemctl, "run", answering(f"[Service]\nExecStart={other} launch\n"))
     assert run(TULLE, ["enable"]) == 1
-    assert f"run `{other} disable` first" in capsys.readouterr().err
+    assert f"run `{other} down` first" in capsys.readouterr().err
     assert list(machine.iterdir()) == [other]
 
 
@@ -164,9 +164,9 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     """The units of an installed package stay when it is disabled."""
     other = machine / "bin-tulle"
     other.touch()
-    monkeypatch.setattr(service, "SYSTEMD", machine)
+    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
     cat = f"[Service]\nExecStart={other} launch\n"
-    monkeypatch.setattr(service, "_systemctl", answering(cat, failing=("is-enabled", "is-active")))
+    monkeypatch.setattr(systemctl, "run", answering(cat, failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
     assert run(TULLE, ["enable", "192.0.2.1", "--cni"]) == 0, capsys.readouterr().err
     assert f"ExecStart={service._own_executable()} launch" in (machine / "tulle.service").read_text()
@@ -180,8 +180,8 @@ def test_a_machine_that_cannot_run_the_daemon(
 ) -> None:
     """The command says what is missing, instead of sending people to the journal of a service that fails."""
     lack = kernel_features.MissingFeature("nftables", "load the kernel module nf_tables")
-    monkeypatch.setattr(service, "SYSTEMD", machine)
-    monkeypatch.setattr(service, "_systemctl", answering(""))
+    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
+    monkeypatch.setattr(systemctl, "run", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", lambda: [lack])
     assert run(TULLE, ["enable"]) == 1
     assert "nftables is missing: load the kernel module nf_tables" in capsys.readouterr().err
@@ -199,10 +199,10 @@ def test_an_invited_host_needs_no_other_password(
     machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """What ``invite`` prints is all that a new host has to know, and the invitation is removed when used."""
-    monkeypatch.setattr(service, "SYSTEMD", machine)
-    monkeypatch.setattr(service, "_systemctl", answering(""))
+    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
+    monkeypatch.setattr(systemctl, "run", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", list)
-    monkeypatch.setattr(service, "wait_for_admission", lambda _: "no response")
+    monkeypatch.setattr(service_commands, "wait_for_admission", lambda _: "no response")
     (machine / "default").write_text('TULLE_PASSWORD="old"\nTULLE_MTU="1400"\n')
     invitation = Invitation(PeerName(1), bytes(32), bytes(16)).token()
     words = [
@@ -258,8 +258,8 @@ def systemd(machine: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The settings file of a machine whose service runs."""
     monkeypatch.setattr(service, "DEFAULT_SOCKET", str(machine / "tulle.sock"))
     monkeypatch.setattr(service, "DEFAULT_STATE_DIR", str(machine / "state"))
-    monkeypatch.setattr(service, "SYSTEMD", machine)
-    monkeypatch.setattr(service, "_systemctl", answering(""))
+    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
+    monkeypatch.setattr(systemctl, "run", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", list)
     return machine / "default"
 
@@ -270,11 +270,11 @@ def test_an_empty_option_erases_no_other_and_can_be_set_again(systemd: Path, com
         'TULLE_OPTIONS="--password-file /etc/pw --host=192.0.2.1"\nTULLE_TRUSTED_SUBNETS=10.0.0.0/16\n'
     )
     assert run(TULLE, [command, "--trusted-subnets", ""]) == 0
-    assert service.variables() == {
+    assert service_settings.variables() == {
         "TULLE_OPTIONS": "--password-file /etc/pw --host=192.0.2.1 --trusted-subnets ''"
     }
     assert run(TULLE, [command, "--trusted-subnets", "10.1.0.0/16"]) == 0
-    assert service.variables() == {
+    assert service_settings.variables() == {
         "TULLE_OPTIONS": "--password-file /etc/pw --host=192.0.2.1",
         "TULLE_TRUSTED_SUBNETS": "10.1.0.0/16",
     }
@@ -296,7 +296,7 @@ def test_set_changes_shows_and_unsets_options(systemd: Path, capsys: pytest.Capt
     }
     assert run(TULLE, ["set", "--dns-listen-address", "127.0.0.1"]) == 2, "it contradicts a stored option"
     assert run(TULLE, ["set", "--no-dns=false", "--unset", "no-proxy", "--unset=--hostname-match"]) == 0
-    assert service.variables() == {
+    assert service_settings.variables() == {
         "TULLE_PASSWORD": "swordfish",
         "TULLE_OPTIONS": "",
         "TULLE_METRICS_ADDR": "127.0.0.1:6782",
@@ -326,8 +326,8 @@ def test_set_restarts_only_for_a_change(
     text = "TULLE_PEERS=h2\nTULLE_TRUSTED_SUBNETS=10.1.0.0/16,10.2.0.0/16\nTULLE_DNS_DOMAIN=example.test\n"
     systemd.write_text(text)
     restarts: list[None] = []
-    monkeypatch.setattr(service, "restart", lambda: restarts.append(None))
-    monkeypatch.setattr(service, "variables_in_use", lambda _: in_use)
+    monkeypatch.setattr(systemctl, "restart", lambda: restarts.append(None))
+    monkeypatch.setattr(service_settings, "variables_in_use", lambda _: in_use)
     assert run(TULLE, ["set", "--json", *words.split()]) == 0
     result = json.loads(capsys.readouterr().out)
     assert (result["modified"], result["restarted"], bool(restarts)) == (modified, restarted, restarted)
@@ -336,14 +336,14 @@ def test_set_restarts_only_for_a_change(
 
 def test_set_stores_lists_as_older_versions_read_them(systemd: Path) -> None:
     assert run(TULLE, ["set", "--published-ports", "80 443", "--published-ports", "1000-2000"]) == 0
-    assert service.variables() == {"TULLE_PUBLISHED_PORTS": "80,443,1000-2000"}
+    assert service_settings.variables() == {"TULLE_PUBLISHED_PORTS": "80,443,1000-2000"}
 
 
 def test_set_stores_a_relative_path_in_full(systemd: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(systemd.parent)
     Path("servers").touch()
     assert run(TULLE, ["set", "--resolv-conf", "servers"]) == 0
-    assert service.variables() == {"TULLE_RESOLV_CONF": str(systemd.with_name("servers"))}
+    assert service_settings.variables() == {"TULLE_RESOLV_CONF": str(systemd.with_name("servers"))}
 
 
 def test_init_starts_no_second_cluster_after_a_loss_of_the_state(
@@ -366,7 +366,7 @@ def test_set_turns_cni_off(systemd: Path, words: str) -> None:
     """Without a value, the daemon would keep the networks that it has installed."""
     systemd.write_text('TULLE_OPTIONS="--cni"\n')
     assert run(TULLE, ["set", *words.split()]) == 0
-    assert service.variables() == {"TULLE_OPTIONS": "", "TULLE_CNI": "0"}
+    assert service_settings.variables() == {"TULLE_OPTIONS": "", "TULLE_CNI": "0"}
 
 
 @pytest.mark.parametrize("option", ["--socket", "--state-dir"])
@@ -378,8 +378,8 @@ def test_the_service_is_not_mistaken_for_another_daemon(
     systemd.write_text('TULLE_PASSWORD="swordfish"\n')
     assert run(TULLE, [*line.split(), option, str(other)]) == 1
     assert f"only for the service, which does not use {other}" in capsys.readouterr().err
-    assert service.variables() == {"TULLE_PASSWORD": "swordfish"}
-    service.change_settings({"TULLE_OPTIONS": f"{option} {other}"})
+    assert service_settings.variables() == {"TULLE_PASSWORD": "swordfish"}
+    service_settings.change_settings({"TULLE_OPTIONS": f"{option} {other}"})
     assert run(TULLE, [*line.split(), option, str(other)]) == 0
 
 
@@ -403,7 +403,9 @@ def test_join_replaces_stored_credentials_only_if_it_is_admitted(
     monkeypatch.setattr("tulle.cli.new_host.wait_for_admission", lambda _: reason)
     monkeypatch.setattr(service, "shut_down", lambda _: 0)
     assert run(TULLE, ["join", "--password-file", str(file), "192.0.2.1"]) == (1 if reason else 0)
-    assert service.variables() == ({"TULLE_PASSWORD": "former"} if reason else {"TULLE_PEERS": "192.0.2.1"})
+    assert service_settings.variables() == (
+        {"TULLE_PASSWORD": "former"} if reason else {"TULLE_PEERS": "192.0.2.1"}
+    )
     assert Path(service.DEFAULT_STATE_DIR, "password").exists() == (not reason)
 
 
@@ -414,14 +416,14 @@ def test_options_with_which_the_daemon_does_not_start_are_undone(
     started_with = []
 
     def restart() -> None:
-        started_with.append(service.variables())
+        started_with.append(service_settings.variables())
         if "TULLE_METRICS_ADDR" in started_with[-1]:
             raise UserError("the address is in use")
 
-    monkeypatch.setattr(service, "restart", restart)
+    monkeypatch.setattr(systemctl, "restart", restart)
     assert run(TULLE, ["set", "--metrics-addr", "127.0.0.1:6782", "--mtu", "9000"]) == 1
     assert "restored, because the address is in use" in capsys.readouterr().err
-    assert started_with[-1] == service.variables() == {"TULLE_MTU": "1400"}
+    assert started_with[-1] == service_settings.variables() == {"TULLE_MTU": "1400"}
 
 
 @pytest.mark.parametrize("line", ["up", "join 192.0.2.1"])
@@ -459,7 +461,6 @@ def test_init_writes_the_password_only_where_the_service_reads_it(
 ) -> None:
     state = systemd.with_name("state")
     systemd.write_text(settings.format(state=state))
-    monkeypatch.setattr("tulle.cli.init.SETTINGS", systemd)
     assert run(TULLE, ["init", "--state-dir", str(state)]) == status
     assert (state / "password").exists() == systemd.with_name("tulle.service").exists() == (status == 0)
 
@@ -468,7 +469,7 @@ def test_init_writes_the_password_only_where_the_service_reads_it(
 def test_an_unusable_backup_enables_no_service(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], command: str
 ) -> None:
-    monkeypatch.setattr(service, "_systemctl", answering("", failing=("is-enabled", "is-active")))
+    monkeypatch.setattr(systemctl, "run", answering("", failing=("is-enabled", "is-active")))
     state = systemd.with_name("state")
     state.mkdir()
     (state / "tulle.db").touch()
@@ -484,8 +485,10 @@ def test_a_join_token_from_a_windows_file_works(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, command: str, saved: str
 ) -> None:
     stored = []
-    monkeypatch.setattr(service, "restart", lambda: stored.append(service.variables()["TULLE_INVITATION"]))
-    monkeypatch.setattr(service, "wait_for_admission", lambda _: "")
+    monkeypatch.setattr(
+        systemctl, "restart", lambda: stored.append(service_settings.variables()["TULLE_INVITATION"])
+    )
+    monkeypatch.setattr(service_commands, "wait_for_admission", lambda _: "")
     monkeypatch.setattr("tulle.cli.new_host.wait_for_admission", lambda _: "")
     monkeypatch.setattr("tulle.cli.new_host.DEFAULT_STATE_DIR", str(systemd.with_name("state")))
     token = Invitation(PeerName(1), bytes(32), bytes(16)).token()
@@ -510,10 +513,10 @@ def test_an_option_of_a_later_version_blocks_no_command_and_can_be_unset(
     (problem,) = read_settings(systemd.read_bytes()).problems
     assert "`tulle set --unset bandwidth-limit`" in problem.text
     assert run(TULLE, ["set", "--mtu", "1300"]) == 0
-    monkeypatch.setattr(service, "_systemctl", answering("", failing=("is-enabled",)))
+    monkeypatch.setattr(systemctl, "run", answering("", failing=("is-enabled",)))
     assert run(TULLE, ["up"]) == 0
     assert run(TULLE, ["set", "--unset", "bandwidth-limit"]) == 0
-    assert service.variables() == {"TULLE_PASSWORD": "swordfish", "TULLE_MTU": "1300"}
+    assert service_settings.variables() == {"TULLE_PASSWORD": "swordfish", "TULLE_MTU": "1300"}
 
 
 @pytest.mark.parametrize("name", ["TULLE_PUBLISHED_PORT", "TULLE_JOIN_TOKEN", "TULLE_PASSPHRASE"])
@@ -528,11 +531,11 @@ def starting(*shown: str) -> Callable[..., object]:
     """A systemctl whose unit is activating. ``show`` prints these texts in turn, and repeats the last."""
     texts = iter(shown)
 
-    def systemctl(*words: str) -> object:
+    def respond(*words: str) -> object:
         text = next(texts, shown[-1]) if words[0] == "show" else "activating\n"
         return answering(text, failing=("is-active", "is-enabled"))(*words)
 
-    return systemctl
+    return respond
 
 
 @pytest.mark.usefixtures("systemd")
@@ -542,12 +545,12 @@ def test_set_restarts_a_starting_service(
 ) -> None:
     """Process 8 was started by hand."""
     started_with = []
-    monkeypatch.setattr(service, "_systemctl", starting("MainPID=7"))
-    monkeypatch.setattr(service, "restart", lambda: started_with.append(service.variables()))
+    monkeypatch.setattr(systemctl, "run", starting("MainPID=7"))
+    monkeypatch.setattr(systemctl, "restart", lambda: started_with.append(service_settings.variables()))
     monkeypatch.setattr("tulle.api.client.Client.pid", lambda _: responding)
     assert run(TULLE, ["set", "--published-ports", "443"]) == status
     assert started_with == ([] if status else [{"TULLE_PUBLISHED_PORTS": "443"}])
-    assert service.is_in_use()
+    assert systemctl.is_in_use()
 
 
 @pytest.mark.usefixtures("systemd")
@@ -569,7 +572,7 @@ def test_status_says_why_the_service_has_no_daemon(
     shown: list[str],
     expected: str,
 ) -> None:
-    monkeypatch.setattr(service, "_systemctl", starting(*shown))
+    monkeypatch.setattr(systemctl, "run", starting(*shown))
     assert run(TULLE, line.split()) != 0
     assert expected in "".join(capsys.readouterr())
 
@@ -577,7 +580,7 @@ def test_status_says_why_the_service_has_no_daemon(
 def test_a_masked_service_is_refused(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(service, "_systemctl", answering("LoadState=masked"))
+    monkeypatch.setattr(systemctl, "run", answering("LoadState=masked"))
     assert run(TULLE, ["enable", "--mtu", "1300"]) == 1
     assert "`systemctl unmask tulle`" in capsys.readouterr().err
     assert not list(systemd.parent.iterdir())
@@ -599,9 +602,7 @@ def test_the_package_removes_only_another_installations_units(
     unit.write_text(f"[Service]\nExecStart={command}\n")
     mask.symlink_to("/dev/null")
     monkeypatch.setattr(service, "_own_executable", lambda: str(service.PACKAGED))
-    monkeypatch.setattr(
-        service, "_systemctl", answering(unit.read_text(), failing=("is-enabled", "is-active"))
-    )
+    monkeypatch.setattr(systemctl, "run", answering(unit.read_text(), failing=("is-enabled", "is-active")))
     assert run(TULLE, ["enable"]) == 0
     assert (unit.exists(), mask.is_symlink()) == (is_kept, True)
     assert (service._executable_of_unit() == str(service.PACKAGED)) == is_kept
@@ -613,7 +614,7 @@ def test_a_written_unit_is_kept_once_it_is_edited(systemd: Path, monkeypatch: py
     unit = systemd.with_name("tulle.service")
     edited = unit.read_text().replace("RestartSec=2", "RestartSec=9")
     unit.write_text(edited)
-    monkeypatch.setattr(service, "_systemctl", answering(edited))
+    monkeypatch.setattr(systemctl, "run", answering(edited))
     assert run(TULLE, ["enable"]) == 0
     service.uninstall()
     assert [file.read_text() for file in systemd.parent.glob("tulle*")] == [edited]

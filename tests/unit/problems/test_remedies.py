@@ -29,9 +29,6 @@ FOLLOWED_WITHOUT_HELPER = {
 }
 
 UNTESTED = {
-    Code.NOT_SET_UP: "needs systemd",
-    Code.OPEN_TO_ANYBODY: "needs systemd",
-    Code.SERVICE_DISABLED: "needs systemd",
     Code.MTU_TOO_LARGE: (
         "the problem needs kernel WireGuard and `tulle set` needs systemd, and no lab has both."
         " test_wireguard.py restarts with the printed MTU, and test_installed_advice.py runs `set --mtu`"

@@ -1,0 +1,41 @@
+"""Lets a command with several steps outlive its terminal, to undo or to finish them.
+
+After SIGKILL neither is possible, so the order of the steps must be safe too.
+"""
+
+import signal
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, contextmanager
+
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def interruptible() -> AbstractContextManager[None]:
+    """In the block, SIGHUP and SIGTERM act like Ctrl-C. Further signals are ignored, for the undoing."""
+
+    def interrupt(_number: int, _frame: object) -> None:
+        for number in _SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
+        raise KeyboardInterrupt
+
+    return _handled(_SIGNALS, interrupt)
+
+
+def despite_hangup() -> AbstractContextManager[None]:
+    """For steps that cannot be undone."""
+    return _handled((signal.SIGHUP,), signal.SIG_IGN)
+
+
+@contextmanager
+def _handled(
+    numbers: tuple[signal.Signals, ...], handler: Callable[[int, object], None] | signal.Handlers
+) -> Generator[None]:
+    before = {number: signal.getsignal(number) for number in numbers}
+    try:
+        for number in numbers:
+            if before[number] != signal.SIG_IGN:  # nohup
+                signal.signal(number, handler)
+        yield
+    finally:
+        for number, former in before.items():
+            signal.signal(number, former)

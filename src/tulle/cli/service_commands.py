@@ -1,0 +1,148 @@
+"""The commands ``up`` and ``down``, and the released command ``enable``."""
+
+from pathlib import Path
+
+import click
+
+from tulle import __version__
+from tulle.cli import service, service_settings, systemctl
+from tulle.cli.admission import UNAUTHENTICATED, wait_for_admission
+from tulle.cli.flags import shared_options
+from tulle.cli.peers import targets
+from tulle.cli.service_options import current_options
+from tulle.cli.session import (
+    Session,
+    inform,
+    json_option,
+    note,
+    pass_session,
+    say_result,
+    text_output,
+)
+from tulle.cli.settings_file import PASSWORD, lost
+from tulle.errors import UserError
+from tulle.host.state import safeguards
+
+
+@click.command()
+@json_option()
+@pass_session
+def up(session: Session, as_json: bool) -> None:
+    """Start the service, now and at boot. On a new host, use `init` or `join` instead.
+
+    A service that still runs another version is restarted. `set` changes its options.
+    """
+    service.need_root("up")
+    service.check_selected(session)
+    service.adopt_settings(session)
+    state_dir = service.state_dir_of(session)
+    has_state = any(Path(state_dir, name).exists() for name in ("tulle.db", "password"))
+    has_token = "invitation" in current_options(service_settings.variables())
+    has_password = service_settings.has_password() or lost(service_settings.content(), PASSWORD)
+    if not (has_state or has_token or has_password):  # peers do not authenticate
+        if safeguards.is_encrypted(state_dir):
+            raise UserError(service.lost_state(state_dir))
+        raise UserError(
+            "this host is in no cluster yet: `tulle init --container-ipv6 on-request` starts an encrypted"
+            " cluster, and `tulle host invite` on a host of an existing one prints the `tulle join` command"
+        )
+    if systemctl.is_active() and systemctl.is_enabled() and not _runs_another_version(session):
+        _tell("the service tulle is already running; `tulle status` shows its state", as_json, modified=False)
+        return
+    service.install(session, (), None, {})
+    _tell_running(session, as_json)
+
+
+@click.command()
+@json_option()
+@pass_session
+def down(session: Session, as_json: bool) -> None:
+    """Stop the service, and do not start it at boot.
+
+    Kernel tunnels keep forwarding. But this host's containers resolve no container names, and traffic over
+    the userspace transport (sleeve) stops.
+
+    If no container is connected, interfaces and firewall rules are removed too. Addresses, names and settings
+    are kept for `up`; `cluster leave` leaves the cluster for good.
+    """
+    service.need_root("down")
+    was_in_use = service.manages(session) and systemctl.is_in_use()
+    if service.manages(session):
+        service.uninstall()
+    service.adopt_settings(session)  # not earlier: a mistake in them must not keep the service running
+    before = was_in_use, session.client.is_running(), service.has_bridge(session)
+    pid = session.client.pid()
+    if pid is not None and not service.is_own_process(pid):
+        note(f"the daemon of another installation still runs (process {pid})")
+    else:
+        with text_output(as_json):
+            if connected := service.shut_down(session):
+                inform(f"the daemon is stopped; {connected} containers stay connected")
+            else:
+                inform("the daemon is stopped, and its interfaces and rules are removed")
+    if as_json:
+        is_in_use = service.manages(session) and systemctl.is_in_use()
+        say_result((is_in_use, session.client.is_running(), service.has_bridge(session)) != before)
+
+
+@click.command()
+@click.option("--invitation", metavar="TOKEN", help="Use a join token; `host invite` prints the command.")
+@shared_options
+@click.argument("peers", nargs=-1, metavar="[ADDRESS...]")
+@click.option(
+    "--cni/--no-cni",
+    default=None,
+    help="Offer the networks to containerd, nerdctl, Nomad, CRI-O and Podman 4, or remove them.",
+)
+@json_option()
+@pass_session
+def enable(
+    session: Session,
+    /,
+    peers: tuple[str, ...],
+    cni: bool | None,
+    invitation: str | None,
+    as_json: bool,
+    **shared: str | None,
+) -> None:
+    """Install and start the service, now and at boot. `join`, `set` and `up` are the current spellings.
+
+    Each ADDRESS is written as for `join`. Addresses and options are written to
+    /etc/default/tulle; other settings there stay. On a new host without a join token or a password, this
+    starts an unauthenticated cluster.
+    """
+    service.adopt_settings(session)
+    if invitation is not None:
+        from tulle.cli.cluster_options import Credentials, if_reachable, without_defaults
+        from tulle.host_keys.invitation import bare_token
+
+        invitation = bare_token(invitation)
+        shared |= without_defaults(
+            if_reachable(shared, peers, Credentials(None, invitation), service_settings.variables())
+        )
+    service.install(session, peers, invitation, shared, cni)
+    if invitation is not None:
+        if reason := wait_for_admission(session):
+            note(f"no host has admitted this host yet, and the daemon keeps trying: {reason}")
+        else:
+            service_settings.change_settings({"TULLE_INVITATION": None})
+    elif service.is_unauthenticated(session) and not targets(session.client):
+        session.client.post("connect", replace="true")  # the user has chosen no peers, so the host is set up
+    _tell_running(session, as_json)
+
+
+def _tell_running(session: Session, as_json: bool) -> None:
+    _tell(service.RUNNING, as_json, modified=True)
+    if service.is_unauthenticated(session):
+        note(UNAUTHENTICATED)
+
+
+def _tell(text: str, as_json: bool, modified: bool) -> None:
+    if as_json:
+        say_result(modified)
+    else:
+        inform(text)
+
+
+def _runs_another_version(session: Session) -> bool:
+    return session.client.is_running() and session.client.get_json("report")["Version"] != __version__

@@ -1,0 +1,114 @@
+"""Reads and changes /etc/default/tulle, always atomically and in a form that systemd reads as intended."""
+
+import os
+import re
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+
+from tulle.cli import systemctl
+from tulle.cli.service_options import configured_path, current_options
+from tulle.cli.session import (
+    Session,
+)
+from tulle.cli.settings_file import SETTINGS, read_settings
+from tulle.errors import UserError
+from tulle.host.state.atomic_files import write_private
+
+_SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
+"""The value may have several lines, in quotes or with backslashes at their ends."""
+
+
+def variables() -> dict[str, str]:
+    """The variables that the service gets from the settings file. Raises UserError."""
+    return read_settings(content()).variables
+
+
+def effective_variables() -> dict[str, str]:
+    """The same with the variables of the unit and its drop-ins, which the file overrides."""
+    words = shlex.split(systemctl.properties("Environment").get("Environment", ""))
+    return dict(word.partition("=")[::2] for word in words) | variables()
+
+
+def has_password(except_file: str = "") -> bool:
+    """Whether the settings give the service a password, or a password file other than this one."""
+    stored = variables()
+    return "password" in current_options(stored) or configured_path(stored, "password_file") not in (
+        "",
+        except_file,
+    )
+
+
+def variables_in_use(session: Session) -> dict[str, str] | None:
+    """The variables with which the service's daemon was started; None if they cannot be read."""
+    pid = session.client.pid()
+    try:
+        entries = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0") if pid else []
+    except OSError:
+        return None
+    environment = dict(entry.partition("=")[::2] for entry in entries)
+    return environment if "TULLE_SETTINGS" in environment else None
+
+
+def content() -> bytes:
+    try:
+        return SETTINGS.read_bytes() if SETTINGS.exists() else b""
+    except OSError as error:
+        advice = "; run this command as root" if isinstance(error, PermissionError) else ""
+        raise UserError(f"{SETTINGS} could not be read: {error.strerror}{advice}") from None
+
+
+def change_settings(changes: Mapping[str, str | None]) -> None:
+    """Change the settings file atomically, so that a full disk does not destroy it. Raises UserError.
+
+    None removes a setting. Only root can read a new file, or a file that gets a secret.
+    """
+    text = checked_content(changes)
+    file = SETTINGS.resolve()
+    try:
+        keeps_mode = file.exists() and not (changes.get("TULLE_INVITATION") or changes.get("TULLE_PASSWORD"))
+        mode = file.stat().st_mode if keeps_mode else 0o600
+        file.parent.mkdir(exist_ok=True)
+        write_private(file, text)
+        file.chmod(mode)
+    except OSError as error:
+        raise UserError(f"{SETTINGS} could not be changed: {error.strerror}") from None
+
+
+def restore_settings(before: Mapping[str, str]) -> None:
+    """Give the settings file these variables again, which ``variables`` has returned earlier."""
+    now = variables()
+    if changed := [name for name in {**before, **now} if before.get(name) != now.get(name)]:
+        change_settings({name: before.get(name) for name in changed})
+
+
+def with_setting(settings: str, name: str, value: str | None) -> str:
+    """Replace a setting in the text of the settings file; None removes it."""
+    pattern = re.compile(_SETTING.format(name) + ("" if value is not None else r"\n?"), re.MULTILINE)
+    escaped = re.sub(r'(["\\])', r"\\\1", value or "")
+    line = "" if value is None else f'{name}="{escaped}"'
+    if value is None or pattern.search(settings):
+        return pattern.sub(lambda _: line, settings)
+    if settings and not settings.endswith("\n"):
+        settings += "\n"
+    return f"{settings}{line}\n"
+
+
+def checked_content(changes: Mapping[str, str | None]) -> bytes:
+    """The text of the settings file with these changes.
+
+    Raises UserError if systemd would not pass all of it to the daemon.
+    """
+    data = content()
+    for name, value in changes.items():
+        data = with_setting(data.decode(errors="surrogateescape"), name, value).encode(
+            errors="surrogateescape"
+        )
+    settings = read_settings(data)
+    for problem in settings.problems:
+        if problem.blocks_commands:
+            raise UserError(f"{SETTINGS}: {problem}")
+    for name, value in changes.items():
+        if settings.variables.get(name) != value:
+            raise UserError(f"{SETTINGS}: {name} could not be changed; write {name}=... there yourself")
+    return data

@@ -1,0 +1,82 @@
+"""Asks systemd about the service, and starts and stops it."""
+
+import subprocess
+from pathlib import Path
+
+from tulle.errors import UserError
+
+SYSTEMD = Path("/run/systemd/system")
+"""Exists if systemd runs."""
+UNIT = "tulle.service"
+AT_BOOT = Path("/etc/systemd/system/multi-user.target.wants", UNIT)
+
+
+def stop() -> None:
+    """Stop the service, even if systemd keeps restarting it."""
+    if SYSTEMD.exists():
+        run("stop", "--quiet", UNIT)
+
+
+def restart() -> None:
+    """Restart the service, even if it has failed often. Raises UserError if the daemon does not start."""
+    run("reset-failed", UNIT)
+    must("restart", UNIT)
+
+
+def set_enabled(enabled: bool) -> None:
+    """Whether the service starts at boot; it is neither started nor stopped. Raises UserError.
+
+    systemd does not wait for the disk, but callers go on to delete the password.
+    """
+    from tulle.host.state.store import sync_directory
+
+    verb = "enable" if enabled else "disable"
+    done = run(verb, "--quiet", UNIT)
+    if done.returncode:
+        raise UserError(f"`systemctl {verb} tulle` failed: {' '.join(done.stderr.split())}")
+    sync_directory(next(directory for directory in AT_BOOT.parents if directory.exists()))
+
+
+def is_enabled() -> bool:
+    return not run("is-enabled", "--quiet", UNIT).returncode
+
+
+def is_active() -> bool:
+    """Whether the service has finished starting. Its daemon reads the settings, and responds, earlier."""
+    return SYSTEMD.exists() and not run("is-active", "--quiet", UNIT).returncode
+
+
+def is_starting() -> bool:
+    """Whether systemd is starting the daemon, or waits to restart it."""
+    return run("is-active", UNIT).stdout.strip() == "activating"
+
+
+def is_in_use() -> bool:
+    """Whether the service runs or will. The units of an installed package are always there."""
+    return is_starting() or is_active() or is_enabled()
+
+
+def properties(*names: str, unit: str = UNIT) -> dict[str, str]:
+    """These properties of a unit, all from the same moment. Empty if systemd does not respond."""
+    lines = run("show", f"--property={','.join(names)}", unit).stdout.splitlines()
+    return dict(line.partition("=")[::2] for line in lines)
+
+
+def is_masked(unit: str) -> bool:
+    return properties("LoadState", unit=unit).get("LoadState") == "masked"
+
+
+def must(*words: str) -> None:
+    done = run(*words)
+    if done.returncode:
+        reason = " ".join(done.stderr.split()) or f"status {done.returncode}"
+        raise UserError(f"the service does not work: {_last_error() or reason}; see `tulle logs`")
+
+
+def _last_error() -> str:
+    """What the daemon told systemd when it exited."""
+    return properties("StatusText").get("StatusText", "").removesuffix(".")
+
+
+def run(*words: str) -> "subprocess.CompletedProcess[str]":
+    return subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)

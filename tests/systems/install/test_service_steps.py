@@ -1,0 +1,147 @@
+"""The commands that change the service: after `systemctl enable`, with other paths, and when interrupted."""
+
+import json
+from collections.abc import Iterator
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.debian import Debian
+from lab.mode import PASSWORD
+from testlib.advice import followed
+from tulle.problems import Code
+
+pytestmark = pytest.mark.timeout(1800)
+
+SYSTEMCTL = """#!/bin/sh
+# Counts down at each step that changes something, and signals the calling command at zero.
+step() {
+    left=$(($(cat /run/steps) - 1))
+    echo $left >/run/steps
+    [ $left != 0 ] || { kill -$SIGNAL $PPID; [ $SIGNAL != KILL ] || exit; }
+}
+case "$*" in *LoadState*tulle.service | daemon-reload | disable* | reset-failed*) step ;; esac
+/usr/bin/systemctl "$@"
+status=$?
+case $1 in disable | restart) step ;; esac
+exit $status
+"""
+"""The steps: after the password, the settings, `enable` and the start; before and after `disable`."""
+SIGNALS = pytest.mark.parametrize("signal", ["HUP", "KILL"])
+
+
+@pytest.fixture
+def machine(lab: Lab, debian_packages: tuple[Path, Path]) -> Debian:
+    machine = Debian(lab, "trixie", files={"/opt/steps/systemctl": SYSTEMCTL, "/opt/password": PASSWORD})
+    machine.sh(f"chmod +x /opt/steps/systemctl; dpkg --install {machine.put(debian_packages[0])}")
+    return machine
+
+
+def report(machine: Debian) -> Any:
+    return json.loads(machine.sh("tulle report").stdout)
+
+
+def succeeds(machine: Debian, command: str) -> bool:
+    return machine.sh(command, check=False).returncode == 0
+
+
+def interrupted(machine: Debian, command: str, signal: str) -> Iterator[int]:
+    """Interrupts the command at each of its steps in turn. It then runs once more, to its end."""
+    for step in count(1):
+        machine.sh(f"echo {step} >/run/steps; SIGNAL={signal} PATH=/opt/steps:$PATH {command}", check=False)
+        if int(machine.sh("cat /run/steps").stdout) > 0:
+            assert step > 2
+            return
+        yield step
+
+
+def runs_after_boot(machine: Debian) -> bool:
+    """Asserts that a daemon that starts at boot is encrypted."""
+    machine.sh("systemctl stop tulle; if systemctl is-enabled tulle; then systemctl start tulle; fi")
+    runs = succeeds(machine, "systemctl is-active tulle")
+    assert not runs or report(machine)["Router"]["Encryption"]
+    return runs
+
+
+def test_init_and_join_work_after_a_start_by_systemctl(lab: Lab, machine: Debian) -> None:
+    current = partial(report, machine)
+    machine.sh("systemctl start tulle")
+    with followed(Code.SERVICE_DISABLED, current) as advice:
+        advice.run(machine.sh, "tulle up")
+    assert "`tulle init" in machine.sh("tulle logs").stdout
+    with followed(Code.NOT_SET_UP, current) as advice:
+        advice.run(machine.sh, "tulle init")
+    assert (current()["Router"]["Encryption"], current()["ContainerIPv6"]) == (True, "on-request")
+
+    start_again = "tulle cluster leave --force; echo >/etc/default/tulle; systemctl enable --now tulle"
+    machine.sh(start_again)
+    (other,) = lab.cluster(1)
+    machine.sh(other.tulle("host", "invite"))
+    assert len(current()["Hosts"]) == 2
+    other.stop()
+
+    machine.sh(f"{start_again}; ip netns add web; tulle container attach netns:web")
+    machine.sh("ip address add 192.88.99.1/32 dev eth0")
+    with followed(Code.OPEN_TO_ANYBODY, current) as advice:
+        advice.run(machine.sh, "tulle init")
+    assert (current()["Router"]["Encryption"], len(current()["Containers"])) == (True, 1)
+
+    machine.sh(f"{start_again}; tulle enable")
+    assert "not set up" not in machine.sh("tulle status").stdout
+
+
+def test_commands_use_the_paths_and_the_bridge_of_the_service(machine: Debian) -> None:
+    machine.sh(
+        "echo 'TULLE_OPTIONS=--bridge tl0 --socket /run/tulle/other.sock' >/etc/default/tulle;"
+        "cd /etc/systemd/system; mkdir tulle.service.d;"
+        "printf '[Service]\\nEnvironment=TULLE_STATE_DIR=/srv/tulle' >tulle.service.d/state.conf;"
+        "systemctl daemon-reload; tulle init; test -e /srv/tulle/password; tulle backup /mnt/copy; tulle down"
+    )
+    assert not succeeds(machine, "ip link show tl0")
+    machine.sh("tulle cluster leave")
+    assert not {"password", "host-key", "tulle.db"} & {*machine.sh("ls /srv/tulle").stdout.split()}
+
+
+@SIGNALS
+@pytest.mark.parametrize("command", ["init", "join"])
+def test_an_interrupted_first_start_is_undone_or_encrypted(
+    lab: Lab, machine: Debian, command: str, signal: str
+) -> None:
+    if command == "join":
+        command = f"join --password-file /opt/password {lab.cluster(1)[0].address}"
+    for step in interrupted(machine, f"tulle {command} --container-ipv6 on-request", signal):
+        if runs_after_boot(machine):
+            assert (signal, report(machine)["ContainerIPv6"]) == ("KILL", "on-request"), step
+        if signal == "KILL":
+            machine.sh("tulle cluster leave --force; echo >/etc/default/tulle")
+        assert not succeeds(machine, "test -e /var/lib/tulle/password || ip link show tulle"), step
+    assert runs_after_boot(machine)
+
+
+@SIGNALS
+def test_an_interrupted_leave_boots_no_unauthenticated_daemon(machine: Debian, signal: str) -> None:
+    machine.sh("tulle set --nickname 'compass 1'; tulle init")  # "pass 1" is no password
+    for _ in interrupted(machine, "tulle cluster leave", signal):
+        runs_after_boot(machine)
+        machine.sh("tulle up" if signal == "KILL" else "tulle init")
+    assert not runs_after_boot(machine)
+
+    # The last step: the command has listed the containers, and waits for the daemon to exit.
+    machine.sh("tulle init; ip netns add web; tulle container attach netns:web; mkfifo /run/said")
+    machine.sh(f"tulle cluster leave 2>/run/said & {{ read line; kill -{signal} $!; cat; }} </run/said")
+    wait_until(lambda: not succeeds(machine, "systemctl is-active tulle"), 60, "the daemon exits")
+    assert not runs_after_boot(machine)
+
+
+def test_an_interrupted_set_is_undone_or_can_be_repeated(machine: Debian) -> None:
+    machine.sh("tulle init")
+    for _ in interrupted(machine, "tulle set --metrics-addr 192.0.2.9:6782", "HUP"):
+        assert "metrics" not in machine.sh("systemctl is-active tulle; tulle set").stdout
+    for _ in interrupted(machine, "tulle set --mtu 1300", "KILL"):
+        machine.sh("tulle set --mtu 1300")
+        assert report(machine)["MTU"] == 1300
+        machine.sh("tulle set --unset mtu")
