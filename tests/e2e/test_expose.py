@@ -116,3 +116,14 @@ def test_exposed_addresses_survive_the_daemon(lab: Lab) -> None:
     one.relaunch()
     assert box.pings(address)
     assert address in one.tulle("ps")
+
+
+def test_addresses_name_and_masquerading_survive_a_reboot(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    host.tulle("daemon", "expose", "-h", "gate")
+    host.tulle("daemon", "expose", "--without-masquerade", "10.2.0.1/24", "10.3.0.1/24")
+    host.tulle("daemon", "hide", "10.3.0.1/24")
+    before = host.json("ps"), host.knows("gate")
+    host.reboot()
+    host.relaunch()
+    assert (host.json("ps"), host.knows("gate")) == before

@@ -116,7 +116,7 @@ def expose(
     addresses: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Give this host an address on the shared network, and print it."""
+    """Give this host an address on the shared network, and print it. It lasts until `daemon hide`."""
     body: dict[str, Any] = {"addresses": addresses, "without_masquerade": without_masquerade}
     if hostname is not None:
         body["hostname"] = hostname

@@ -6,11 +6,12 @@ Kinds that are not described are passed on unchecked: a later version may have w
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from ipaddress import IPv4Interface
 from typing import Any
 
 import msgspec
 
-from tulle.core.containers import inventory, port_mappings, project_names
+from tulle.core.containers import expose, inventory, port_mappings, project_names
 from tulle.core.containers.attachments import Attachments
 from tulle.core.requests import Published
 from tulle.errors import UserError
@@ -137,5 +138,6 @@ CORE_KINDS = (
     RecordKind(inventory.KIND, json_of(inventory.ContainerInfo), "its runtime is asked again"),
     RecordKind(project_names.KIND, json_of(project_names.WordsByHost), FROM_OTHERS, of_cluster=True),
     RecordKind(port_mappings.FORMER, json_of(list[Published]), "restart the container to publish its ports"),
+    RecordKind(expose.KIND, lambda record: IPv4Interface(record.key), "repeat `tulle daemon expose`"),
     RecordKind("applied-settings", is_text),
 )

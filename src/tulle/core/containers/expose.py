@@ -12,23 +12,34 @@ from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.requests import ExposeRequest
 from tulle.errors import UserError
+from tulle.events import Save
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.tasks import uncancelled
 from tulle.host.containers.expose import Exposure
 from tulle.host.netlink import route_conflicts
+from tulle.host.state.store import Record
 from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.problems import Code
+
+KIND = "exposed"
+"""A record for each address, such as "10.32.0.1/12": b"1" with masquerading, b"0" without."""
 
 
 class Exposures:
     """The commands ``expose`` and ``hide``."""
 
     def __init__(
-        self, addresses: Addresses, names: Names, exposure: Exposure, peers: Callable[[], Iterable[str]]
+        self,
+        addresses: Addresses,
+        names: Names,
+        exposure: Exposure,
+        peers: Callable[[], Iterable[str]],
+        keep: Callable[[Save], None],
     ) -> None:
-        """``peers`` returns the addresses of connected hosts."""
+        """``peers`` returns the addresses of connected hosts. ``keep`` queues a record for the disk."""
         self._peers = peers
+        self._keep = keep
         self._addresses = addresses
         self._names = names
         self._exposure = exposure
@@ -39,23 +50,25 @@ class Exposures:
         self._unconfirmed: set[IPv4Interface] = set()
         """Addresses that the bridge has only because of requests that have not succeeded, or not yet."""
 
-    async def adopt(self) -> None:
-        """Take over the addresses that a previous daemon gave to the host.
-
-        Addresses that were removed from the bridge meanwhile are restored. If the bridge is new, they are
-        released.
-        """
-        there = await self._there()
-        held = self._addresses.held_by(EXPOSED_HOST)
+    async def adopt(self, records: Sequence[Record], survives_reboot: bool) -> None:
+        """Take over the addresses that a previous daemon gave to the host, and restore missing ones."""
+        stored = {IPv4Interface(key): value != b"0" for kind, key, value in records if kind == KIND}
+        exposed = await self._exposure.exposed()
+        there = [exposure.address for exposure in exposed]
+        allocates = self._addresses.default_subnet is not None
+        held = self._addresses.held_by(EXPOSED_HOST) if allocates else list(stored)
+        for exposure in exposed:
+            if exposure.address in held:  # version 0.12 stored nothing
+                self._store(exposure.address, exposure.masquerade)
         for interface in held:
             if interface in there:
                 continue
-            if self._exposure.adopted:
-                await self._exposure.expose(interface)
+            if self._exposure.adopted or survives_reboot:
+                await self._exposure.expose(interface, stored.get(interface, True))
             else:
                 self._release(interface)
         for interface in there:
-            if interface not in held and self._addresses.default_subnet is not None:
+            if interface not in held and allocates:
                 self._addresses.claim_later(EXPOSED_HOST, interface)
 
     async def expose(self, request: ExposeRequest, keep_masquerade: bool = False) -> list[IPv4Interface]:
@@ -74,6 +87,7 @@ class Exposures:
             self._waiting[ticket] = list(map(ManualAddress, interfaces))
             await self._addresses.saved()
             await uncancelled(self._add(interfaces, request, keep_masquerade))
+            await self._addresses.saved()
         except BaseException:
             del self._waiting[ticket]
             await uncancelled(self._remove_unwanted())
@@ -98,6 +112,7 @@ class Exposures:
                     self._unconfirmed.add(interface)
                 if interface in self._unconfirmed or not keep_masquerade:
                     await self._exposure.expose(interface, not request.without_masquerade)
+                    self._store(interface, not request.without_masquerade)
             if request.hostname is not None:
                 await self._names.add(
                     EXPOSED_HOST, request.hostname, [interface.ip for interface in interfaces]
@@ -183,7 +198,11 @@ class Exposures:
         """The addresses that the bridge has."""
         return [exposed.address for exposed in await self._exposure.exposed()]
 
+    def _store(self, interface: IPv4Interface, masquerade: bool) -> None:
+        self._keep(Save(KIND, str(interface), b"1" if masquerade else b"0"))
+
     def _release(self, interface: IPv4Interface) -> None:
+        self._keep(Save(KIND, str(interface), None))
         self._unconfirmed.discard(interface)
         failures.cured(interface)
         self._names.address_gone(EXPOSED_HOST, interface.ip)

@@ -52,7 +52,11 @@ class Rig:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.bridge, self.addresses, self.names = Bridge(), FakeAddresses(), FakeNames()
         self.exposures = Exposures(
-            cast(Any, self.addresses), cast(Any, self.names), cast(Any, self.bridge), lambda: ()
+            cast(Any, self.addresses),
+            cast(Any, self.names),
+            cast(Any, self.bridge),
+            lambda: (),
+            lambda _: None,
         )
 
         async def fine(_: IPv4Interface) -> None:
