@@ -16,6 +16,7 @@ from tulle.errors import UserError
 from tulle.text import decode
 
 TLS_FLAGS = ("tls", "tlsverify", "tlscacert", "tlscert", "tlskey")
+ENGINE_CONFIGURATION = Path("/etc/docker/daemon.json")
 _SWITCHES = ("tls", "tlsverify")
 _ANY_HOST = ("0.0.0.0", "::", "")
 
@@ -80,13 +81,15 @@ def client_address(addresses: list[str], environment: Mapping[str, str]) -> str:
     host = environment.get("PROXY_HOST") or (
         "127.0.0.1" if (url.hostname or "") in _ANY_HOST else url.hostname
     )
+    if host and ":" in host and not host.startswith("["):
+        host = f"[{host}]"
     return f"tcp://{host}:{url.port}"
 
 
 def engine_tls_flags() -> list[str] | None:
     """The TLS options of the engine on this host; None if none runs."""
     for process in _engines(Path("/proc")):
-        return tls_flags(process, Path("/etc/docker/daemon.json"))
+        return tls_flags(process, ENGINE_CONFIGURATION)
     return None
 
 

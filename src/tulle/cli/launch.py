@@ -119,8 +119,10 @@ def _guarded(personality: Personality) -> Callable[..., None]:
         if personality is WEAVE:
             note_unused_variables()
         add_password(ctx, flags, password_file, foreground)
-        if not no_detect_tls:
-            flags |= _detected_tls(flags)
+        if "proxy_listen" in flags and not no_detect_tls:
+            from tulle.cli.proxy_tls import detected_tls
+
+            flags |= detected_tls(flags, session.state_dir)
         if docker := _docker_of_this_shell():
             flags = {"docker_api": docker, **flags}
         is_weave_command = personality is WEAVE or (ctx.info_name == "launch" and not foreground)
@@ -196,25 +198,6 @@ def _docker_of_this_shell() -> str | None:
     """The engine of this user's docker commands, without the proxy; None unless it is a unix socket."""
     host = os.environ.get("ORIG_DOCKER_HOST", os.environ.get("DOCKER_HOST", ""))
     return host if host.startswith("unix:///") else None
-
-
-def _detected_tls(flags: dict[str, Any]) -> dict[str, Any]:
-    """The engine's TLS options, for a proxy that listens on TCP and has no TLS options."""
-    from tulle.cli.docker_env import TLS_FLAGS, engine_tls_flags
-
-    by_tcp = any(
-        "/" not in word.removeprefix("=").removeprefix("tcp://") for word in flags.get("proxy_listen", ())
-    )
-    if not by_tcp or any(flags.get(name) for name in TLS_FLAGS):
-        return {}
-    tls_options: dict[str, Any] = {}
-    for flag in engine_tls_flags() or ():
-        name, equals, value = flag.removeprefix("--").partition("=")
-        tls_options[name] = value if equals else True
-    if not {"tlscert", "tlskey"} <= tls_options.keys():
-        return {}
-    note("note: the proxy uses TLS as the Docker engine does; --no-detect-tls turns that off")
-    return tls_options
 
 
 def _origin(ctx: click.Context, flag: str, personality: Personality) -> str:

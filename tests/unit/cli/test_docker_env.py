@@ -122,3 +122,7 @@ def test_an_engine_is_found_by_its_process(
     (tmp_path / "12" / "comm").write_text("bash\n")
     got = tulle("docker-tls-args")
     assert (got.status, got.err) == (1, "tulle: no Docker engine runs on this host\n")
+
+
+def test_an_ipv6_address_keeps_its_brackets() -> None:
+    assert client_address(["tcp://[::1]:2375"], {}) == "tcp://[::1]:2375"

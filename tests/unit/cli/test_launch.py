@@ -289,6 +289,7 @@ def test_the_name_of_the_program_sets_defaults(tulle: Run, monkeypatch: pytest.M
     [
         (["-H", "tcp://127.0.0.1:2376"], (True, "/c", "/k")),
         (["-H=127.0.0.1:2376"], (True, "/c", "/k")),
+        (["-H", "unix:///run/x.sock,tcp://127.0.0.1:2376"], (True, "/c", "/k")),
         (["-H", "tcp://127.0.0.1:2376", "--no-detect-tls"], (False, "", "")),
         (["-H", "tcp://127.0.0.1:2376", "--tlscert", "/mine", "--tlskey", "/too"], (False, "/mine", "/too")),
         (["-H", "unix:///run/x.sock"], (False, "", "")),
@@ -305,6 +306,26 @@ def test_the_proxy_speaks_tls_as_the_engine_does(
     assert got.status == 0
     assert [(one.tlsverify, one.tlscert, one.tlskey) for one in seen] == [expected]
     assert ("note: the proxy uses TLS" in got.err) == (expected[1] == "/c")
+
+
+def test_the_proxy_keeps_tls_at_boot_before_the_engine_runs(
+    tulle: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = flags_of(monkeypatch)
+    engines = iter([["--tlsverify", "--tlscert=/c", "--tlskey=/k"], None, []])
+    monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: next(engines))
+    for _ in range(3):
+        assert tulle("daemon", "run", "-H", "tcp://127.0.0.1:2376").status == 0
+    assert [options.tlsverify for options in seen] == [True, True, False]
+
+
+def test_the_proxy_has_tls_if_the_engine_uses_its_default_files(
+    tulle: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = flags_of(monkeypatch)
+    monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: ["--tlsverify"])
+    assert tulle("daemon", "run", "-H", "tcp://127.0.0.1:2376").status == 0
+    assert (seen[0].tlsverify, seen[0].tlskey) == (True, "/root/.docker/key.pem")
 
 
 def test_flags_win_over_the_environment(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
