@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from tulle.cli.completion import complete_networks
+from tulle.cli.default_network import note_other_networks
 from tulle.cli.session import (
     Session,
     json_option,
@@ -68,9 +69,15 @@ def add(
         gateway["configuration"] = configuration(new, gateway, bytes(key))
     if as_json:
         say_result(True, new)
-        return
+    else:
+        _print_configurations(name.lower(), new)
+    if not network:
+        note_other_networks(session, "this VPN client")
+
+
+def _print_configurations(name: str, new: Mapping[str, Any]) -> None:
     for gateway in new["gateways"]:
-        say(f"# {body['name']} through {gateway['host']}\n{gateway['configuration']}\n")
+        say(f"# {name} through {gateway['host']}\n{gateway['configuration']}\n")
         if sys.stdout.isatty():
             say(qr_code(gateway["configuration"]))
     _advise(new["gateways"])

@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from tulle.cli.completion import complete_networks
+from tulle.cli.default_network import note_other_networks
 from tulle.cli.session import Session, checked, json_option, pass_session, say_json, say_result, say_table
 from tulle.resources.egress import parse_check, parse_outside
 
@@ -60,6 +61,8 @@ def gateway(
     body = {"subnet": subnet, "hosts": hosts, "network": network, "check": check}
     before = _settings(session.client.get_json("gateways")) if as_json else []
     session.client.post("gateways", body=body)
+    if not (network or remove):
+        note_other_networks(session, "this gateway")
     if as_json:
         response = session.client.get_json("gateways")
         say_result(_settings(response) != before, response)

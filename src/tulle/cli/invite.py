@@ -8,6 +8,7 @@ from tulle.cli.durations import parse_duration
 from tulle.cli.program_name import TULLE
 from tulle.cli.session import Session, checked, json_option, note, pass_session, say, say_result
 from tulle.host_keys.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
+from tulle.mesh.peer_addresses import parse_ip_address, parse_target
 
 
 class _Hours(click.IntRange):
@@ -66,6 +67,7 @@ def invite(
     options = ["--invitation", response["invitation"], *response["options"], *response["peers"]]
     by_hand = shlex.join([session.personality.command, "launch", *options])
     valid = "1 hour" if hours == 1 else f"{hours} hours"
+    _note_private_address(response["peers"])
     if reusable:
         note(f"run this on each new host within {valid}; `tulle token rm {response['id']}` cancels it:")
     else:
@@ -76,6 +78,13 @@ def invite(
     say(shlex.join([TULLE.command, starter, *options]))
     if starter == "enable":  # the released spelling, which hosts with version 0.6 understand too
         note(f"or this, if that host does not use systemd:\n{by_hand}")
+
+
+def _note_private_address(peers: list[str]) -> None:
+    """Many clouds translate a server's public address, so the server does not know it."""
+    own = parse_ip_address(parse_target(peers[0]).host) if peers else None
+    if own is not None and not own.is_global:
+        note(f"note: {own} is a private address; for a host at another site, replace it with a public one")
 
 
 def _lease_seconds(text: str | None) -> int:

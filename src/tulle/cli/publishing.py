@@ -7,6 +7,7 @@ import click
 from tulle.api.client import Refused
 from tulle.api.validation import parse_port
 from tulle.cli.completion import complete_networks
+from tulle.cli.default_network import note_other_networks
 from tulle.cli.session import (
     CheckedText,
     Session,
@@ -26,7 +27,7 @@ from tulle.resources.published_ports import Port, parse_ports
 @click.option(
     "--network",
     metavar="NAME",
-    help="The isolated network of the containers.",
+    help="The isolated network of the containers.  [default: the shared network]",
     shell_complete=complete_networks,
 )
 @click.option("--udp", is_flag=True, help="A UDP port; the same as 5060/udp.")
@@ -89,7 +90,10 @@ def publish(
     elif response["problem"]:
         shown = wanted if wanted.is_extended else wanted.number
         note(f"port {shown} is published, but not here: {response['problem']}")
-    _note_rules(session, name, network or "", wanted.protocol, inside)
+    containers = _containers_called(session, name, network or "")
+    if not (network or containers):
+        note_other_networks(session, "this port")
+    _note_rules(containers, wanted.protocol, range(inside, inside + wanted.size))
 
 
 def _remove(session: Session, port: Port, as_json: bool) -> None:
@@ -100,21 +104,27 @@ def _remove(session: Session, port: Port, as_json: bool) -> None:
         say_result(True, {"removed": str(port)})
 
 
-def _note_rules(session: Session, name: str, network: str, protocol: str, port: int) -> None:
-    """List the containers whose allow rules reject the external clients of a published port."""
+def _containers_called(session: Session, name: str, network: str) -> list[Any]:
     try:
         containers = session.client.get_json("rules", container=name)["containers"]
     except Refused:  # none runs yet, or the daemon is older
-        return
+        return []
+    return [container for container in containers if container["network"] == network]
+
+
+def _note_rules(containers: list[Any], protocol: str, ports: range) -> None:
+    """List the containers whose allow rules reject the external clients of a published port."""
+    numbers = f"{ports[0]}-{ports[-1]}" if len(ports) > 1 else str(ports[0])
+    missing = f"{OUTSIDE}:{numbers}{'/udp' if protocol == 'udp' else ''}"
     for container in containers:
         rules = parse_rules(", ".join(container["allow"] or ()))
         is_open = container["allow"] is None or any(
-            not rule.name and rule.covers(protocol, port) for rule in rules
+            not rule.name and rule.covers(protocol, ports[0]) for rule in rules
         )
-        if container["network"] == network and not is_open:
+        if not is_open:
             note(
                 f"{container['name']} on {container['host']} refuses its clients, as it accepts"
-                f" {format_rules(rules)}; run `tulle policy add {container['name']} {OUTSIDE}:{port}` there,"
+                f" {format_rules(rules)}; run `tulle policy add {container['name']} {missing}` there,"
                 f" or add that to its label {LABEL}"
             )
 

@@ -1,0 +1,37 @@
+"""Commands say on standard error when a default matters."""
+
+import json
+
+from lab import Lab
+from testlib.advice import Advice
+
+
+def test_defaults_are_noted_when_they_matter(lab: Lab) -> None:
+    host = lab.host()
+    started = host.try_tulle("init", "--json")
+    assert json.loads(started.stdout) == {"modified": True}
+    assert "--container-ipv6 on-request" in started.stderr
+    invited = host.try_tulle("host", "invite")
+    assert len(invited.stdout.splitlines()) == 1
+    assert f"{host.address} is a private address" in invited.stderr
+
+    port, gateway = (
+        ("port", "add", "8080", "web"),
+        ("gateway", "add", "10.99.0.0/24", host.report()["Router"]["Name"]),
+    )
+    host.tulle("network", "create", "shop_default")
+    assert "--network" not in host.try_tulle(*gateway).stderr
+    host.attach(host.container("web"), "--network", "shop_default", "--hostname", "web")
+    for command in (port, gateway):
+        done = host.try_tulle(*command, "--json")
+        assert "modified" in json.loads(done.stdout)
+        assert "--network shop_default" in done.stderr
+        assert "--network" not in host.try_tulle(*command, "--network", "shop_default").stderr
+
+
+def test_the_advised_rule_for_a_udp_port_allows_it(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    host.attach(host.container("sip"), "--hostname", "sip", "--allow", "nobody")
+    command = "port", "add", "5060-5062/udp", "sip"
+    Advice(host.try_tulle(*command).stderr).run(host, "tulle policy add")
+    assert "5060-5062/udp" in host.tulle("policy", "ls")
