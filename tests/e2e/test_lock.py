@@ -1,6 +1,8 @@
 """``tulle lock`` closes an open network while it runs."""
 
 import json
+import signal
+import time
 from http.client import HTTPException
 
 import pytest
@@ -181,3 +183,34 @@ def test_a_host_behind_a_relay_becomes_a_member_and_weave_net_does_not(lab: Lab)
     assert box.pings(address)
     names = {line.split()[0] for line in one.view("members").splitlines()}
     assert names == {one.short, relay.short, far.short}
+
+
+def test_a_host_that_was_off_admits_no_host_that_was_left_out(lab: Lab) -> None:
+    hosts = one, off, guest = lab.cluster(3)
+    for host in hosts:
+        wait_until(lambda host=host: knows(host, hosts), what=f"{host.short} knows the others")
+    off.kill()
+    wait_until(lambda: "off, follows" in str(one.refuses("cluster", "encrypt")), what="it is known to be off")
+    one.tulle("cluster", "encrypt", "--yes", "--without", guest.short)
+    off.relaunch()
+    wait_closed([one, off])
+    time.sleep(3)  # the guest tries its key twice a second
+    assert not guest.report()["Router"]["Encryption"]
+    assert guest.short not in one.view("members")
+
+
+def test_an_empty_option_ends_the_trusted_subnets_of_the_command(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    host.tulle("cluster", "encrypt", "--yes", "--trusted-subnets", "10.99.0.0/16")
+    host.stop()
+    host.launch("--trusted-subnets", "")
+    assert not host.report()["Router"]["TrustedSubnets"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGKILL], ids=["SIGHUP", "SIGKILL"])
+def test_the_daemons_finish_without_the_command(lab: Lab, number: signal.Signals) -> None:
+    hosts = one, _ = lab.cluster(2)
+    command = one.start_tulle("cluster", "encrypt", "--yes")
+    wait_until(lambda: "stopping" in one.log.read_text(), 60, "the daemon restarts")
+    command.send_signal(number)
+    wait_closed(hosts)

@@ -136,7 +136,12 @@ def _check(changes: Mapping[str, Value | None]) -> None:
     from tulle.config.options import FlagError, parse_options
 
     try:
-        options = {**current_options(service_settings.variables()), **changes}
+        variables = service_settings.variables()
+        options = {
+            **current_options(variables),
+            "peers": split_list(variables.get("TULLE_PEERS", "")),
+            **changes,
+        }
         parsed = parse_options({field: value for field, value in options.items() if value is not None})
     except FlagError as error:
         raise click.UsageError(str(error)) from None
@@ -173,7 +178,18 @@ def _is_run_by_hand(session: Session) -> bool:
 def apply_changes(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     """Raises UserError. An interrupted command is finished by repeating it."""
     with despite_hangup():  # the restart may end the user's own connection
-        return _apply(session, changes)
+        outcome = _apply(session, changes)
+        if "trusted_subnets" in changes and not changes["trusted_subnets"] and _trusts_subnets(session):
+            # They are from `cluster encrypt`, and only an empty option overrides these.
+            empty = changed_variables(service_settings.variables(), {"trusted_subnets": ""})
+            service_settings.change_settings(empty)
+            systemctl.restart()
+            return _Outcome.RESTARTED
+        return outcome
+
+
+def _trusts_subnets(session: Session) -> bool:
+    return session.client.is_running() and bool(session.client.get_json("report")["Router"]["TrustedSubnets"])
 
 
 def _apply(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:

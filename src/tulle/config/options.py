@@ -56,7 +56,7 @@ class LaunchOptions(ProxyOptions):
     ``settings_problems``: the lines of the service's settings file that do not have their intended effect.
     ``ip_families`` None: as in the Kubernetes cluster. ``chosen_range``, ``chosen_bootstrap``: what the
     user has set, if anything; a Kubernetes node replaces the defaults. ``unconfigured``: ``daemon run`` got
-    no peers, and no options except paths.
+    no peers, and no options except paths. ``trusts_no_subnet``: ``trusted_subnets`` was given, and is empty.
     """
 
     peers: tuple[str, ...] = ()
@@ -108,6 +108,7 @@ class LaunchOptions(ProxyOptions):
     socket: str = DEFAULT_SOCKET
     settings_problems: tuple[str, ...] = ()
     unconfigured: bool = False
+    trusts_no_subnet: bool = False
     chosen_range: IPv4Network | None = None
     chosen_bootstrap: Bootstrap | None = None
 
@@ -271,6 +272,8 @@ def parse_options(raw: Raw) -> LaunchOptions:
             "chosen_range": values.get("ipalloc_range"),
             "chosen_bootstrap": values.get("ipalloc_init"),
         }
+    if values.get("trusted_subnets") == ():
+        values["trusts_no_subnet"] = True
     options = LaunchOptions(**values)
     _check_together(options, given)
     return options

@@ -94,6 +94,12 @@ def test_init_and_join_work_after_a_start_by_systemctl(lab: Lab, machine: Debian
     assert "not set up" not in machine.sh("tulle status").stdout
 
 
+def test_set_ends_the_trusted_subnets_of_cluster_encrypt(machine: Debian) -> None:
+    machine.sh("tulle enable; tulle cluster encrypt --yes --trusted-subnets 10.99.0.0/16")
+    machine.sh("tulle set --unset trusted-subnets")
+    assert not report(machine)["Router"]["TrustedSubnets"]
+
+
 def test_commands_use_the_paths_and_the_bridge_of_the_service(machine: Debian) -> None:
     machine.sh(
         "echo 'TULLE_OPTIONS=--bridge tl0 --socket /run/tulle/other.sock' >/etc/default/tulle;"

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
+from itertools import compress
 from random import Random, SystemRandom
 
 import msgspec
@@ -80,8 +81,9 @@ class PeerKeys:
             reachable = set(self._runner.node.hosts.others())
             self._forget_removed(reachable)
             await self._request_missing_keys(reachable)
-            if await self._was_encrypted_meanwhile(reachable):
-                return follow(self._me, self.keys, self._rng, now())
+            # Not all known hosts: `cluster encrypt --without` may have left some of them out.
+            if members := await self._encrypted_meanwhile(reachable):
+                return follow(self._me, members, self._rng, now())
 
     def _forget_removed(self, reachable: Set[PeerName]) -> None:
         """Forget hosts that have left, or were removed by a user: others have their addresses."""
@@ -110,22 +112,22 @@ class PeerKeys:
             return None
         return key if len(key) == PUBLIC_SIZE else None
 
-    async def _was_encrypted_meanwhile(self, reachable: Set[PeerName]) -> bool:
-        """Whether an unreachable host has encrypted the cluster, and knows this host."""
+    async def _encrypted_meanwhile(self, reachable: Set[PeerName]) -> dict[PeerName, bytes]:
+        """The keys of some unreachable hosts that are in an encrypted cluster, and know this host."""
         at = now().mono
         self._unreachable_since = {
             peer: self._unreachable_since.get(peer, at) for peer in self.keys if peer not in reachable
         }
         away = [peer for peer, since in self._unreachable_since.items() if at >= since + UNREACHABLE_DELAY]
         chosen = self._rng.sample(away, min(len(away), _MAX_CONCURRENT))
-        members = MembersChannel(self._me, self._rng)
-        for peer in chosen:
-            members.admit(peer, self.keys[peer])
-        addresses = filter(None, map(self._address_of, chosen))
-        handshakes = [self._has_admitted_this_host(address, members) for address in addresses]
-        return any(await asyncio.gather(*handshakes))
+        results = await asyncio.gather(*map(self._has_admitted_this_host, chosen))
+        return {peer: self.keys[peer] for peer in compress(chosen, results)}
 
-    async def _has_admitted_this_host(self, address: Address, members: MembersChannel) -> bool:
+    async def _has_admitted_this_host(self, peer: PeerName) -> bool:
+        if (address := self._address_of(peer)) is None:
+            return False
+        members = MembersChannel(self._me, self._rng)
+        members.admit(peer, self.keys[peer])
         features: Mapping[str, str] = {"Name": format_name(self._me.name)}
         session = HostKeySession(True, features, members, secrets.token_bytes(32))
         with contextlib.suppress(OSError, TimeoutError, BadMessage):
