@@ -96,7 +96,9 @@ def _is_encrypted(session: Session) -> bool:
     """The service's daemon leaves even if ``--state-dir`` specifies another directory than its own."""
     from tulle.host.state import safeguards
 
-    directories = session.state_dir, DEFAULT_STATE_DIR
+    directories = [session.state_dir]
+    if session.socket == DEFAULT_SOCKET:
+        directories.append(DEFAULT_STATE_DIR)
     return any(os.path.exists(f"{path}/password") or safeguards.is_encrypted(path) for path in directories)
 
 
@@ -107,7 +109,7 @@ def _leave(session: Session, force: bool) -> bool:
     client, cut_off = session.client, CutOffContainers(session.state_dir)
     try:
         pid = client.pid()
-        losses = _ending_with_host(client)
+        losses = _ending_with_host(client) if _is_encrypted(session) else []
         response = client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
     except NotRunning:
         modified = remove_leftovers(session)
@@ -137,7 +139,7 @@ def _ending_with_host(client: Client) -> list[str]:
         tokens = [token for token in client.get_json("join-tokens")["tokens"] if token["reusable"]]
         vpn_clients = client.get_json("clients")["clients"]
         router = client.get_json("report")["Router"]
-    except UserError:  # an unauthenticated cluster has neither, and no error may prevent leaving
+    except UserError:  # a daemon of version 0.7 has no such tokens, and no error may prevent leaving
         return []
     names = router["NickName"], router["Name"], f"{router['NickName']} ({router['Name']})"
     notes = []
@@ -158,17 +160,12 @@ def remove_leftovers(session: Session) -> bool:
     """Remove what a daemon has left. Returns whether there was anything."""
     import asyncio
 
-    from tulle.api import single_instance
     from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_everything
 
     if service.manages(session):
         systemctl.stop()  # a daemon that fails immediately is started again, and would write new state
-    running = single_instance.find()
-    if running is not None:
-        raise UserError(
-            f"nothing answers on {session.socket}, but a daemon runs ({running}); use its --socket"
-        )
+    service.require_no_daemon(session)
     has_state = any(os.path.exists(f"{session.state_dir}/{name}") for name in ("tulle.db", "password"))
     has_leftovers = has_state or service.has_bridge(session)
     warnings = asyncio.run(remove_everything(parse_options(session.launch_flags)))

@@ -152,7 +152,7 @@ def _confirm(preview: dict[str, Any]) -> None:
 
 def _parse_time(text: str) -> float:
     """The Unix time of a date, a time, or a duration before now. Raises UserError."""
-    if (seconds := seconds_of(text)) is not None:
+    if (seconds := seconds_of(text.strip().removesuffix(" ago"))) is not None:
         return time.time() - seconds
     try:
         return datetime.fromisoformat(text).timestamp()

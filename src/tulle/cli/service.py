@@ -180,7 +180,18 @@ def shut_down(session: Session) -> int:
     if (pid := session.client.pid()) is not None:
         session.client.post("stop")
         wait_until_exited(session.client, pid)
+    require_no_daemon(session)
     return asyncio.run(remove_unused(parse_options(session.launch_flags)))
+
+
+def require_no_daemon(session: Session) -> None:
+    """Raise UserError if a daemon with another socket uses this host's interfaces and rules."""
+    from tulle.api import single_instance
+
+    if (running := single_instance.find()) is not None:
+        raise UserError(
+            f"nothing answers on {session.socket}, but a daemon runs ({running}); use its --socket"
+        )
 
 
 def uninstall() -> None:
@@ -247,11 +258,10 @@ def _changed_settings(
     peers: tuple[str, ...], cni: bool | None, invitation: str | None, shared: Mapping[str, str]
 ) -> dict[str, str | None]:
     """What ``enable`` writes into the settings file; other settings stay."""
-    changes = changed_variables(service_settings.variables(), shared)
+    options = shared if cni is None else {**shared, "cni": str(int(cni))}
+    changes = changed_variables(service_settings.variables(), options)
     if peers:
         changes["TULLE_PEERS"] = " ".join(peers)
-    if cni is not None:
-        changes["TULLE_CNI"] = str(int(cni))
     if invitation is not None:
         changes |= {"TULLE_INVITATION": invitation, "TULLE_PASSWORD": None, "TULLE_PASSWORD_FILE": None}
     return changes

@@ -15,7 +15,7 @@ from tulle.cli.settings_file import SETTINGS, read_settings
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import write_private
 
-_SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
+_SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])(?:\\.|(?!\n\s*\w+=)[^\\]|\\\n)*?\1|(?:.*\\\n)*).*$"""
 """The value may have several lines, in quotes or with backslashes at their ends."""
 
 

@@ -9,12 +9,14 @@ import logging
 import shutil
 import socket
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from tulle.config.options import LaunchOptions
 from tulle.core.containers import port_mappings
 from tulle.core.containers.files import ContainerFiles
 from tulle.daemon.state.cut_off import CutOffContainers
+from tulle.daemon.state.identity import saved_bridge
 from tulle.features.membership.members import FILE as PASSWORD_FILE
 from tulle.features.policy.store import PolicyStore
 from tulle.features.traefik.files import Files as TraefikFiles
@@ -58,6 +60,7 @@ async def remove_everything(options: LaunchOptions) -> list[str]:
     Raises UserError if a daemon uses the state.
     """
     with _locked_store(options) as store:
+        options = replace(options, bridge=saved_bridge(store.load()) or options.bridge)
         warnings = await _record_cut_off(options, store)
         await remove_from_kernel(options)
         await docker.remove_networks(options, store.load())

@@ -539,7 +539,7 @@ def test_lock_changes_nothing_if_the_answer_is_no(
 def test_lock_admits_only_the_hosts_that_it_has_named(
     tulle: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lock, "_wait", lambda client, members: None)
+    monkeypatch.setattr(lock, "wait_until_encrypted", lambda client, members: None)
     got = tulle("lock", "--yes", "--force", "--trusted-subnets", "10.0.0.0/8")
     assert (got.status, got.err) == (0, "")
     names = [f"02:00:00:00:00:0{number}" for number in (1, 2, 3)]

@@ -170,9 +170,9 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     monkeypatch.setattr(kernel_features, "_missing", list)
     assert run(TULLE, ["enable", "192.0.2.1", "--cni"]) == 0, capsys.readouterr().err
     assert f"ExecStart={service._own_executable()} launch" in (machine / "tulle.service").read_text()
-    assert (machine / "default").read_text() == 'TULLE_PEERS="192.0.2.1"\nTULLE_CNI="1"\n'
+    assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1", "TULLE_CNI": "1"}
     assert run(TULLE, ["enable", "--no-cni"]) == 0, capsys.readouterr().err
-    assert (machine / "default").read_text() == 'TULLE_PEERS="192.0.2.1"\nTULLE_CNI="0"\n'
+    assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1", "TULLE_CNI": "0"}
 
 
 def test_a_machine_that_cannot_run_the_daemon(
@@ -435,7 +435,9 @@ def test_a_new_host_does_not_start_unauthenticated(
     assert not list(systemd.parent.iterdir())
 
 
-@pytest.mark.parametrize("left", ['TULLE_PEERS="192.0.2.1"\n', 'TULLE_NO_BYPASS="1"\n'])
+@pytest.mark.parametrize(
+    "left", ['TULLE_PEERS="192.0.2.1"\n', 'TULLE_NO_BYPASS="1"\n', "TULLE_PEERS=compass:6783\n"]
+)
 def test_up_needs_credentials_on_a_new_host(
     systemd: Path, left: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -620,3 +622,28 @@ def test_a_written_unit_is_kept_once_it_is_edited(systemd: Path, monkeypatch: py
     assert [file.read_text() for file in systemd.parent.glob("tulle*")] == [edited]
     monkeypatch.setattr(service, "_own_executable", lambda: "/opt/second/tulle")
     assert run(TULLE, ["enable"]) == 1
+
+
+def test_set_refuses_an_option_that_contradicts_the_peers(systemd: Path) -> None:
+    systemd.write_text("TULLE_PEERS=h2\n")
+    assert run(TULLE, ["set", "--resume"]) == 2
+    assert run(TULLE, ["set", "--resume", "--unset", "peers"]) == 0
+
+
+def test_enable_turns_off_cni_in_the_options_too(systemd: Path) -> None:
+    systemd.write_text('TULLE_OPTIONS="--cni"\n')
+    assert run(TULLE, ["enable", "--no-cni"]) == 0
+    assert service_settings.variables() == {"TULLE_OPTIONS": "", "TULLE_CNI": "0"}
+
+
+def test_set_replaces_options_that_span_lines(systemd: Path) -> None:
+    systemd.write_text('TULLE_OPTIONS="--mtu=1400\n  --no-proxy"\n')
+    assert run(TULLE, ["set", "--mtu", "1300"]) == 0
+    assert service_settings.variables() == {"TULLE_OPTIONS": "--no-proxy", "TULLE_MTU": "1300"}
+
+
+@pytest.mark.usefixtures("systemd")
+def test_down_fails_if_the_service_stays_enabled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "shut_down", lambda _: 0)
+    monkeypatch.setattr(systemctl, "run", answering("ExecStart=/opt/start.sh", failing=("disable",)))
+    assert run(TULLE, ["down"]) == 1
