@@ -3,11 +3,13 @@
 import asyncio
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.core.core import Core
 from tulle.core.requests import Connect, ConnectRequest
 from tulle.features.kubernetes import bandwidth, cni_files
+from tulle.features.kubernetes.namespace_mount import NamespaceMount
 from tulle.host.concurrency.checks import Check
 from tulle.networks.endpoints import CNI, Endpoint
 from tulle.problems import Code, Problem
@@ -22,6 +24,7 @@ class Runtime:
     def __init__(self, core: Core, pods: Callable[[], Iterable[Pod]]) -> None:
         self._core, self._pods = core, pods
         self._plugin = cni_files.UncalledPlugin()
+        self._namespaces = NamespaceMount()
         self.check = Check("the CNI plugins of this node", self._reconcile, _INTERVAL)
         self._installed: cni_files.NodePlugins | None = None
         if core.options.socket == DEFAULT_SOCKET:  # the plugin reaches no other daemon
@@ -31,6 +34,7 @@ class Runtime:
     async def connect(self, request: ConnectRequest, proceed: Connect) -> Endpoint:
         """Raises UserError."""
         self._plugin.was_called = True
+        self._namespaces.exit_if_hidden(Path(request.container.netns_path))
         endpoint = await proceed(request)
         await bandwidth.limit(self._core, request, endpoint)
         return endpoint

@@ -1,8 +1,11 @@
-"""Finds the namespace files of a Docker engine that has a mount namespace of its own, like Ubuntu's snap.
+"""Finds the network namespaces that are mounted only outside of the daemon's mount namespace.
 
-Docker mounts each container's network namespace on an empty file. Outside of the engine's mount namespace,
-only that empty file is visible. The path through a process of the engine is found anew for each use, because
-the engine can restart while its containers run.
+A namespace is mounted on an empty file, and without that mount only the file is visible. This happens if
+Docker has its own mount namespace, like Ubuntu's snap. It also happens below /run/netns after `ip netns add`
+of iproute2 7, which ends the propagation of mounts from there to running services.
+
+The path through another process is found anew for each use, because an engine can restart while its
+containers run.
 """
 
 import os
@@ -12,22 +15,24 @@ from pathlib import Path
 
 from tulle.host.system.processes import PROCESSES
 
-_NAMED_NAMESPACES = Path("/run/netns")
+NAMED_NAMESPACES = Path("/run/netns")
 _last_root: dict[Path, Path] = {}
 """For each directory of sandbox files, the root directory of the process that had its mounts."""
 
 
 def mounted(file: Path) -> Path:
     """A path at which a namespace is mounted on ``file``; ``file`` itself if there is no better one."""
-    if not _is_bare_mount_point(file):
+    if not is_bare_mount_point(file):
         return file
     directory = file.parent
-    if directory.name != "netns" or directory == _NAMED_NAMESPACES:
+    if directory.name != "netns":
         return file
     relative = file.resolve().relative_to("/")  # a link such as /var/run would leave the other root
     if directory in _last_root and _is_mounted_in(_last_root[directory], relative):
         return _last_root[directory] / relative
-    for pid in sorted(map(int, filter(str.isdecimal, os.listdir(PROCESSES)))):
+    # Only the host's view says whether a named namespace exists: other processes may keep a stale mount.
+    pids = ["1"] if directory == NAMED_NAMESPACES else filter(str.isdecimal, os.listdir(PROCESSES))
+    for pid in sorted(map(int, pids)):
         root = PROCESSES / str(pid) / "root"
         if _is_mounted_in(root, relative):
             _last_root[directory] = root
@@ -35,7 +40,7 @@ def mounted(file: Path) -> Path:
     return file
 
 
-def _is_bare_mount_point(file: Path) -> bool:
+def is_bare_mount_point(file: Path) -> bool:
     try:
         return os.stat(file).st_dev != _own_pid_namespace().st_dev  # all namespaces are on one device
     except OSError:
