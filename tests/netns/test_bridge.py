@@ -13,6 +13,7 @@ from tulle.errors import UserError
 from tulle.host.containers.bridge import BridgeConfig, add_port, ensure_bridge, mac_of_bridge, remove_bridge
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, attach
+from tulle.host.netlink import route_conflicts
 from tulle.host.probes.uplinks import mac_towards
 
 CONFIG = BridgeConfig("tulle", MAC)
@@ -239,3 +240,19 @@ def test_its_routing_rules_come_before_those_of_a_vpn(host: Namespace, run: Run)
     run(remove_bridge("tulle"))
     assert "tulle" not in host.run("ip", "rule").stdout
     assert "6783" not in host.run("ip", "rule").stdout
+
+
+def test_another_kind_of_interface_of_that_name_is_not_removed(host: Namespace, run: Run) -> None:
+    host.ip("link add tulle type veth peer name other")
+    run(remove_bridge("tulle"))
+    assert link(host, "tulle")["linkinfo"]["info_kind"] == "veth"
+
+
+@pytest.mark.parametrize("next_hop", ["via 192.168.77.1", "dev vpn"])
+def test_the_split_default_route_of_a_vpn_overlaps_no_range(host: Namespace, run: Run, next_hop: str) -> None:
+    host.ip("link add vpn up type veth", "address add 192.168.77.2/24 dev vpn")
+    host.ip(f"route add 0.0.0.0/1 {next_hop}", f"route add 128.0.0.0/1 {next_hop}")
+    run(route_conflicts.check_range(IPv4Network("10.32.0.0/12"), "tulle"))
+    run(route_conflicts.check_subnet(IPv4Network("172.20.0.0/16"), "tulle"))
+    with pytest.raises(UserError, match="through vpn"):
+        run(route_conflicts.check_range(IPv4Network("192.168.0.0/16"), "tulle"))

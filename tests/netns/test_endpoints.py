@@ -1,6 +1,7 @@
 """Endpoints whose interface an engine moves into its container, found again by the next daemon."""
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from ipaddress import IPv4Interface
@@ -232,5 +233,38 @@ def test_a_refused_request_is_reported_and_repeated(
         container.ip(f"address add {ADDRESS} dev {INNER}")
         assert await waiting.wait_until(lambda: not failures.problems(), 30, 0.02)
         assert "default" in [route["dst"] for route in shown(container, "route")]
+
+    life(work)
+
+
+def test_the_host_side_veth_follows_a_larger_mtu(
+    life: Life, run: Run, wiring: VethConfig, host: Namespace
+) -> None:
+    async def create(veths: Veths) -> None:
+        await veths.connect(NOBODY, [ADDRESS], WIRING)
+
+    async def restart() -> None:
+        veths = Veths(replace(wiring, mtu=8000))
+        await veths.start()
+        assert await veths.rejoin() == []
+        veths.stop()
+
+    life(create)
+    run(restart())
+    assert link(host, PORT)["mtu"] == 8000
+
+
+def test_a_move_is_noticed_after_notifications_were_lost(
+    life: Life, host: Namespace, container: Space
+) -> None:
+    async def work(veths: Veths) -> None:
+        await veths.connect(NOBODY, [ADDRESS], WIRING)
+        await veths.moved(PORT, replace(await find_container(f"/run/netns/{container.name}"), id=""))
+        veths._notifications._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+        host.ip(*["link add filler type veth", "link delete filler"] * 3)
+        host.ip(f"link set {INNER} netns {container.name}")
+        container.ip(f"link set {INNER} up")
+        (endpoint,) = veths.endpoints
+        assert await waiting.wait_until(lambda: is_completed(endpoint, DEFAULT_RESOLVER), 20, 0.05)
 
     life(work)

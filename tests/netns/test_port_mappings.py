@@ -306,3 +306,15 @@ def test_a_new_daemon_removes_the_neighbours_of_former_backends(
         run(published.publish({Port("tcp", 80): replicas(1)}, neighbours))
     entries = json.loads(host.run("ip", "--json", "neighbour", "show", "nud", "permanent").stdout)
     assert {entry["lladdr"][-2:] for entry in entries} == {"02", "03", "09"}
+
+
+def test_udp_flows_end_with_their_port(host: Namespace, run: Run) -> None:
+    """A client that keeps sending would reach the next container with that address."""
+    host.ip("link set lo up", "link add lan up type veth", "address add 10.32.0.9/12 dev lan")
+    published = PortMappings(Veths(VethConfig("tulle", "tulle0")))
+    run(published.present(WEB, [Published(80, 8080, protocol="udp")]))
+    with host.socket() as client:
+        client.sendto(b"hello", ("10.32.0.9", 8080))
+    assert host.inside(tracked) == [8080]
+    run(published.absent(WEB.veth))
+    assert host.inside(tracked) == []

@@ -5,7 +5,7 @@ these are written before it starts, even while a new daemon must leave the other
 """
 
 import asyncio
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, ip_address
 
@@ -99,7 +99,8 @@ class PortMappings:
             async with self._changing:
                 for owned_table in self._tables_of(veth).values():
                     await asyncio.to_thread(owned_table.remove)
-                del self._there[veth], self._tables[veth]
+                (_, ports), _ = self._there.pop(veth), self._tables.pop(veth)
+                await _move_udp_clients(ports, ())
 
     async def _apply(self, veth: str) -> None:
         addresses, ports = self._there[veth]
@@ -109,17 +110,7 @@ class PortMappings:
         except OSError as error:
             reason = f"the kernel says {error.strerror}"
             raise UserError(f"the ports cannot be published: {reason}", 500) from error
-        await move_udp_clients(
-            {
-                Port(protocol, mapping.host_port + offset): [
-                    Backend(address, mapping.container_port + offset)
-                ]
-                for address in set(addresses.values())
-                for mapping in ports
-                for protocol in mapping.protocol.split(",")
-                for offset in range(mapping.range)
-            }
-        )
+        await _move_udp_clients(ports, set(addresses.values()))
 
     def _tables_of(self, veth: str) -> dict[int, OwnedTable]:
         new = {version: OwnedTable(TABLE + veth, family) for version, family in FAMILIES.items()}
@@ -158,6 +149,18 @@ class PortMappings:
             if endpoint is not None and veth in self._there:  # otherwise it has exited meanwhile
                 self._there[veth] = self._reachable(endpoint), self._there[veth][1]
                 await self._apply(veth)
+
+
+async def _move_udp_clients(ports: Sequence[Published], addresses: Collection[IPv4Address]) -> None:
+    """End the UDP flows at these ports that go to none of these addresses."""
+    backends = {
+        Port(protocol, mapping.host_port, mapping.range): [
+            Backend(address, mapping.container_port) for address in addresses
+        ]
+        for mapping in ports
+        for protocol in mapping.protocol.split(",")
+    }
+    await move_udp_clients(backends)
 
 
 def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:

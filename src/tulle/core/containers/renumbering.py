@@ -1,5 +1,6 @@
 """Changes the MAC addresses of running containers whose isolated network has got another number."""
 
+import errno
 import logging
 from collections.abc import Iterable
 from dataclasses import replace
@@ -7,7 +8,10 @@ from functools import partial
 
 from tulle.core.containers.reconcile import AttachmentReconciler
 from tulle.errors import UserError
+from tulle.host.concurrency import failures
+from tulle.host.containers import netns_lookup
 from tulle.networks.endpoints import Endpoint
+from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
@@ -33,9 +37,14 @@ async def _renumber(containers: AttachmentReconciler, endpoint: Endpoint) -> Non
         containers.networks.forget_macs(endpoint.mac, mac)
         await containers.veths.change_mac(endpoint, mac)
     except (UserError, OSError) as error:
-        log.info(
-            "%s has no connection to the network %s until its MAC address can be changed: %s",
-            endpoint.container.shown or endpoint.veth,
-            endpoint.network.name,
-            error,
-        )
+        is_in_transit = isinstance(error, OSError) and error.errno == errno.ENODEV
+        shown = endpoint.container.shown or endpoint.veth
+        if is_in_transit or netns_lookup.means_gone(error):
+            log.info("the MAC address of %s cannot be changed now: %s", shown, error)
+        else:
+            effect = (
+                f"{shown} has no connection to the network {endpoint.network.name} without a new MAC address"
+            )
+            failures.report("renumber", Code.REPAIR_FAILED, effect, error, "restart it", of=endpoint.veth)
+    else:
+        failures.cured("renumber", of=endpoint.veth)

@@ -21,6 +21,7 @@ from tulle.host.firewall import marks
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.interfaces import has_ipv6
+from tulle.host.netlink.links import find_link
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6, bridge_index
 from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Link, OwnEntry, Route, Sysctl, restore
@@ -285,9 +286,9 @@ def _ruled_sources(rtnl: Rtnl) -> list[IPv4Address]:
 def _remove(name: str) -> None:
     with Rtnl() as rtnl:
         _remove_routing_rules(rtnl, name)
-        link = rtnl.get(netlink.get_link(name))
-        if link is not None:
-            rtnl.send([netlink.delete_link(link["index"])])
+        link = find_link(rtnl, name)
+        if link is not None and link.kind == "bridge":
+            rtnl.send([netlink.delete_link(link.index)])
 
 
 def _add_port(bridge: str, port: str, transport: bool) -> None:

@@ -133,7 +133,7 @@ class Veths:
             config = replace(self._config, gso_size=size)
             if veth.fingerprint(config) == self._applied.get(INTERFACES):
                 self._config, self.up_to_date = config, True
-        self._notifications = Notifications(ROUTING, LINKS, self._notified, self.check)
+        self._notifications = Notifications(ROUTING, LINKS, self._notified, self._missed)
         self._notifications.accept_only(DELLINK)
         self._veth_changes = Notifications(ROUTING, (LINKS, PROGRAMS), self._veths_changed, self.check, LATER)
         self._veth_changes.ignore_bridge_containers()
@@ -340,7 +340,7 @@ class Veths:
         """Connect an existing endpoint to the bridge, with its current settings. Raises UserError,
         OSError."""
         if endpoint.engine.moves_interface:
-            on_bridge = [("IFLA_MASTER", bridge_index(self.bridge))]
+            on_bridge = [("IFLA_MTU", self._config.mtu), ("IFLA_MASTER", bridge_index(self.bridge))]
             request = netlink.set_named_link(endpoint.veth, on_bridge, up=True)
             await asyncio.to_thread(_send, [request])
             self.put(endpoint)
@@ -406,6 +406,13 @@ class Veths:
         if not self._config.ipv6 or not endpoints:
             return endpoints
         return await asyncio.to_thread(ipv6_addresses.current, endpoints)
+
+    def _missed(self) -> None:
+        """Notifications were lost, so interfaces may have disappeared or moved."""
+        self.check()
+        for endpoint in self.endpoints:
+            if endpoint.engine.moves_interface:
+                self._rechecks.request(self._complete, endpoint.veth)
 
     def _notified(self, data: bytes) -> None:
         for index, name in removed_links(data):

@@ -36,6 +36,11 @@ class HostRoute(msgspec.Struct, frozen=True):
     device: str
     by_router: bool = False
 
+    @property
+    def is_default(self) -> bool:
+        """VPNs override the default route with its two halves."""
+        return self.network.prefixlen <= 1
+
     def hides_part_of(self, subnet: IPv4Network) -> bool:
         """Whether packets to some addresses of ``subnet`` take this route, although containers have them.
 
@@ -43,7 +48,7 @@ class HostRoute(msgspec.Struct, frozen=True):
         addresses, and the kernel prefers the route to the smaller network.
         """
         larger = self.by_router and self.network.prefixlen < subnet.prefixlen
-        return bool(self.network.prefixlen) and self.network.overlaps(subnet) and not larger
+        return not self.is_default and self.network.overlaps(subnet) and not larger
 
 
 async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = False) -> None:
@@ -102,7 +107,7 @@ async def check_exposed(address: IPv4Interface, bridge: str, peers: Iterable[str
     """
     routes = await asyncio.to_thread(host_routes)
     for route in routes:
-        if route.device != bridge and route.network.prefixlen and route.network.overlaps(address.network):
+        if route.device != bridge and not route.is_default and route.network.overlaps(address.network):
             raise UserError(
                 f"{address} cannot be exposed: this host reaches {route.network} through {route.device};"
                 " choose an address of the containers' range, or none",
@@ -116,7 +121,7 @@ async def check_exposed(address: IPv4Interface, bridge: str, peers: Iterable[str
 def find_overlap(allocation_range: IPv4Network, routes: Iterable[HostRoute]) -> str | None:
     """The problem with this range, as a clause; None if there is none. Default routes are ignored."""
     for route in routes:
-        if route.network.prefixlen and route.network.overlaps(allocation_range):
+        if not route.is_default and route.network.overlaps(allocation_range):
             return (
                 f"the range {allocation_range} for containers overlaps {route.network}, which this host"
                 f" reaches through {route.device}"

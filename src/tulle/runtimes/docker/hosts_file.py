@@ -33,8 +33,9 @@ def write_attached_hosts(found: Inspected, record: Attachment) -> None:
     try:
         if record.rewrite_hosts and found.hosts_path:
             rewrite_own_names(found, record.addresses, record.hostname or next(iter(record.names), None))
-        for name, address in record.extra_hosts:
-            rewrite_hosts(Path(found.hosts_path), [name], [IPv4Interface(address)])
+        for name in dict(record.extra_hosts):
+            addresses = [IPv4Interface(address) for host, address in record.extra_hosts if host == name]
+            rewrite_hosts(Path(found.hosts_path), [name], addresses)
     except OSError as error:
         effect, remedy = f"the hosts file of {found.id[:12]} lacks its entries", "restart the container"
         failures.report("hosts file", Code.SETTING_UNAPPLIED, effect, error, remedy, of=found.id)

@@ -1,6 +1,6 @@
 """Hosts files of Docker containers."""
 
-from ipaddress import IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
 import pytest
@@ -51,3 +51,11 @@ def test_twice_is_once(text: str) -> None:
     once = rewritten_hosts(text, NAMES, address)
     assert rewritten_hosts(once, NAMES, address) == once
     assert once.endswith("10.32.0.1\tweb.tulle.internal web\n")
+
+
+def test_an_extra_host_may_have_several_addresses(tmp_path: Path) -> None:
+    (path := tmp_path / "hosts").write_text(DOCKERS)
+    extra = ("db", IPv4Address("10.1.0.1")), ("db", IPv4Address("10.1.0.2"))
+    record = Attachment(container=Container("web", "", ""), extra_hosts=extra)
+    write_attached_hosts(Inspected("web", "/web", State(), hosts_path=str(path)), record)
+    assert path.read_text() == f"{DOCKERS}10.1.0.1\tdb\n10.1.0.2\tdb\n"

@@ -209,3 +209,10 @@ def test_the_host_config_of_a_start(wrap: Any) -> None:
 def test_an_image_of_a_container(asked: Any, entrypoint: list[str], expected: Any) -> None:
     container = {"Env": ["A=b"], "Entrypoint": entrypoint, "Cmd": ["c"]}
     assert rewritten_commit(asked, container) == expected
+
+
+def test_a_container_with_the_uts_namespace_of_the_host_gets_no_host_name() -> None:
+    """The engine refuses that combination."""
+    got = rewritten({"Cmd": ["a"], "HostConfig": {"UTSMode": "host"}}, {}, "web", joining())
+    assert got is not None
+    assert got.keys().isdisjoint({"Hostname", "Domainname"})

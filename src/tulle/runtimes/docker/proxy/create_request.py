@@ -152,7 +152,7 @@ def _add_mount_and_dns(host: Json, joining: JoinOptions, own_domain: str = "") -
 def _set_hostname(body: Json, name: str, joining: JoinOptions) -> None:
     """Set a host name in our domain if the user chose none."""
     resolver = joining.resolver
-    if resolver is None or text(body, "Hostname"):
+    if resolver is None or text(body, "Hostname") or text(part(body, "HostConfig"), "UTSMode") == "host":
         return
     labels = {key: str(value) for key, value in part(body, "Labels").items()}
     hostname = derived_hostname(joining.options, name, labels)
