@@ -59,6 +59,14 @@ class Box:
         with open(f"/proc/{self.engine.pid(self.name)}/net/route") as routes:
             return [words[0] for words in map(str.split, routes) if words[1] == "00000000"]
 
+    def gwbridge_address(self) -> str:
+        return self.ip("route show 172.16.212.0/22").partition(" src ")[2].split()[0]
+
+    def visible_addresses(self) -> dict[str, str]:
+        """The interface of each address, except for loopback and link-local addresses."""
+        lines = map(str.split, self.ip("-o address show scope global").splitlines())
+        return {words[3].partition("/")[0]: words[1] for words in lines}
+
     def published(self, port: int, kind: int = TCP) -> int:
         ports = self.engine.inspect(self.name)["NetworkSettings"]["Ports"]
         return int(ports[f"{port}/{'tcp' if kind == TCP else 'udp'}"][0]["HostPort"])
@@ -349,13 +357,12 @@ def test_other_networks_cannot_use_its_address_on_gwbridge(boxes: dict[str, Box]
     box.engine.run("outsider", options=["--network", "tulle"])
     outsider = Box(box.engine, "outsider")
     wait_until(lambda: box.sees(outsider), what="the published port works")
-    address = box.engine.inside(box.name, "ip", "-4", "-o", "address", "show", "eth1").split()[3]
-    assert not exchange(outsider, (address.partition("/")[0], 82), box, ("", 82))
+    assert not exchange(outsider, (box.gwbridge_address(), 82), box, ("", 82))
 
 
 def reaches_unpublished_port(box: Box) -> bool:
     """From the host, through docker_gwbridge, where no allow rule applies. Port 81 is published for UDP."""
-    address = str(IPv4Interface(box.ip("-4 -o address show to 172.16.212.0/22").split()[3]).ip)
+    address = box.gwbridge_address()
     return bool(exchange(box.engine.host, (address, 81), box, ("", 81)))
 
 

@@ -9,6 +9,7 @@ from lab.engines import Engine, EngineHost
 
 VERSION_0_10 = "2f788763"
 VERSION_0_11 = "f6e6405f"
+VERSION_0_12 = "e9421b3d"
 
 
 class ReleasedEngineHost(ReleasedHost, EngineHost):
@@ -40,11 +41,12 @@ def test_upgrade_and_downgrade(lab: Lab) -> None:
 
 
 @pytest.mark.long
-def test_ports_work_through_an_upgrade_from_0_11_and_back(lab: Lab) -> None:
+@pytest.mark.parametrize("version", [VERSION_0_11, VERSION_0_12])
+def test_ports_work_through_an_upgrade_and_back(lab: Lab, version: str) -> None:
     engine, client = Engine(lab, kind=ReleasedEngineHost), lab.host()
     host = engine.host
     assert isinstance(host, ReleasedHost)
-    unpack_release(host, VERSION_0_11)
+    unpack_release(host, version)
     engine.start()
     host.launch()
     boxes = []
@@ -53,6 +55,9 @@ def test_ports_work_through_an_upgrade_from_0_11_and_back(lab: Lab) -> None:
         engine.wait_network(name)
         boxes.append(start(engine, name, "-p", "80", "-p", "81/udp", "-p", "91"))
         for box in boxes:
+            if host.upgraded:
+                wait_until(lambda box=box: "eth1" not in box.visible_addresses().values())
+            host.ip("neighbour flush dev docker_gwbridge")
             wait_served(box, client)
             assert box.default_interfaces() == ["eth0"]
         if host.upgraded:

@@ -78,6 +78,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     ``has_restart_policy``: Docker may start it when the engine starts. ``bind_mounts``: the host paths of
     all its bind mounts. ``lowest_port``: the lowest port that it exposes, or 0.
     ``has_default_capabilities``: it has neither Docker's ``--privileged`` nor ``--cap-add``.
+    ``is_public_by_default``: some of its ``ports`` specify no address, and are open at all addresses.
     """
 
     id: str
@@ -107,6 +108,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     bind_mounts: tuple[str, ...] = ()
     lowest_port: int = 0
     has_default_capabilities: bool = False
+    is_public_by_default: bool = False
 
     @property
     def attachment_id(self) -> str:
@@ -213,8 +215,9 @@ class Inventory:
         return self.get(self._ids.get(("attachment", attachment_id), ""))
 
     def with_address(self, address: IPv4Address) -> ContainerInfo | None:
-        """The container that has this address on a Docker network."""
-        return self.get(self._ids.get(("address", str(address)), ""))
+        """The container that has this address on a Docker network. A tulle network precedes a bridge."""
+        on_tulle = filter(None, map(self.of, self._endpoints.with_address(address)))
+        return next(on_tulle, None) or self.get(self._ids.get(("address", str(address)), ""))
 
     def is_ready(self, holder: str, address: IPv4Address) -> bool:
         """Whether the holder of a DNS name may get new clients. Holders that are not known here may.

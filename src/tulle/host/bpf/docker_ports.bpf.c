@@ -1,6 +1,6 @@
 /* Lets the traffic of Docker's `ports` pass a container's tulle interface: see host/containers/port_redirect.py.
  *
- * Each container has its own copy of the programs and of the map.
+ * Each container has its own copy of the programs and of the maps.
  */
 #include <stddef.h>
 #include <linux/bpf.h>
@@ -11,6 +11,8 @@
 #include <bpf/bpf_helpers.h>
 
 #define AF_INET 2
+#define ARPOP_REQUEST 1
+#define ARPOP_REPLY 2
 
 struct port_redirect {
 	__u32 tulle_if;
@@ -85,6 +87,68 @@ int tulle_ports_out(struct __sk_buff *skb)
 	const struct port_redirect *redirect = redirect_for(skb, offsetof(struct iphdr, saddr));
 
 	return redirect ? send_to_gwbridge(redirect) : TC_ACT_UNSPEC;
+}
+
+/* ARP for the address on docker_gwbridge, which its interface no longer has: see host/containers/hidden_address.py. */
+struct arp_end {
+	__u8 mac[ETH_ALEN];
+	__be32 address;
+} __attribute__((packed));
+
+struct arp_frame {
+	struct ethhdr ethernet;
+	__u8 formats[6];
+	__be16 operation;
+	struct arp_end sender, target;
+} __attribute__((packed));
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct arp_end);
+} hidden_address SEC(".maps");
+
+/* The container's addresses, if the packet is an ARP request, which is copied to `frame`; otherwise NULL. */
+static __always_inline const struct arp_end *load_request(struct __sk_buff *skb, struct arp_frame *frame)
+{
+	const __u32 key = 0;
+
+	if (skb->protocol != bpf_htons(ETH_P_ARP) || bpf_skb_load_bytes(skb, 0, frame, sizeof(*frame)) ||
+	    frame->operation != bpf_htons(ARPOP_REQUEST))
+		return NULL;
+	return bpf_map_lookup_elem(&hidden_address, &key);
+}
+
+/* On the ingress of that interface. With any rp_filter or arp_ignore, the kernel would not reply. */
+SEC("tc")
+int tulle_arp_in(struct __sk_buff *skb)
+{
+	struct arp_frame frame;
+	const struct arp_end *own = load_request(skb, &frame);
+
+	if (!own || frame.target.address != own->address)
+		return TC_ACT_UNSPEC;
+	__builtin_memcpy(frame.ethernet.h_dest, frame.sender.mac, ETH_ALEN);
+	__builtin_memcpy(frame.ethernet.h_source, own->mac, ETH_ALEN);
+	frame.operation = bpf_htons(ARPOP_REPLY);
+	frame.target = frame.sender;
+	frame.sender = *own;
+	if (bpf_skb_store_bytes(skb, 0, &frame, sizeof(frame), 0))
+		return TC_ACT_SHOT;
+	return bpf_redirect(skb->ifindex, 0);
+}
+
+/* On its egress. The kernel would ask with the tulle address, which the host's rp_filter drops on docker_gwbridge. */
+SEC("tc")
+int tulle_arp_out(struct __sk_buff *skb)
+{
+	struct arp_frame frame;
+	const struct arp_end *own = load_request(skb, &frame);
+
+	if (own)
+		bpf_skb_store_bytes(skb, offsetof(struct arp_frame, sender), own, sizeof(*own), 0);
+	return TC_ACT_UNSPEC;
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

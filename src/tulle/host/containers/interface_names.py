@@ -13,7 +13,7 @@ from typing import Any
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.threads import run_in_new_thread
-from tulle.host.containers import netns_lookup
+from tulle.host.containers import borrowed_names, netns_lookup
 from tulle.host.containers.veth import MAX_INTERFACES, waiting_name
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.links import find_link
@@ -78,17 +78,19 @@ async def rename(endpoint: Endpoint, name: str) -> bool:
     return await _change(endpoint, change)
 
 
-async def remove_altname(endpoint: Endpoint) -> None:
-    """Remove the altname of an interface, unless Docker needs it. Raises OSError and UserError."""
+async def release(endpoint: Endpoint) -> None:
+    """Give up a borrowed name, and an altname that Docker does not need. Raises OSError and UserError."""
 
-    def remove(inside: Rtnl, link: Any) -> bool:
-        properties = link.get_attr("IFLA_PROP_LIST")
-        name = properties.get_attr("IFLA_ALT_IFNAME") if properties is not None else None
-        if name is not None and not name.startswith(waiting_name(endpoint.veth)):
-            inside.send([netlink.delete_altname(link["index"], name)])
-        return True
+    def work(host: Rtnl, inside: Rtnl) -> None:
+        veth = find_link(host, endpoint.veth)
+        if veth is not None and veth.peer_namespace is not None:
+            properties = inside.get(netlink.existing_link(veth.peer)).get_attr("IFLA_PROP_LIST")
+            name = properties.get_attr("IFLA_ALT_IFNAME") if properties is not None else None
+            if name is not None and not name.startswith(waiting_name(endpoint.veth)):
+                inside.send([netlink.delete_altname(veth.peer, name)])
+        borrowed_names.give_back(host, inside, endpoint.veth)
 
-    await _change(endpoint, remove)
+    await netns_lookup.run_with_netlink(endpoint.container, work)
 
 
 async def has_name(endpoint: Endpoint, names: Collection[str]) -> bool:

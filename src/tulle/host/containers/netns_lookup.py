@@ -12,6 +12,7 @@ from typing import TypeVar
 from tulle.errors import UserError
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import namespace, sandbox_files
+from tulle.host.netlink.requests import Rtnl
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Container
 
@@ -99,6 +100,16 @@ async def run_inside(target: Container, work: Callable[[], Result]) -> Result:
     def entered() -> Result:
         with inside(target):
             return work()
+
+    return await run_in_new_thread(entered)
+
+
+async def run_with_netlink(target: Container, work: Callable[[Rtnl, Rtnl], Result]) -> Result:
+    """Like ``run_inside``. ``work`` gets a socket on the host, and a socket in the container."""
+
+    def entered() -> Result:
+        with Rtnl() as host, inside(target), Rtnl() as container:
+            return work(host, container)
 
     return await run_in_new_thread(entered)
 

@@ -3,7 +3,7 @@
 Docker publishes ports only through a second interface on ``docker_gwbridge``, which gets the default route.
 Inside the container, the default route moves to the tulle interface. An eBPF program hands arriving packets
 to that interface, a DNAT rule gives them its address, and a second program hands the replies back
-(``port_replies``).
+(``port_replies``). Applications do not see the second interface's address (``hidden_address``).
 
 The moved route keeps Docker's gateway and has no metric. So a VPN client replaces it as on a bridge, which
 leaves no fallback, and Docker can still delete it when it connects the container to a bridge.
@@ -11,15 +11,14 @@ leaves no fallback, and Docker can still delete it when it connects the containe
 The host keeps Docker's own rules and proxies. Nothing here needs the daemon or outlives the container.
 """
 
-import errno
 import os
 import re
-import select
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import replace
+from functools import cached_property
 from importlib.resources import files
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, NamedTuple
@@ -30,6 +29,7 @@ from tulle.host.bpf.loader import BpfObject, MapShape, maps_of_programs
 from tulle.host.bpf.map import Layout, Map, fields, number
 from tulle.host.concurrency import failures
 from tulle.host.containers import netns_lookup
+from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_link
 from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
 from tulle.host.firewall import nft
@@ -41,7 +41,7 @@ from tulle.host.netlink.conntrack import forget_udp_to
 from tulle.host.netlink.links import Link, find_link
 from tulle.host.netlink.notifications import ROUTES, ROUTING
 from tulle.host.netlink.requests import Rtnl
-from tulle.networks.docker_subnets import GWBRIDGE
+from tulle.host.sockets.readiness import ready_sockets
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.mac_address import mac_bytes
 from tulle.networks.port_ranges import PortRanges
@@ -89,31 +89,30 @@ def set_up(
 ) -> Served | None:
     """Wait for Docker's default route in a container that starts or is connected, and take it over.
 
-    Returns None if Docker has not finished. Docker makes no driver call between adding that route and
-    starting the process, so this is a head start and no guarantee. ``resolver``: the address to which Docker
-    adds a route on each tulle interface. Otherwise like ``reconcile``.
+    Returns None if Docker has not finished. ``resolver``: the address to which Docker adds a route on each
+    tulle interface. Otherwise like ``reconcile``.
     """
     with _entered(endpoints, bridge_mac) as sandbox:
         sandbox.programs()  # the slowest step, while Docker is busy too
         if not sandbox.wait_for_docker(resolver):
             return None
         links = sandbox.links()
-        return sandbox.reconcile(links, sandbox.wanted(links), ports)
+        return sandbox.reconcile(links, sandbox.wanted(links), ports, hide=True)
 
 
-def reconcile(endpoints: Sequence[Endpoint], ports: PortRanges, bridge_mac: str) -> Served | None:
+def reconcile(endpoints: Sequence[Endpoint], ports: PortRanges, bridge_mac: str, hide: bool) -> Served | None:
     """Follow changes of a container's networks, and restore what it has removed.
 
     ``endpoints``: those that can have the default route, best first. ``ports``: the container's side of its
-    ``ports``. Returns None if there is nothing to follow. Needs a new thread. Raises OSError, UserError,
-    BpfUnavailable and NotRedirected.
+    ``ports``. ``hide``: its address on docker_gwbridge. Returns None if there is nothing to follow. Needs a
+    new thread. Raises OSError, UserError, BpfUnavailable and NotRedirected.
     """
     with _entered(endpoints, bridge_mac) as sandbox:
         links = sandbox.links()
         wanted = sandbox.wanted(links)
         # Another tool may have removed the programs from the host-side veths.
         if _is_set_up(links) or (wanted and filters.attached(wanted.gwbridge_if, Direction.INGRESS)):
-            return sandbox.reconcile(links, wanted, ports)
+            return sandbox.reconcile(links, wanted, ports, hide)
         if wanted is None:
             return None
         raise NotRedirected(
@@ -200,16 +199,18 @@ class _Sandbox:
                 has_default = not all(route["dst_len"] for route in routes)
                 if len(ready & moved) == len(self._endpoints) and (has_default or _is_set_up(self.links())):
                     return True
-                if not select.select([changes], [], [], max(deadline - time.monotonic(), 0))[0]:
+                if not ready_sockets([changes], deadline - time.monotonic()):
                     return False
                 changes.recv(1)
 
-    def reconcile(self, links: Sequence[_TulleLink], wanted: Redirect | None, ports: PortRanges) -> Served:
+    def reconcile(
+        self, links: Sequence[_TulleLink], wanted: Redirect | None, ports: PortRanges, hide: bool
+    ) -> Served:
         for link in links:
             self._check_qdisc(link, has_ports=wanted is not None and link is links[0])
         if not links:
             return {}
-        if wanted is None:
+        if wanted is None or self._gwbridge is None:
             self._leave_to_bridge(links)
             return {}
         index, endpoint, _ = links[0]
@@ -227,7 +228,15 @@ class _Sandbox:
             self._move_routes(wanted, endpoint.addresses[0].ip, is_lost)
         if is_outdated:
             filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
-        if former != wanted or not _has_rules():
+        is_first = not self._gwbridge.has_arp_programs()
+        if is_first:
+            self._gwbridge.attach_arp_programs(self._inside, self.programs())
+        # Frames above ``max_length`` stay on that interface, where rp_filter requires an address.
+        if hide and wanted.max_length == _ANY_LENGTH:
+            self._gwbridge.hide(self._inside)
+        else:
+            self._gwbridge.reveal(self._inside)
+        if is_first or former != wanted or not _has_rules():
             _translate(wanted, endpoint, ports)
         for link in links:
             link.replies.verify()
@@ -266,7 +275,9 @@ class _Sandbox:
         """One of Docker's bridges has the ports, and Docker has replaced the default route."""
         for index, _, replies in links:
             if former := _settings_of(replies.program):
-                self._inside.send([_removal(netlink.overriding_route(index, IPv4Address(former.gateway)))])
+                self._inside.send(
+                    [netlink.route_removal(netlink.overriding_route(index, IPv4Address(former.gateway)))]
+                )
             if not replies.program:
                 replies.attach(self.programs())  # for ``_is_set_up``
         if nft.exists(TABLE, "ip"):
@@ -285,7 +296,7 @@ class _Sandbox:
             replace(to_gateway, attributes=[*to_gateway.attributes, ("RTA_PREFSRC", str(own))]),
         ]
         removals = [
-            _removal(netlink.main_default_route(route.get_attr("RTA_OIF"), gateway))
+            netlink.route_removal(netlink.main_default_route(route.get_attr("RTA_OIF"), gateway))
             for route in self._routes()
             if not route["dst_len"]
             and route.get_attr("RTA_GATEWAY") == str(gateway)
@@ -303,27 +314,27 @@ class _Sandbox:
             return route
         return replace(route, attributes=[*route.attributes, ("RTA_METRICS", {"attrs": [("RTAX_MTU", mtu)]})])
 
+    @cached_property
+    def _gwbridge(self) -> GwbridgeLink | None:
+        return find_gwbridge_link(self._host, self._inside)
+
     def wanted(self, links: Sequence[_TulleLink]) -> Redirect | None:
-        """None if the container is not on docker_gwbridge."""
-        if not links:
+        """None if the container is not on docker_gwbridge, or Docker has not set that interface up yet."""
+        if not links or (gwbridge := self._gwbridge) is None:
+            return None
+        link = self._link(gwbridge.ifindex)
+        if not (netlink.is_up(link) or gwbridge.is_hidden):
             return None
         index, endpoint, _ = links[0]
-        routes = self._routes()
-        bridge = find_link(self._host, GWBRIDGE)
-        addresses = self._host.dump(netlink.list_addresses(bridge.index)) if bridge is not None else []
-        for gateway in map(netlink.address_of, addresses):
-            for route in routes:
-                if _destination(route) == gateway.network and (own := route.get_attr("RTA_PREFSRC")):
-                    return Redirect(
-                        index,
-                        route.get_attr("RTA_OIF"),
-                        IPv4Address(own).packed,
-                        gateway.packed,
-                        self._max_length(index),
-                        mac_bytes(endpoint.mac),
-                        self._link(route.get_attr("RTA_OIF")).get_attr("IFLA_LINK") or 0,
-                    )
-        return None
+        return Redirect(
+            index,
+            gwbridge.ifindex,
+            gwbridge.address.packed,
+            gwbridge.gateway.packed,
+            self._max_length(index),
+            mac_bytes(endpoint.mac),
+            link.get_attr("IFLA_LINK") or 0,
+        )
 
     def _max_length(self, index: int) -> int:
         """Before Linux 5.12, a redirect drops frames above the MTU. They stay on their interface instead."""
@@ -347,10 +358,6 @@ def _is_set_up(links: Sequence[_TulleLink]) -> bool:
 
 def _reaches(route: Any, address: IPv4Address) -> bool:
     return bool(route["dst_len"]) and address in _destination(route)
-
-
-def _removal(route: netlink.Request) -> netlink.Request:
-    return replace(route, kind=netlink.DELROUTE, flags=0, tolerated=frozenset({errno.ESRCH}))
 
 
 def _destination(route: Any) -> IPv4Network:
@@ -380,7 +387,7 @@ def _inbound_rules(redirect: Redirect, own: IPv4Address, ports: PortRanges) -> I
         to_port = [match(meta("l4proto"), protocol), match(field("th", "dport"), {"range": [first, last]})]
         yield _PREROUTING.name, "Docker's ports", [to_published, *to_port, dnat]
     yield _PREROUTING.name, _OTHER_PORTS, [to_published, DROP]
-    from_gwbridge = match(meta("iifname"), interfaces.name_of(redirect.gwbridge_if) or "")
+    from_gwbridge = match(meta("iif"), redirect.gwbridge_if)
     yield _PREROUTING.name, "other addresses", [from_gwbridge, IS_LOCAL, DROP]
 
 

@@ -17,7 +17,6 @@ from tulle.networks.docker_subnets import DOCKER
 
 METRIC = 6783
 """Identifies our routes."""
-_SCOPE_HOST = 254
 
 
 def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv4Address]:
@@ -76,5 +75,5 @@ def _marker(kind: int, bridge: int, table: int, address: IPv4Address) -> Request
     route = netlink.on_link_route(bridge, IPv4Network(address), table=table)
     attributes: list[tuple[str, Any]] = [*route.attributes, ("RTA_PRIORITY", METRIC)]
     flags = route.flags if kind == netlink.NEWROUTE else 0
-    fields = {**route.fields, "scope": _SCOPE_HOST} if table == netlink.LOCAL_TABLE else route.fields
+    fields = {**route.fields, "scope": netlink.SCOPE_HOST} if table == netlink.LOCAL_TABLE else route.fields
     return Request(kind, flags, fields, attributes, frozenset({errno.ESRCH, errno.EEXIST}))

@@ -131,6 +131,13 @@ class RestartPolicy(msgspec.Struct, frozen=True, rename="pascal"):
         return self.name not in ("", "no")
 
 
+class PortBinding(msgspec.Struct, frozen=True, rename="pascal"):
+    """An address and port of the host."""
+
+    host_ip: str = ""
+    host_port: str = ""
+
+
 class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     """The part of a container's configuration that depends on the host."""
 
@@ -138,7 +145,7 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     restart_policy: RestartPolicy = RestartPolicy()
     sysctls: dict[str, str] | None = None
     dns: list[str] | None = None
-    port_bindings: dict[str, object] | None = None
+    port_bindings: dict[str, list[PortBinding] | None] | None = None
     privileged: bool = False
     cap_add: list[str] | None = None
 
@@ -192,13 +199,6 @@ class EndpointSettings(msgspec.Struct, frozen=True, rename="pascal"):
     def fixed_address(self) -> str:
         """The address that the user chose, or an empty string."""
         return self.ipam_config.ipv4_address if self.ipam_config is not None else ""
-
-
-class PortBinding(msgspec.Struct, frozen=True, rename="pascal"):
-    """An address and port of the host."""
-
-    host_ip: str = ""
-    host_port: str = ""
 
 
 class NetworkSettings(msgspec.Struct, frozen=True, rename="pascal"):

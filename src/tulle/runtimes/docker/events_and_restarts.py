@@ -10,7 +10,7 @@ unreachable.
 import asyncio
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from tulle.errors import Kind, UserError
@@ -73,6 +73,8 @@ class EngineWatcher:
         """The error if the engine still has our connection, but does not respond."""
         self.connected = False
         """Whether events are being received."""
+        self.exit_listeners: list[Callable[[], None]] = []
+        """Called when the events end, mostly because the engine has exited."""
 
     def add(self, listener: Listener) -> None:
         """Add a listener. Call this before ``start``."""
@@ -103,6 +105,8 @@ class EngineWatcher:
                 log.info("disconnected from Docker")
                 log.debug("%s", error)
                 self._pause = FIRST_PAUSE
+                for listener in self.exit_listeners:
+                    listener()
             elif self._failure is None or _log_line(error) != _log_line(self._failure):
                 log.info("%s", _log_line(error))
             self._failure, self.connected = error, False

@@ -29,7 +29,7 @@ from tulle.runtimes.docker.client import (
 )
 from tulle.runtimes.docker.engine_settings import STOP_TIMEOUT, default_stop_timeout
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
-from tulle.runtimes.docker.port_bindings import bound_ports, ipv6_ports
+from tulle.runtimes.docker.port_bindings import bound_ports, ipv6_ports, is_public_by_default
 from tulle.runtimes.docker.rechecks import Rechecks
 from tulle.runtimes.docker.stopping import SIGNAL, hides_signals, stop_deadline
 
@@ -37,6 +37,8 @@ PARALLEL = 8
 """Concurrent requests: the engine does not respond for a container while it starts that container."""
 PROBE_INTERVAL, QUICK_PROBE_INTERVAL = 1.0, 0.25
 """Seconds between checks whether a container listens: after its stop timeout, and after an unknown signal."""
+IMAGE_RETRY = 10.0
+"""Seconds until an image is read again after an error of the engine."""
 MAX_IMAGES = 64
 """Images whose labels are cached."""
 _SHORT_ID = 12
@@ -91,6 +93,11 @@ class DockerInventory:
         is_starting = attributes.get("type") == "bridge" and attributes.get("container") in self._stopped
         if event.action == "connect" and attributes.get("container") and not is_starting:
             self.refresh(attributes["container"])
+        leaving = (
+            self._inventory.get(attributes.get("container", "")) if event.action == "disconnect" else None
+        )
+        if leaving is not None and self._inventory.endpoints_of(leaving):
+            self.refresh(leaving.id)
         if event.kind != "container" or not container_id:
             return
         (self._stopped.add if event.action in ("create", "die") else self._stopped.discard)(container_id)
@@ -130,7 +137,7 @@ class DockerInventory:
         self._inventory.unlisted.discard(Runtime.DOCKER)
 
     async def _check(self, container_id: str) -> float | None:
-        """Returns the seconds until a container that got a stop signal is checked again."""
+        """Returns the seconds until the next check, after a stop signal or an unreadable image."""
         async with self._limit:
             if (found := await self._engine.find(container_id)) is None:
                 self._signals.pop(container_id, None)
@@ -138,17 +145,18 @@ class DockerInventory:
                 self._inventory.remove(container_id)
                 return None
             known = self._inventory.get(container_id)
+            is_unread = False
             if known is not None and known.labels.decided:
                 labels = known.labels
             else:
-                labels = await self._read_labels(found)
+                labels, is_unread = await self._read_labels(found)
         container = describe(found, labels)
         if hides_signals(found.config):
             self._hiding_signals.add(container_id)
         deadline = stop_deadline(found.config, self._signals.get(container_id, {}), self._stop_timeout)
         if deadline is None or not container.runs:
             self._inventory.put(container)
-            return None
+            return IMAGE_RETRY if container.runs and is_unread else None
         remaining = deadline - time.monotonic()
         if remaining > 0 and not hides_signals(found.config):
             self._inventory.put(structs.replace(container, state=RunState.STOPPING))
@@ -164,17 +172,18 @@ class DockerInventory:
     async def _read_stop_timeout(self) -> None:
         self._stop_timeout = await asyncio.to_thread(default_stop_timeout)
 
-    async def _read_labels(self, found: Inspected) -> Labels:
+    async def _read_labels(self, found: Inspected) -> tuple[Labels, bool]:
+        """The labels, and whether another attempt may decide them."""
         merged = found.config.labels or {}
         if (labels := Labels.unread(merged)).decided:
-            return labels
+            return labels, False
         try:
             of_image = await self._labels_of_image(found.image)
         except EngineRefused as error:
             if error.status == 404:
-                return Labels.without_image(merged, "its image was deleted before tulle could read it")
-            return Labels.without_image(merged, f"its image cannot be read ({error})")
-        return Labels.of(merged, of_image.items())
+                return Labels.without_image(merged, "its image was deleted before tulle could read it"), False
+            return Labels.without_image(merged, f"its image cannot be read ({error})"), True
+        return Labels.of(merged, of_image.items()), False
 
     async def _labels_of_image(self, image_id: str) -> Mapping[str, str]:
         if image_id not in self._image_labels:
@@ -216,6 +225,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         has_port_bindings=any(
             [found.host_config.port_bindings, *(found.network_settings.ports or {}).values()]
         ),
+        is_public_by_default=is_public_by_default(found),
         bound_ports=bound_ports(found),
         interfaces_without_ipv6=tuple(found.host_config.interfaces_without_ipv6),
         ipv6_ports=ipv6_ports(found.network_settings),

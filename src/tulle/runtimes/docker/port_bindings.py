@@ -7,7 +7,7 @@ import msgspec
 
 from tulle.core.requests import Published
 from tulle.networks.port_ranges import PortRanges, port_ranges
-from tulle.runtimes.docker.client import Inspected, NetworkSettings
+from tulle.runtimes.docker.client import Inspected, NetworkSettings, PortBinding
 
 _PORT = re.compile(r"([0-9]+)/(tcp|udp|sctp)")
 
@@ -17,6 +17,19 @@ def bound_ports(container: Inspected) -> PortRanges:
     active = (port for port, bindings in (container.network_settings.ports or {}).items() if bindings)
     matches = map(_PORT.fullmatch, [*active, *(container.host_config.port_bindings or ())])
     return port_ranges((match[2], int(match[1])) for match in matches if match)
+
+
+def is_public_by_default(container: Inspected) -> bool:
+    """Whether Docker has published a port at all addresses because the user has specified none."""
+    requested = container.host_config.port_bindings or {}
+    return any(
+        _is_at_all_addresses(bindings) and not _is_at_all_addresses(requested.get(port))
+        for port, bindings in (container.network_settings.ports or {}).items()
+    )
+
+
+def _is_at_all_addresses(bindings: list[PortBinding] | None) -> bool:
+    return any(binding.host_ip == "0.0.0.0" for binding in bindings or ())
 
 
 def ipv6_ports(settings: NetworkSettings) -> tuple[Published, ...]:

@@ -2,9 +2,11 @@
 
 from unittest.mock import AsyncMock
 
+import pytest
+
 from tulle.core.containers.inventory import Inventory
 from tulle.networks.endpoints import Endpoints
-from tulle.runtimes.docker.client import Config, Image, Inspected, State
+from tulle.runtimes.docker.client import Config, EngineRefused, Image, Inspected, State
 from tulle.runtimes.docker.inventory import DockerInventory
 
 
@@ -19,3 +21,14 @@ async def test_each_image_is_read_once() -> None:
         await writer._check(name)
     assert [container.name for container in inventory if container.labels.own] == ["a", "c"]
     assert engine.get.await_count == 2
+
+
+@pytest.mark.parametrize(("status", "is_repeated"), [(500, True), (404, False)])
+async def test_an_unreadable_image_is_read_again(status: int, is_repeated: bool) -> None:
+    engine = AsyncMock()
+    engine.get.side_effect = EngineRefused("no", status)
+    config = Config(labels={"tulle.publish": "80"})
+    engine.find.return_value = Inspected("web", "/web", State(pid=1), config)
+    assert (
+        bool(await DockerInventory(engine, Inventory(Endpoints()), AsyncMock())._check("web")) is is_repeated
+    )

@@ -346,6 +346,7 @@ class Driver:
         refuse_overlap(
             endpoint.addresses[0].network, endpoint.network, connected, "docker network disconnect --force"
         )
+        await self._naming.reserve(endpoint, container, siblings)
         await self._assign(endpoint, container)
 
         routes = [MULTICAST] if record.multicast and not siblings else []
@@ -365,11 +366,6 @@ class Driver:
 
     async def _assign(self, endpoint: Endpoint, container: Container) -> None:
         """Record an endpoint's container, and wait until the host is ready for its first packet."""
-        name = self._naming.chosen.get(endpoint.veth)
-        if name and await docker_routes.has_link(container.reference, name):
-            raise UserError(
-                f"the container has an interface {name} already; choose another interface_name", 409
-            )
         if self._routing is not None:
             await asyncio.shield(self._routing)
         await self._note_settings(endpoint.veth)

@@ -120,6 +120,7 @@ class Plugin:
             self._isolated,
         )
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
+        self._gwbridge = Gwbridge(engine, self._container_subnets)
         self._driver = Driver(
             self._networks,
             self._ipam,
@@ -127,7 +128,7 @@ class Plugin:
             containers,
             self._isolated or SharedOnly(self._ipam),
             routed=routed,
-            gwbridge=Gwbridge(engine, self._container_subnets),
+            gwbridge=self._gwbridge,
             names=self._names,
         )
         self._server = DriverServer(self._driver)
@@ -199,6 +200,12 @@ class Plugin:
         self._reconciler.engine_reconnected()
         self._request_reconcile()
         self._rechecks.request(self._read_engine_info)
+        self._rechecks.request(self._gwbridge.read_settings)
+        self._driver.finisher.ports.set_engine_runs(True)
+
+    def on_engine_exit(self) -> None:
+        self._gwbridge.forget_settings()
+        self._driver.finisher.ports.set_engine_runs(False)
 
     async def _read_engine_info(self) -> None:
         info = await self._engine.info()
@@ -317,6 +324,7 @@ class Plugin:
         """What keeps Docker containers from joining networks."""
         problems = self._isolated.problems() if self._isolated is not None else []
         problems += self._reconciler.status.problems() + self.repair.problems()
+        problems += self._gwbridge.problems(self._containers.inventory)
         listed = self._reconciler.listed
         problems += stray_containers(listed, self._networks, self._driver.endpoints())
         return problems + shared_projects(listed, self._networks) + ignored_options(listed)

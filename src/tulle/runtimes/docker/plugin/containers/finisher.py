@@ -68,6 +68,7 @@ class Finisher:
         """Docker 28 has set up the interface, and waits. Earlier engines call this before they move it."""
         self.hosts_files.correct(endpoint)
         await self.naming.finish(endpoint)
+        await self.ports.wait_for(endpoint)
 
     def finish_container(self, container: ContainerInfo | None) -> None:
         """Apply Docker's description. The first DNS query may be waiting for it, so the steps that enter the

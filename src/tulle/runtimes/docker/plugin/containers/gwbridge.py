@@ -1,23 +1,32 @@
 """Creates ``docker_gwbridge`` with a small subnet, just before Docker would create it.
 
 Docker would take one of its 15 large subnets, another one on each host, and Compose files specify these.
+
+The ``ports`` of all tulle networks belong to that bridge, so it also needs the default address that the
+engine gives new bridges. A network's options cannot change, so it is replaced while no container uses it.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network
+from typing import Any
 
+from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
 from tulle.host.netlink import interfaces, route_conflicts
 from tulle.networks.docker_subnets import GWBRIDGE, gwbridge_subnet
-from tulle.runtimes.docker.client import DockerClient
+from tulle.problems import Code, Problem
+from tulle.runtimes.docker.client import DockerClient, Info, unless_missing
+from tulle.runtimes.docker.engine_settings import HOST_BINDING, default_host_binding
 from tulle.runtimes.docker.plugin.networks.engine_networks import inspect_network
 
 TIMEOUT = 5.0
 """Seconds to wait for the engine, which has no API while it starts its first containers."""
 _OPTIONS = {"name": GWBRIDGE, "enable_icc": "false", "enable_ip_masquerade": "true"}
 """The same as Docker's."""
+_KEPT = "Driver", "EnableIPv6", "IPAM", "Internal", "Labels", "Options"
+"""What the replacement of the bridge keeps."""
 
 log = logging.getLogger(__name__)
 
@@ -28,30 +37,79 @@ class Gwbridge:
     def __init__(self, engine: DockerClient, container_subnets: Callable[[], Iterable[IPv4Network]]) -> None:
         self._engine, self._container_subnets = engine, container_subnets
         self._lock = asyncio.Lock()
+        self._missing_binding = ""
+        """The engine's default address for ports, if the bridge publishes them at all addresses."""
+
+    async def read_settings(self) -> None:
+        """The engine has started, perhaps with other settings. Raises UserError."""
+        binding = await asyncio.to_thread(default_host_binding)
+        async with self._lock:
+            network = await inspect_network(self._engine, GWBRIDGE) if binding else None
+            has_own = network is not None and HOST_BINDING in (network.options or {})
+            self._missing_binding = "" if has_own or binding == "0.0.0.0" else binding
+
+    def forget_settings(self) -> None:
+        """The engine has exited. The next one has no API while it starts its first containers."""
+        self._missing_binding = ""
+
+    def problems(self, inventory: Inventory) -> list[Problem]:
+        public = [
+            container.shown
+            for container in (inventory.active() if self._missing_binding else ())
+            if container.is_public_by_default
+            and any(endpoint.engine.moves_interface for endpoint in inventory.endpoints_of(container))
+        ]
+        if not public:
+            return []
+        others = f" and {len(public) - 1} more" if len(public) > 1 else ""
+        facts = (
+            f"the `ports` of {public[0]}{others} are open at all addresses, because {GWBRIDGE} was created"
+            f" without Docker's default binding {self._missing_binding}"
+        )
+        remedy = (
+            f"stop all containers that `docker network inspect {GWBRIDGE}` lists, and then start them again;"
+            " or write the address into `ports`"
+        )
+        return [Problem(Code.SETTING_UNAPPLIED, facts, remedy)]
 
     async def ensure(self) -> None:
-        """Leave it to Docker if it exists, if the user has configured address pools, and after errors."""
+        """Create or replace the bridge if necessary. After errors, that is left to Docker."""
         try:
-            async with asyncio.timeout(TIMEOUT):
-                is_missing = interfaces.index_of(GWBRIDGE) is None
-                if is_missing and (await self._engine.info()).default_address_pools:
-                    return
+            info = None
+            if interfaces.index_of(GWBRIDGE) is None or self._missing_binding:
+                async with asyncio.timeout(TIMEOUT):
+                    info = await self._engine.get("/info", Info)
             async with self._lock:  # even if the link exists: Docker may not list the network yet
-                if is_missing and await inspect_network(self._engine, GWBRIDGE) is None:
-                    await self._create()
+                if info is None:
+                    return
+                existing = await unless_missing(self._engine.get(f"/networks/{GWBRIDGE}", dict[str, Any]))
+                if existing is None:
+                    await self._create(await self._new_network(info))
+                elif HOST_BINDING in (existing.get("Options") or {}):
+                    self._missing_binding = ""
+                elif self._missing_binding and not existing.get("Containers"):
+                    await self._engine.request("DELETE", f"/networks/{existing['Id']}")
+                    await self._create({key: existing[key] for key in _KEPT if key in existing})
         except (UserError, OSError) as error:
-            log.info("Docker chooses the subnet of %s: %r", GWBRIDGE, error)
+            log.info("Docker chooses the settings of %s: %r", GWBRIDGE, error)
 
-    async def _create(self) -> None:
+    async def _new_network(self, info: Info) -> dict[str, Any]:
+        """Docker chooses the subnet if the user has configured address pools."""
+        options = {f"com.docker.network.bridge.{name}": value for name, value in _OPTIONS.items()}
+        network = {"Driver": "bridge", "EnableIPv6": False, "Options": options}
         routes = await asyncio.to_thread(route_conflicts.host_routes)
-        subnet = gwbridge_subnet([*self._container_subnets(), *(route.network for route in routes)])
-        if subnet is not None:
-            wanted = {
-                "Name": GWBRIDGE,
-                "CheckDuplicate": True,
-                "Driver": "bridge",
-                "EnableIPv6": False,
-                "IPAM": {"Driver": "default", "Config": [{"Subnet": str(subnet), "Gateway": str(subnet[1])}]},
-                "Options": {f"com.docker.network.bridge.{name}": value for name, value in _OPTIONS.items()},
-            }
-            await self._engine.request("POST", "/networks/create", body=wanted)
+        subnet = gwbridge_subnet(
+            [*self._container_subnets(), *(route.network for route in routes if not route.is_default)]
+        )
+        if subnet is not None and not info.default_address_pools:
+            config = {"Subnet": str(subnet), "Gateway": str(subnet[1])}
+            network["IPAM"] = {"Driver": "default", "Config": [config]}
+        return network
+
+    async def _create(self, network: dict[str, Any]) -> None:
+        options = dict(network.get("Options") or {})
+        if self._missing_binding:
+            options[HOST_BINDING] = self._missing_binding
+        body = network | {"Name": GWBRIDGE, "CheckDuplicate": True, "Options": options}
+        await self._engine.request("POST", "/networks/create", body=body)
+        self._missing_binding = ""

@@ -4,19 +4,26 @@ Networks of version 0.7 and earlier have ``tulle0``, so that is the altname of `
 """
 
 import logging
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import count
 
 from tulle.errors import UserError
+from tulle.host.concurrency import failures
 from tulle.host.concurrency.keyed_lock import KeyedLock
 from tulle.host.concurrency.waiting import wait_until
-from tulle.host.containers import interface_names
+from tulle.host.containers import borrowed_names, docker_routes, interface_names, netns_lookup
 from tulle.host.containers.veth import waiting_name
-from tulle.networks.endpoints import Endpoint
+from tulle.networks.endpoints import Container, Endpoint
+from tulle.problems import Code
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 
 DOCKER_PREFIX, DEFAULT_PREFIX = "eth", "tulle"
 SETUP_TIMEOUT, PAUSE = 5.0, 0.005
 """Seconds to wait until Docker has set up an interface that it has moved, and between two checks."""
+_NUMBERED = re.compile(r"eth[1-9][0-9]*")
+"""Docker does not know that an interface has such a chosen name, and may give it to another."""
 
 log = logging.getLogger(__name__)
 
@@ -37,12 +44,28 @@ class InterfaceNaming:
         self.chosen.pop(veth, None)
         self._pending.discard(veth)
 
+    async def reserve(self, endpoint: Endpoint, container: Container, others: Iterable[Endpoint]) -> None:
+        """Before ``join``: free the interface's name in the container. Raises OSError and UserError."""
+        name = self.chosen.get(endpoint.veth)
+        has_link = partial(docker_routes.has_link, container.reference)
+        may_collide = any(_NUMBERED.fullmatch(self.chosen.get(other.veth, "")) for other in others)
+        if not name and may_collide and self._has_eth(endpoint) and await has_link(f"{DOCKER_PREFIX}0"):
+            taken = await borrowed_names.taken_names(container)
+            candidates = (f"{DOCKER_PREFIX}{number}" for number in count())
+            name = self.chosen[endpoint.veth] = next(free for free in candidates if free not in taken)
+        if name and await has_link(name):
+            if not await borrowed_names.borrow(container, endpoint.veth, name):
+                raise UserError(
+                    f"the container has an interface {name} already; choose another interface_name", 409
+                )
+            self._pending.add(endpoint.veth)
+
     async def join(self, endpoint: Endpoint, others: Sequence[Endpoint], is_attached: bool) -> str:
         """The prefix for Docker. ``others``: the container's other endpoints of the driver. ``is_attached``:
         it also has an interface that Docker does not know of.
         """
         if name := self.chosen.get(endpoint.veth):
-            if name[:-1] and name.endswith("0"):
+            if name[:-1] and name.endswith("0") and endpoint.veth not in self._pending:
                 return name[:-1]
             self._pending.add(endpoint.veth)
             return waiting_name(endpoint.veth)
@@ -70,6 +93,11 @@ class InterfaceNaming:
                     is_finished = await interface_names.add_altname(endpoint, self._prefix)
             except (OSError, UserError) as error:  # mostly because the container has exited
                 log.info("the interface of the container at %s was not named: %s", endpoint.veth, error)
+                if name and not netns_lookup.means_gone(error):
+                    effect, remedy = f"the interface_name {name} has no effect", "restart the container"
+                    failures.report(
+                        "interface name", Code.SETTING_UNAPPLIED, effect, error, remedy, of=endpoint.veth
+                    )
                 is_finished = True
             if is_finished:
                 self._pending.discard(endpoint.veth)
@@ -80,7 +108,7 @@ class InterfaceNaming:
         async with self._locks.of(endpoint.veth):
             self._pending.discard(endpoint.veth)
             try:
-                await interface_names.remove_altname(endpoint)
+                await interface_names.release(endpoint)
             except (OSError, UserError) as error:
                 log.debug("the interface of the container at %s is gone: %s", endpoint.veth, error)
 

@@ -6,6 +6,8 @@ may have chosen interfaces and addresses already.
 
 import asyncio
 import time
+from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
 
@@ -29,6 +31,8 @@ MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
 firewall. Unprivileged containers cannot, so they take turns, as for DNS probes."""
 SETUP_TIMEOUT = 60.0
 """Seconds after which Docker is no longer expected to add a default route."""
+START_TIMEOUT = 10.0
+"""Seconds for which a container's start waits for its redirect."""
 
 
 class PortRedirects:
@@ -44,6 +48,10 @@ class PortRedirects:
         self._ports: dict[str, PortRanges] = {}
         self._joining: set[str] = set()
         """The host-side veths whose interfaces Docker is setting up."""
+        self._ready: dict[str, asyncio.Event] = {}
+        """Set when the redirect of such a veth is in place, or has failed."""
+        self._lost_at: float | None = None
+        """When the engine has exited, unless it responds again. It starts containers before it responds."""
         containers.veths.events.disturbed.subscribe(Subscriber.DOCKER_PORTS, self._request)
         containers.veths.events.changed.subscribe(Subscriber.DOCKER_PORTS, self._endpoint_changed)
 
@@ -55,7 +63,26 @@ class PortRedirects:
         self._since[veth] = time.monotonic()
         self._ports[veth] = ports
         self._joining.add(veth)
+        self._ready[veth] = asyncio.Event()
         self._request(self._endpoints.at(veth))
+
+    async def wait_for(self, endpoint: Endpoint) -> None:
+        """Docker 28.0.2 and later start the process after this. Before 28, there is no namespace yet."""
+        if endpoint.container.namespace and (ready := self._ready.get(endpoint.veth)) is not None:
+            with suppress(TimeoutError):  # the check continues
+                await asyncio.wait_for(ready.wait(), START_TIMEOUT)
+            ready.set()
+
+    def _end_waits(self, veths: Iterable[str]) -> None:
+        for veth in self._ready.keys() & veths:
+            self._ready.pop(veth).set()
+
+    def set_engine_runs(self, runs: bool) -> None:
+        """With ``live-restore``, the next engine recognizes interfaces by their addresses. Without one, it
+        would give that interface's name to the next network. So no address is hidden while it is down."""
+        self._lost_at = None if runs else time.monotonic()
+        for veth in self._since:
+            self._request(self._endpoints.at(veth))
 
     def _endpoint_changed(self, change: Change) -> None:
         for endpoint in change.endpoints:
@@ -63,6 +90,7 @@ class PortRedirects:
         if change.before is not None and change.after is None and change.before.veth in self._since:
             del self._since[change.before.veth], self._ports[change.before.veth]
             self._joining.discard(change.before.veth)
+            self._end_waits([change.before.veth])
             self._rechecks.request(_release_host_ports, change.before.addresses[0].ip)
 
     def follow(self, container_id: str) -> None:
@@ -85,15 +113,19 @@ class PortRedirects:
         if not endpoints or self._resolver is None or (bridge_mac := self._veths.gateway_mac) is None:
             return None
         veths = {endpoint.veth for endpoint in endpoints}
-        age = time.monotonic() - max(self._since[veth] for veth in veths)
+        joined_at = max(self._since[veth] for veth in veths)
+        age = time.monotonic() - joined_at
         is_joining = age < SETUP_TIMEOUT and not veths.isdisjoint(self._joining)
         ports = self._ports[endpoints[0].veth]
         if is_joining:
             work = partial(port_redirect.set_up, endpoints, ports, self._resolver, bridge_mac)
         else:
-            work = partial(port_redirect.reconcile, endpoints, ports, bridge_mac)
+            hide = self._lost_at is None or joined_at > self._lost_at
+            work = partial(port_redirect.reconcile, endpoints, ports, bridge_mac, hide)
+        is_pending = False
         try:
             served = await run_in_new_thread(work)
+            is_pending = is_joining and served is None
         except BpfUnavailable as error:
             self._report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
             return None
@@ -104,6 +136,9 @@ class PortRedirects:
             if not netns_lookup.means_gone(error):
                 raise
             return None
+        finally:
+            if not is_pending:
+                self._end_waits(veths)
         for veth in veths & self._since.keys():
             failures.cured("ports", of=veth)
             self._gwbridge.set(veth, (served or {}).get(veth))

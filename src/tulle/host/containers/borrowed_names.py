@@ -1,0 +1,78 @@
+"""Lends the name of a container's interface on ``docker_gwbridge`` to a tulle interface.
+
+Docker adds that interface after the first network, as the first free ``ethN``. A later network may have that
+name as its ``interface_name``. Docker removes interfaces by name, so the name returns when the borrower
+leaves. Meanwhile, the lender is named after the borrower's veth, and has its former name as its alias.
+"""
+
+import errno
+
+from tulle.host.containers import netns_lookup
+from tulle.host.containers.hidden_address import find_gwbridge_link
+from tulle.host.containers.veth import waiting_name
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.links import find_link, list_links
+from tulle.host.netlink.requests import KernelRefused, Rtnl
+from tulle.networks.endpoints import Container
+
+
+async def taken_names(container: Container) -> set[str]:
+    """The interface names that cannot be borrowed. Raises OSError and UserError."""
+
+    def work(host: Rtnl, inside: Rtnl) -> set[str]:
+        lender = find_gwbridge_link(host, inside)
+        return {link.name for link in list_links(inside) if lender is None or link.index != lender.ifindex}
+
+    return await netns_lookup.run_with_netlink(container, work)
+
+
+async def borrow(container: Container, veth: str, name: str) -> bool:
+    """Free a name. False unless the interface on docker_gwbridge had it. Raises OSError, UserError."""
+
+    def work(host: Rtnl, inside: Rtnl) -> bool:
+        holder, lender = find_link(inside, name), find_gwbridge_link(host, inside)
+        if holder is None or lender is None or holder.index != lender.ifindex:
+            return False
+        _rename(inside, holder.index, _lender_name(veth), alias=name)
+        return True
+
+    return await netns_lookup.run_with_netlink(container, work)
+
+
+def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
+    """Undo ``borrow``, if the interface of this host-side veth has borrowed its name. Raises OSError."""
+    if (lender := find_link(inside, _lender_name(veth))) is None:
+        return
+    own = find_link(host, veth)
+    if own is None and _has_other_gateway(host, inside):
+        # The container was connected to a bridge, and Docker has removed the borrower in the lender's place.
+        inside.send([netlink.delete_link(lender.index)])
+        return
+    holder = find_link(inside, lender.alias)
+    if own is not None and holder is not None and holder.index == own.peer:
+        _rename(inside, holder.index, waiting_name(veth))  # Docker finds it by its altname
+    _rename(inside, lender.index, lender.alias)
+
+
+def _has_other_gateway(host: Rtnl, inside: Rtnl) -> bool:
+    gwbridge, routes = find_gwbridge_link(host, inside), inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
+    gateways = {route.get_attr("RTA_GATEWAY") for route in routes if not route["dst_len"]}
+    return gwbridge is not None and bool(gateways - {None, str(gwbridge.gateway)})
+
+
+def _lender_name(veth: str) -> str:
+    return f"gw{veth[2:]}"
+
+
+def _rename(inside: Rtnl, index: int, name: str, alias: str = "") -> None:
+    renaming = netlink.set_link(index, [("IFLA_IFNAME", name), ("IFLA_IFALIAS", alias)])
+    try:
+        inside.send([renaming])
+    except KernelRefused as error:
+        if error.errno != errno.EBUSY:
+            raise
+        # Before Linux 6.2, the link must be down, which deletes its routes.
+        routes = inside.dump(netlink.list_routes(netlink.MAIN_TABLE, index))
+        down, up = netlink.set_link(index, up=False), netlink.set_link(index, up=True)
+        direct_first = sorted(routes, key=lambda route: bool(route.get_attr("RTA_GATEWAY")))
+        inside.send([down, renaming, up, *map(netlink.append_route, direct_first)])

@@ -1,0 +1,107 @@
+"""Hides a container's address on ``docker_gwbridge`` from its applications.
+
+Clustered servers list their interfaces, and would announce that address, which no peer reaches. So two routes
+replace it, as the kernel had made them for it, and two eBPF programs handle its ARP. Earlier versions find
+the address in the subnet's route, and leave these programs alone.
+"""
+
+from contextlib import closing
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import NamedTuple
+
+from tulle.host.bpf import filters
+from tulle.host.bpf.filters import HANDLE, Direction
+from tulle.host.bpf.loader import BpfObject
+from tulle.host.bpf.map import Layout, fields, number
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.links import find_link, link_at
+from tulle.host.netlink.requests import Request, Rtnl
+from tulle.networks.docker_subnets import GWBRIDGE
+from tulle.networks.mac_address import mac_bytes
+
+
+class _ArpEnd(NamedTuple):
+    """``struct arp_end``."""
+
+    mac: bytes
+    address: bytes
+
+
+_MAP = Layout("hidden_address", number("I", int), fields("6s4s", _ArpEnd))
+_PROGRAMS = {Direction.INGRESS: "tulle_arp_in", Direction.EGRESS: "tulle_arp_out"}
+_ARP_HANDLE = HANDLE + 1
+
+
+class GwbridgeLink(NamedTuple):
+    """A container's interface on docker_gwbridge. The calling thread is in the container. Raises OSError."""
+
+    ifindex: int
+    address: IPv4Interface
+    gateway: IPv4Address
+    is_hidden: bool
+
+    def has_arp_programs(self) -> bool:
+        return all(filters.attached(self.ifindex, direction, _ARP_HANDLE) for direction in _PROGRAMS)
+
+    def attach_arp_programs(self, inside: Rtnl, programs: BpfObject) -> None:
+        mac = inside.get(netlink.existing_link(self.ifindex)).get_attr("IFLA_ADDRESS")
+        with closing(programs.map(_MAP)) as own:
+            own.set(0, _ArpEnd(mac_bytes(mac), self.address.packed))
+        for direction, name in _PROGRAMS.items():
+            filters.attach(self.ifindex, direction, programs.program(name), _ARP_HANDLE)
+
+    def hide(self, inside: Rtnl) -> None:
+        """A link loses all routes with its last address. So that stays while the link has a gateway route."""
+        if self.is_hidden:
+            return
+        if any(
+            route.get_attr("RTA_GATEWAY") for route in inside.dump(netlink.list_routes(link=self.ifindex))
+        ):
+            return
+        # One system call, so that a crash cannot leave the container with neither.
+        inside.send([netlink.delete_address(self.ifindex, self.address), *self._routes()])
+
+    def reveal(self, inside: Rtnl) -> None:
+        if self.is_hidden:
+            inside.send(
+                [netlink.add_address(self.ifindex, self.address), *map(netlink.route_removal, self._routes())]
+            )
+
+    def _routes(self) -> list[Request]:
+        local = netlink.on_link_route(self.ifindex, IPv4Network(self.address.ip), table=netlink.LOCAL_TABLE)
+        subnet = netlink.on_link_route(self.ifindex, self.address.network)
+        return [
+            replace(local, fields={**local.fields, "scope": netlink.SCOPE_HOST}),
+            replace(subnet, attributes=[*subnet.attributes, ("RTA_PREFSRC", str(self.address.ip))]),
+        ]
+
+
+def find_gwbridge_link(host: Rtnl, inside: Rtnl) -> GwbridgeLink | None:
+    """Hidden or not, the address has a local route, even while its link is down."""
+    bridge = find_link(host, GWBRIDGE)
+    addresses = host.dump(netlink.list_addresses(bridge.index)) if bridge is not None else []
+    routes = inside.dump(netlink.list_routes(netlink.LOCAL_TABLE))
+    local = {
+        IPv4Address(route.get_attr("RTA_DST") or 0): route
+        for route in routes
+        if route["type"] == netlink.LOCAL
+    }
+    for gateway in map(netlink.address_of, addresses):
+        for own, route in local.items():
+            index = route.get_attr("RTA_OIF")
+            if (
+                own in gateway.network
+                and bridge is not None
+                and _bridge_of(host, inside, index) == bridge.index
+            ):
+                address = IPv4Interface((own, gateway.network.prefixlen))
+                return GwbridgeLink(index, address, gateway.ip, route["proto"] == netlink.PROTO_BOOT)
+    return None
+
+
+def _bridge_of(host: Rtnl, inside: Rtnl, index: int) -> int:
+    """Another network or a VPN may use addresses of the same subnet."""
+    link = link_at(inside, index)
+    veth = link_at(host, link.peer) if link is not None and link.peer else None
+    return veth.master if veth is not None else 0

@@ -1,0 +1,108 @@
+"""A container with ``ports`` has one address for each network, and its chosen interface names."""
+
+import re
+from collections.abc import Generator
+
+import pytest
+from test_ports import UDP, Box, reaches_unpublished_port, start, wait_served
+
+from lab import Lab, wait_until
+from lab.engines import IMAGE, Engine
+from lab.namespace import Namespace
+
+PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
+NAMED = "--driver-opt=com.docker.network.endpoint.ifname="
+
+
+@pytest.fixture(scope="module")
+def site() -> Generator[tuple[Engine, Namespace]]:
+    with Lab() as lab:
+        engine = Engine(lab)
+        engine.options = ["--live-restore"]
+        engine.start()
+        engine.host.launch()
+        engine.wait_network()
+        for name in ("back", "front"):
+            engine.docker("network", "create", "-d", "tulle", name)
+        engine.docker("network", "create", "bridged")
+        yield engine, lab.host()
+
+
+@pytest.fixture
+def client(site: tuple[Engine, Namespace]) -> Namespace:
+    return site[1]
+
+
+@pytest.fixture
+def engine(site: tuple[Engine, Namespace]) -> Generator[Engine]:
+    yield site[0]
+    site[0].docker("rm", "--force", "back", check=False)
+
+
+def wait_interfaces(box: Box, **by_network: str) -> None:
+    def is_complete() -> bool:
+        networks = box.engine.inspect(box.name)["NetworkSettings"]["Networks"]
+        wanted = {networks.get(network, {}).get("IPAddress"): name for network, name in by_network.items()}
+        return box.visible_addresses() == wanted
+
+    wait_until(is_complete, 60, f"it has only {by_network}")
+
+
+def test_the_first_process_sees_one_address(engine: Engine) -> None:
+    """Engines before 28 wait for no driver, so there the process has to."""
+    command = ["ip", "-o", "address"]
+    if int(engine.api("GET", "/version")[1]["Version"].partition(".")[0]) < 28:
+        command = ["timeout", "30", "sh", "-c", "while ip a | grep -q 'inet.*eth1'; do :; done; ip -o a"]
+    for _ in range(3):
+        listed = engine.docker("run", "--rm", "--network", "back", *PORTS, IMAGE, *command).stdout
+        assert re.findall(r"(eth\d) +inet ", listed) == ["eth0"]
+        assert not re.search(r"eth1 +inet6", listed)
+
+
+def test_ports_work_with_strict_settings_on_both_sides(engine: Engine, client: Namespace) -> None:
+    settings = "rp_filter=1", "arp_ignore=1", "arp_announce=2"
+    box = start(engine, "back", *PORTS, *(f"--sysctl=net.ipv4.conf.all.{setting}" for setting in settings))
+    wait_interfaces(box, back="eth0")
+    engine.host.run("sysctl", "-qw", "net.ipv4.conf.docker_gwbridge.rp_filter=1")
+    engine.host.ip("neighbour flush dev docker_gwbridge")
+    box.ip("link set eth1 down")
+    box.ip("link set eth1 up")
+    wait_served(box, client)
+    wait_until(lambda: box.sees(engine.host, 81, UDP, at="127.0.0.1"))
+
+
+def test_networks_can_be_connected_after_a_live_restore(engine: Engine, client: Namespace) -> None:
+    box = start(engine, "back", *PORTS)
+    wait_interfaces(box, back="eth0")
+    addresses = "nsenter", "-n", "-t", str(engine.pid("back")), "ip", "address", "show", "eth1"
+    engine.stop()
+    wait_until(lambda: "inet " in engine.host.run(*addresses).stdout, what="the next engine can find eth1")
+    engine.start()
+    wait_interfaces(box, back="eth0")
+    engine.docker("network", "connect", "front", "back")
+    wait_interfaces(box, back="eth0", front="eth2")
+    wait_served(box, client)
+
+
+@pytest.mark.parametrize(("first", "second"), [("eth0", "eth1"), ("eth1", "eth0"), ("eth1", "")])
+def test_interface_names(engine: Engine, client: Namespace, first: str, second: str) -> None:
+    box = Box(engine, "back")
+    network = f"name=back,{NAMED.removeprefix('--')}{first}"
+    engine.run(box.name, options=["--network", network, *PORTS])
+    wait_interfaces(box, back=first)
+    for _ in range(2):
+        engine.docker("network", "connect", *([NAMED + second] if second else []), "front", box.name)
+        wait_interfaces(box, back=first, front=second or "eth0")
+        wait_served(box, client)
+        assert not reaches_unpublished_port(box)
+        engine.docker("network", "disconnect", "front", box.name)
+        assert engine.inside(box.name, "ls", "/sys/class/net").split() == ["eth0", "eth1", "lo"]
+
+
+def test_a_bridge_replaces_gwbridge_after_it_has_lent_its_name(engine: Engine, client: Namespace) -> None:
+    box = start(engine, "back", *PORTS)
+    engine.docker("network", "connect", f"{NAMED}eth1", "front", box.name)
+    wait_interfaces(box, back="eth0", front="eth1")
+    engine.docker("network", "connect", "bridged", box.name)
+    wait_interfaces(box, back="eth0", front="eth1", bridged="eth2")
+    wait_served(box, client, on="bridged")
