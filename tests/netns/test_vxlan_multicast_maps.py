@@ -194,6 +194,17 @@ def test_the_tables_are_believed_as_long_as_somebody_keeps_them(nodes: list[Node
     assert effect(nodes[0], ipv4("239.1.2.4")) == {PRUNED: 1}
 
 
+def test_tables_that_the_kernel_has_refused_prune_nothing(nodes: list[Node], groups: GroupMaps) -> None:
+    groups.apply(GroupTables(LISTENING.branches))
+    with patch.object(groups._listeners, "set", side_effect=PermissionError), pytest.raises(PermissionError):
+        groups.apply(LISTENING)
+    groups.confirm()
+    assert effect(nodes[0], ipv4("239.1.2.3")) == {COPIED: 1}
+    groups.apply(LISTENING)
+    assert effect(nodes[0], ipv4("239.1.2.3")) == {COPIED: 1}
+    assert effect(nodes[0], ipv4("239.1.2.4")) == {PRUNED: 1}
+
+
 def test_a_new_daemon_finds_the_tables_and_goes_on_from_there(nodes: list[Node], groups: GroupMaps) -> None:
     groups.apply(LISTENING)
     nodes[0].path.close()
@@ -208,14 +219,3 @@ def test_a_new_daemon_finds_the_tables_and_goes_on_from_there(nodes: list[Node],
 def test_the_bridge_s_own_questions_stay_on_their_host(lab: Lab) -> None:
     (alone,) = make_nodes(lab, 1)
     wait_until(lambda: alone.path.counters()[Counter.QUERIES_KEPT] > 0)
-
-
-def test_tables_that_the_kernel_has_refused_prune_nothing(nodes: list[Node], groups: GroupMaps) -> None:
-    groups.apply(GroupTables(LISTENING.branches))
-    with patch.object(groups._listeners, "set", side_effect=PermissionError), pytest.raises(PermissionError):
-        groups.apply(LISTENING)
-    groups.confirm()
-    assert effect(nodes[0], ipv4("239.1.2.3")) == {COPIED: 1}
-    groups.apply(LISTENING)
-    assert effect(nodes[0], ipv4("239.1.2.3")) == {COPIED: 1}
-    assert effect(nodes[0], ipv4("239.1.2.4")) == {PRUNED: 1}
