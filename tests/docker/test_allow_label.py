@@ -13,6 +13,8 @@ from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed
 from lab.podman import NewPodmanHost
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
+from testlib.advice import followed
+from tulle.problems import Code
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "network-policy.md"
 LABEL = "tulle.allow"
@@ -130,6 +132,19 @@ def test_labels_of_images_and_wrong_ones_open_nothing(engine: Engine) -> None:
         engine.docker(
             "network", "create", "-d", "tulle", "--ipam-driver", "tulle", "-o", "tulle.closed=1", "no"
         )
+
+
+def test_status_notes_ports_that_skip_the_rules(engine: Engine) -> None:
+    host = engine.host
+    for name, rule, port in (("public", "outside:443", "8097:443"), ("private", "web:5432", "8098:5432")):
+        engine.run(
+            name, options=["--network", "tulle", "-l", f"{LABEL}={rule}", "-p", port, "--stop-signal", "KILL"]
+        )
+    with followed(Code.POLICY_BYPASSED, host.report, "5432/tcp of private") as advice:
+        assert "`docker stop private`" in host.tulle("status")
+        assert "public" not in advice.text
+        advice.run(engine, "docker stop")
+    engine.docker("rm", "-f", "public", "private")
 
 
 def test_nothing_arrives_before_the_label_is_read(engine: Engine) -> None:

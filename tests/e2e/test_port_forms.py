@@ -13,6 +13,7 @@ from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import RESET, Echo, attempt, is_allowed
+from testlib.advice import followed
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
@@ -132,3 +133,18 @@ def test_a_client_that_a_stopping_backend_refuses_reaches_another(site: Site) ->
             end.settimeout(70)
             end.sendall(b"?")
             assert end.recv(1) == b"?"
+
+
+def test_a_new_host_notes_that_it_lacks_the_published_addresses(lab: Lab) -> None:
+    first, new = lab.host(), lab.host()
+    first.launch("--published-addresses", "10.99.0.0/16,192.0.2.7")
+    new.launch(first)
+
+    def restart_with_option(command: str) -> None:
+        new.stop()
+        new.launch(first, *command.split()[2:])
+
+    with followed(Code.PORTS_UNRESTRICTED, new.report, first.short) as advice:
+        assert "`tulle set --published-addresses 10.99.0.0/16`" in new.tulle("status")
+        assert "--published-addresses" not in first.tulle("status")
+        advice.run(restart_with_option, "tulle set")

@@ -426,6 +426,17 @@ class Code(Enum):
         "A published port, or a part of a range, is not open on this host.",
         "Stop the process that uses the port, or publish another port. `tulle port ls` shows the reason.",
     )
+    PORTS_UNRESTRICTED = (
+        Severity.INFO,
+        "Other hosts have `--published-addresses`, but this host opens published ports on all its addresses.",
+        "Run `tulle set --published-addresses ADDRESS` here. The value `0.0.0.0/0,::/0` keeps all addresses.",
+    )
+    POLICY_BYPASSED = (
+        Severity.INFO,
+        "A container with allow rules has Docker's `ports`, to which the rules do not apply.",
+        "Recreate it without `ports`; the rules apply to `tulle.publish`. If the port is for everybody, add"
+        " the rule `outside:PORT`.",
+    )
     PORT_CONFLICT = (
         Severity.WARNING,
         "Several services or Compose projects publish the same port, and only one gets it.",

@@ -151,6 +151,14 @@ def format_rules(rules: Iterable[Rule]) -> str:
     return ", ".join(map(str, rules)) or NOBODY
 
 
+def admits_outside(rules: Rules | NoPolicy, protocol: str, ports: range) -> bool:
+    """Whether all external clients may use these ports."""
+    if rules is ALLOW_ALL:
+        return True
+    outside = [rule for rule in rules if rule.who == OUTSIDE]
+    return all(any(rule.covers(protocol, port) for rule in outside) for port in ports)
+
+
 def permits(
     rules: Rules,
     endpoint: Endpoint,

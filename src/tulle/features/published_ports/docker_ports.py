@@ -19,7 +19,7 @@ from tulle.host.firewall.published_ports import move_udp_clients, table
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.ranking import ranked
-from tulle.resources.policy import ALLOW_ALL, OUTSIDE, NoPolicy, Rules
+from tulle.resources.policy import OUTSIDE, NoPolicy, Rules, admits_outside
 from tulle.resources.published_ports import Backend, Port
 from tulle.resources.unapplied import Unapplied
 
@@ -75,7 +75,8 @@ class DockerIpv6Ports(Feature):
             if (endpoint := _ipv6_endpoint(container, self._core.inventory)) is None:
                 continue
             for port in container.ipv6_ports:
-                if _admits_outside(self._rules_at(endpoint), port):
+                numbers = range(port.container_port, port.container_port + port.range)
+                if admits_outside(self._rules_at(endpoint), port.protocol, numbers):
                     wanted.setdefault(endpoint.addresses[0].ip, []).append(port)
                 else:
                     self._proxied.append(_hidden_clients(container, port))
@@ -103,14 +104,6 @@ def _ipv6_endpoint(container: ContainerInfo, inventory: Inventory) -> Endpoint |
     endpoints = ranked(inventory.endpoints_of(container), container.ranks) if container.ipv6_ports else ()
     usable = (endpoint for endpoint in endpoints if endpoint.ipv6 and endpoint.has_egress)
     return next((endpoint for endpoint in usable if endpoint.veth in requested), None)
-
-
-def _admits_outside(rules: Rules | NoPolicy, port: Published) -> bool:
-    if rules is ALLOW_ALL:
-        return True
-    outside = [rule for rule in rules if rule.who == OUTSIDE]
-    numbers = range(port.container_port, port.container_port + port.range)
-    return all(any(rule.covers(port.protocol, number) for rule in outside) for number in numbers)
 
 
 def _hidden_clients(container: ContainerInfo, port: Published) -> Unapplied:

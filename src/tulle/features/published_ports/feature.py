@@ -13,7 +13,9 @@ from tulle.features.published_ports.reports import PortReports
 from tulle.features.published_ports.routes import PublishedPortRoutes
 from tulle.features.published_ports.settings import PortSettings
 from tulle.features.published_ports.unowned_addresses import UnownedAddresses
+from tulle.features.published_ports.unrestricted_host import UnrestrictedHost
 from tulle.networks.endpoints import Change
+from tulle.node.node_events import HostsChanged
 from tulle.problems import Problem
 from tulle.resources.channel import PublishedPort
 from tulle.resources.published_ports import Port
@@ -35,6 +37,8 @@ class PublishedPorts(Feature):
         self._labels = PublishLabels(core.containers, ports)
         self._projects = ProjectRecords(core.containers, core.runner.node.settings)
         core.rpc.serve("ingress-extended-ports", _confirm_extended_ports)
+        self._unrestricted = UnrestrictedHost(core.rpc, node, ports)
+        core.runner.subscribe(HostsChanged, self._unrestricted.check.request)
         self._unowned = UnownedAddresses(
             core.rpc, core.runner.node.hosts, self._extended_ports, ports.has_address
         )
@@ -48,6 +52,7 @@ class PublishedPorts(Feature):
     async def start(self) -> None:
         self._core.runner.spawn(self.controller.run())
         self._core.runner.spawn(self._unowned.check.run())
+        self._core.runner.spawn(self._unrestricted.check.run())
 
     def networks_changed(self) -> None:
         self.controller.changed()
@@ -80,7 +85,7 @@ class PublishedPorts(Feature):
         return found
 
     def problems(self) -> list[Problem]:
-        return self.listing.problems()
+        return [*self.listing.problems(), *self._unrestricted.problems()]
 
 
 async def _confirm_extended_ports(_body: object) -> bool:

@@ -1,0 +1,86 @@
+"""Notes that this host lacks the ``--published-addresses`` of other hosts: a new host does not inherit them.
+
+A host without the option asks a few hosts for theirs, once after each of their starts.
+"""
+
+import asyncio
+from ipaddress import IPv4Network, IPv6Network
+
+from tulle.config.flag_values import addresses_or_subnets
+from tulle.core.node.rpc import Rpc
+from tulle.errors import UserError
+from tulle.features.published_ports.port_status import OpenPorts
+from tulle.host.concurrency.checks import Check
+from tulle.host.netlink.host_addresses import all_addresses
+from tulle.mesh.peername import PeerName
+from tulle.names.short_names import some_of
+from tulle.node.node import Node
+from tulle.node.versions import Capability
+from tulle.problems import Code, Problem
+
+SUBJECT = "ingress-addresses"
+MAX_ASKED = 8
+PACE, MAX_RETRY_DELAY = 2.0, 3600.0
+"""Seconds between two checks: at least, and at most while a host does not respond, as before version 0.13."""
+
+
+class UnrestrictedHost:
+    """Request ``check`` when hosts have connected or restarted."""
+
+    def __init__(self, rpc: Rpc, node: Node, open_ports: OpenPorts) -> None:
+        self._rpc, self._node, self._open_ports = rpc, node, open_ports
+        self._subnets: dict[tuple[PeerName, int], tuple[IPv4Network | IPv6Network, ...]] = {}
+        """The option of other hosts, by peer ID and UID, which changes with each start."""
+        self._problems: list[Problem] = []
+        self.check = Check(
+            "the published addresses of other hosts",
+            self._reconcile,
+            pace=PACE,
+            longest=MAX_RETRY_DELAY,
+            expected=(UserError,),
+        )
+        rpc.serve(SUBJECT, self._respond)
+
+    def problems(self) -> list[Problem]:
+        return self._problems
+
+    async def _respond(self, _body: object) -> str:
+        return ",".join(map(str, self._open_ports.addresses))
+
+    async def _reconcile(self) -> None:
+        if self._open_ports.addresses or not self._open_ports.allowed:
+            return
+        hosts, peers = self._node.hosts, self._node.mesh.peers()
+        # The next hosts by peer ID, so that no host gets the requests of all others.
+        sample = sorted(hosts.others(), key=lambda peer: (peer < hosts.me, peer))[:MAX_ASKED]
+        uids = {peer: peers[peer].uid for peer in sample}
+        self._subnets = {start: self._subnets[start] for start in self._subnets.keys() & uids.items()}
+        due = [
+            peer for peer, _ in uids.items() - self._subnets.keys() if hosts[peer].supports(Capability.RPC)
+        ]
+        for peer, response in (await self._rpc.call_each(due, SUBJECT, None, str)).items():
+            if isinstance(response, str):
+                self._subnets[peer, uids[peer]] = addresses_or_subnets(response)
+        self._problems = await self._compare()
+        if len(self._subnets) < len(sample):
+            raise UserError("some hosts have not responded")
+
+    async def _compare(self) -> list[Problem]:
+        limits = [
+            (peer, subnet)
+            for (peer, _), subnets in self._subnets.items()
+            for subnet in subnets
+            if subnet.prefixlen
+        ]
+        if not limits:
+            return []
+        own = await asyncio.to_thread(all_addresses)
+        fitting = sorted({str(subnet) for _, subnet in limits if any(address in subnet for address in own)})
+        names = sorted({self._node.hosts[peer].display_name for peer, _ in limits})
+        return [
+            Problem(
+                Code.PORTS_UNRESTRICTED,
+                f"published ports open on all addresses of this host, unlike on {some_of(names)}",
+                f"to limit them, run `tulle set --published-addresses {','.join(fitting) or 'ADDRESS'}`",
+            )
+        ]
