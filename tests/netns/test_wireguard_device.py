@@ -11,7 +11,7 @@ import pytest
 from lab import Lab, probe, wait_until
 from lab.wiretap import Wiretap
 from netns.test_vxlan_pmtu import OVERHEAD, insist, learned_mtu
-from netns.vxlan_lab import BRIDGE, MTU, Node, full_mesh, make_nodes
+from netns.vxlan_lab import BRIDGE, MTU, Node, full_mesh, make_nodes, open_path
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import WireguardPeer, inside_address
 from tulle.host.firewall.ruleset import FirewallConfig
@@ -57,6 +57,8 @@ class EncryptedNode(Node):
         self.host.inside(lambda: asyncio.run(guard()))
         self.host.inside(self.device.start)
         self.host.inside(lambda: self.device.use(peers))
+        self.path.close()
+        self.path = open_path(self.host, wireguard=self.device.address)
 
 
 def make_encrypted(lab: Lab, count: int, underlay: str = "10.99.0.") -> list[EncryptedNode]:
@@ -103,6 +105,7 @@ def _check_frames(lab: Lab, underlay: str) -> None:
         assert not box.pings("10.1.0.2", wait=1)
         one.host.ip("route delete 240.0.0.0/6", "route delete 244.0.0.0/6")
         one.host.inside(lambda: restore(one.device.describe()))
+        one.host.inside(lambda: restore(one.path.describe()))
         wait_until(lambda: box.pings("10.1.0.2"), what="a ping through a new device")
         wait_until(lambda: inside.heard(marker), what="the marker in clear where it is born")
         assert not wire.heard(marker)
@@ -151,10 +154,10 @@ def test_broadcasts_reach_every_host_once(lab: Lab) -> None:
 
 
 def test_what_is_too_large_for_a_path_through_wireguard_is_answered_with_icmp(lab: Lab) -> None:
-    one, other = make_encrypted(lab, 2)
+    one, _ = make_encrypted(lab, 2)
     box = one.containers[0]
     wait_until(lambda: box.pings("10.1.0.2"), what="a ping through WireGuard")
-    one.host.ip(f"route add {other.ip}/32 dev {one.device.name} mtu lock 1300")
+    one.host.ip(f"link set {one.device.name} mtu 1300")
     insist(box, 2, MTU)
     assert learned_mtu(box, 2) == 1300 - OVERHEAD
     assert box.pings("10.1.0.2", size=1300 - OVERHEAD - 28, whole=True)

@@ -12,6 +12,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from ipaddress import IPv4Address
 
 from lab import Container, Host, Lab
 from lab.container import PATIENCE
@@ -99,13 +100,16 @@ def wait_forwarding(host: Host, port: str, container: Container, interface: str)
 
 
 def open_path(
-    host: Host, mtu: int = MTU, keep: Callable[[Tables], Tables] = lambda found: found
+    host: Host,
+    mtu: int = MTU,
+    keep: Callable[[Tables], Tables] = lambda found: found,
+    wireguard: IPv4Address | None = None,
 ) -> KernelPath:
     """Bridge and data path of a host, made or taken over."""
 
     async def work() -> KernelPath:
         await ensure_bridge(BridgeConfig(BRIDGE, f"02:00:00:00:01:{host.number:02x}", mtu=mtu))
-        return await KernelPath.ensure(BRIDGE, PORT, mtu, keep)
+        return await KernelPath.ensure(BRIDGE, PORT, mtu, keep, wireguard=wireguard)
 
     return opened(host.inside(lambda: asyncio.run(work())))
 

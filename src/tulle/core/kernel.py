@@ -162,7 +162,7 @@ class Kernel:
             publishes = await asyncio.to_thread(nft.exists, published_ports.TABLE)
             await firewall.start(await exposure.exposed(), publishes)
             wireguard, wireguard_use = await _open_wireguard(plan)
-            path = await _open_path(plan, missing)
+            path = await _open_path(plan, missing, wireguard)
             undo.callback(path.close)
             if not path.in_kernel:
                 wireguard, wireguard_use = None, wireguard_use.without(NO_EBPF)
@@ -405,12 +405,12 @@ class Plan:
         )
 
 
-async def _open_path(plan: Plan, missing: tuple[str, ...]) -> DataPath:
+async def _open_path(plan: Plan, missing: tuple[str, ...], wireguard: Wireguard | None) -> DataPath:
     """The data path in the kernel, or the user-space data path if the kernel lacks something."""
     problem = "; ".join(missing)
     if not problem:
         try:
-            return await _open_kernel_path(plan)
+            return await _open_kernel_path(plan, wireguard)
         except (BpfUnavailable, PermissionError) as error:
             problem = str(error)
     path = await UserSpacePath.ensure(plan.bridge.name, plan.bridge.mtu, problem)
@@ -432,12 +432,18 @@ async def _open_wireguard(plan: Plan) -> tuple[Wireguard | None, WireguardUse]:
     return wireguard, use
 
 
-async def _open_kernel_path(plan: Plan) -> KernelPath:
+async def _open_kernel_path(plan: Plan, wireguard: Wireguard | None) -> KernelPath:
     bridge = plan.bridge.name
     with _explained(plan.tunnel_port):
         keep = partial(plan.allowed_tables, mark=await mark_of_device(bridge))
         path = await KernelPath.ensure(
-            bridge, plan.tunnel_port, plan.bridge.mtu, keep, bypass=plan.bypass, has_pods=plan.bridge.has_pods
+            bridge,
+            plan.tunnel_port,
+            plan.bridge.mtu,
+            keep,
+            bypass=plan.bypass,
+            has_pods=plan.bridge.has_pods,
+            wireguard=None if wireguard is None else wireguard.address,
         )
         await mark_device(bridge, plan.mark)
     path.set_resolver(plan.bridge.resolver)

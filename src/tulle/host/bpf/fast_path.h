@@ -255,7 +255,7 @@ static __always_inline void record_departure(struct __sk_buff *skb, const struct
 
 	if (skb->ingress_ifindex || !is_for_tunnel_port(skb, &packet, ipv6))
 		return;
-	remote = neighbour_at(ipv6 ? (void *)&packet.ip6.daddr : (void *)&packet.ip.daddr, ipv6);
+	remote = real_destination(neighbour_at(ipv6 ? (void *)&packet.ip6.daddr : (void *)&packet.ip.daddr, ipv6));
 	neighbour = allowed_neighbour(skb, remote);
 	slot = fast_slot(remote);
 	if (!slot || !neighbour || bpf_skb_load_bytes(skb, neighbour->link_header, ip_header(&packet, ipv6), outer_length(ipv6)) ||

@@ -5,6 +5,7 @@
 #include <linux/errno.h>
 #include "multicast.h"
 #include "sleeve.h"
+#include "wireguard.h"
 
 #define TUNNEL_SET 0x7475   /* skb->tc_index: the tunnel key is set, so from_bridge has nothing to do */
 
@@ -49,6 +50,8 @@ static __always_inline long set_tunnel(struct __sk_buff *skb, __u32 src, __u32 d
 	key.remote_ipv4 = hop->remote;
 	key.local_ipv4 = hop->local;
 	key.tunnel_ttl = hops_left;
+	if (bind_to_wireguard(&key))
+		return bpf_skb_set_tunnel_key(skb, &key, sizeof(key), TUNNEL_FLAGS);
 	return bpf_skb_set_tunnel_key(skb, &key, sizeof(key), TUNNEL_FLAGS) &&
 	       bpf_skb_set_tunnel_key(skb, &key, BASIC_KEY, TUNNEL_FLAGS);
 }

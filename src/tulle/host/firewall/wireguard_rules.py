@@ -15,6 +15,7 @@ from tulle.host.firewall import marks
 from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
+    NOTRACK,
     Expression,
     field,
     match,
@@ -64,6 +65,7 @@ def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
     out_of_it, to_it = match(meta("iifname"), device), match(field("ip", "daddr"), inside)
     from_it = match(field("ip", "saddr"), inside)
     return [
+        ("untracked", "no tracking of bound tunnels", [tunnel, match(meta("oifname"), device), NOTRACK]),
         ("leaving", "frames in the clear", [to_it, tunnel, match(meta("oifname"), device, "!="), DROP]),
         ("leaving", "frames in the clear by another kind of device",
          [to_it, tunnel, match(meta("oifkind"), "wireguard", "!="), DROP]),

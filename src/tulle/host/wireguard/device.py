@@ -2,17 +2,17 @@
 
 The device and its peers stay when the daemon stops, and the next daemon takes them over.
 
-Packets to addresses inside WireGuard contain unencrypted frames of containers. If the device is removed, its
-route is removed too, and an unreachable route drops these packets. Two firewall rules also drop them
-(``firewall/wireguard_rules.py``). So nothing leaves the host if only routes or only rules change. The routes
-are in a table for tunnelled frames only, because some clouds use the same addresses.
+Packets to addresses inside WireGuard contain unencrypted frames of containers, so their tunnels are bound to
+the device (``bpf/wireguard.h``). Before Linux 5.19 they are routed: without the device, an unreachable route
+drops them, and so do two firewall rules (``firewall/wireguard_rules.py``). The routes also serve reverse path
+filters. They are in a table for tunnelled frames only, because some clouds use the same addresses.
 """
 
 import errno
 import socket
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface
 from typing import Any, ClassVar
 
 import msgspec
@@ -53,6 +53,7 @@ class Wireguard:
 
     def __init__(self, bridge: str, private: bytes, mesh_port: int, mtu: int) -> None:
         self.name = device_name(bridge)
+        self.address = IPv4Address(inside_address(public_key(private)))
         self._private = private
         self._port = mesh_port + PORT_OFFSET
         self._mtu = mtu + VXLAN_OVERHEAD
@@ -109,11 +110,10 @@ class Wireguard:
 
     def describe(self) -> list[KernelObject]:
         """The desired state."""
-        address = IPv4Interface(inside_address(public_key(self._private)))
         return [
             UnreachableInside(),
             WireguardLink(self.name, self._mtu, self._private, self._port, lambda: self._peers),
-            Address(self.name, address, netlink.SCOPE_LINK),
+            Address(self.name, IPv4Interface(self.address), netlink.SCOPE_LINK),
             Route(self.name, INSIDE, TABLE),
             _rules(self._port - PORT_OFFSET + 1),
         ]
