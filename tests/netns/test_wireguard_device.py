@@ -11,12 +11,13 @@ import pytest
 from lab import Lab, probe, wait_until
 from lab.wiretap import Wiretap
 from netns.test_vxlan_pmtu import OVERHEAD, insist, learned_mtu
-from netns.vxlan_lab import BRIDGE, MTU, Node, full_mesh, make_nodes, open_path
+from netns.vxlan_lab import BRIDGE, MTU, Node, close_paths, full_mesh, open_path
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import WireguardPeer, inside_address
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.objects import restore
+from tulle.host.vxlan.device import KernelPath
 from tulle.host.wireguard.device import Wireguard, is_available
 from tulle.node.nat_traversal.agreement import public_key
 from tulle.node.wireguard_keys import private_key
@@ -30,6 +31,7 @@ FULL_SIZE = MTU - 28
 class EncryptedNode(Node):
     """A host that others reach at its address inside WireGuard."""
 
+    path: KernelPath = field(init=False)
     seed: bytes = field(default_factory=lambda: secrets.token_bytes(32))
     device: Wireguard = field(init=False)
 
@@ -57,13 +59,13 @@ class EncryptedNode(Node):
         self.host.inside(lambda: asyncio.run(guard()))
         self.host.inside(self.device.start)
         self.host.inside(lambda: self.device.use(peers))
-        self.path.close()
         self.path = open_path(self.host, wireguard=self.device.address)
 
 
 def make_encrypted(lab: Lab, count: int, underlay: str = "10.99.0.") -> list[EncryptedNode]:
     """Hosts that all reach each other, with a container each."""
-    nodes = [EncryptedNode(node.host, node.path) for node in make_nodes(lab, count)]
+    nodes = [EncryptedNode(host) for host in lab.make_hosts(count)]
+    lab.at_end(close_paths)
     for node in nodes:
         if ":" in underlay:
             node.host.ip(f"address add {underlay}{node.number}/64 dev eth0 nodad")

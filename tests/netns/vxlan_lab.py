@@ -120,13 +120,13 @@ def opened(path: KernelPath) -> KernelPath:
     return path
 
 
-def _close_paths() -> None:
+def close_paths() -> None:
     while _open:
         _open.pop().close()
 
 
 def make_nodes(lab: Lab, count: int) -> list[Node]:
-    lab.at_end(_close_paths)
+    lab.at_end(close_paths)
     return [Node(host, open_path(host)) for host in lab.make_hosts(count)]
 
 

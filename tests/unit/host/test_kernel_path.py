@@ -15,7 +15,7 @@ def path() -> KernelPath:
     made = KernelPath(DeviceNames.of("tulle"), Mock(), 7)
     made.container_maps = Mock()
     made._former_lanes, made.groups, made._maps, made.bypass, made._open = (Mock() for _ in range(5))
-    made.fast_path = Mock()
+    made.fast_path, made._binding = Mock(), Mock()
     made._ipv6 = Mock(to_kernel=lambda tables: tables)
     return made
 
@@ -25,7 +25,8 @@ def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch)
     old, new = path(), path()
     monkeypatch.setattr(new, "apply", Mock())
 
-    async def ensure(*_: object, bypass: bool, has_pods: bool) -> KernelPath:
+    async def ensure(*_: object, bypass: bool, has_pods: bool, wireguard: object) -> KernelPath:
+        assert wireguard is old._binding.address
         assert not bypass
         return new
 

@@ -4,6 +4,7 @@ import ctypes
 import errno
 import os
 import struct
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -19,6 +20,8 @@ Fields = TypeVar("Fields", bound=tuple[Any, ...])
 _BATCH = 4096
 _PER_CPU_ALIGNMENT = 8
 _RETRIES = 100
+_RETRY_PAUSE = 0.0003
+"""Seconds. Some kernels allocate only at their next timer tick, up to 10 ms later."""
 
 
 @dataclass(frozen=True)
@@ -74,7 +77,7 @@ class RawMap:
             except OSError as error:
                 if error.errno != errno.ENOMEM or attempt == _RETRIES - 1:
                     raise
-                os.sched_yield()
+                time.sleep(_RETRY_PAUSE)
             else:
                 return
 

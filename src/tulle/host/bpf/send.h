@@ -13,6 +13,7 @@
 #define BASIC_KEY offsetof(struct bpf_tunnel_key, local_ipv4)
 #define IS_IPV6 (-EPROTO)   /* the error if a tunnel key has IPv6 addresses, but IPv4 ones are asked for */
 #define TUNNEL_FLAGS (BPF_F_ZERO_CSUM_TX | BPF_F_DONT_FRAGMENT)
+#define REFUSED_FLAGS (~0U) /* the kernel sets no key with these flags */
 
 static __always_inline int is_over_ipv6(__u32 remote)
 {
@@ -22,38 +23,42 @@ static __always_inline int is_over_ipv6(__u32 remote)
 /* With a checksum, unlike over IPv4: many networks drop datagrams without one, and so do devices of earlier versions. Not
  * inlined, so that the code for IPv4 stays in few cache lines.
  */
-static __noinline long set_ipv6_tunnel(struct __sk_buff *skb, __u32 vni, __u32 remote, __u32 hops_left)
+static __noinline __u32 address_ipv6_tunnel(struct bpf_tunnel_key *key, __u32 remote)
 {
 	__u32 id = remote & (IDS - 1);
 	const struct ipv6_neighbour *to = bpf_map_lookup_elem(&ipv6_neighbours, &id);
-	struct bpf_tunnel_key key;
 
-	if (!to)
-		return -1;
-	__builtin_memset(&key, 0, sizeof(key));
-	key.tunnel_id = vni;
-	__builtin_memcpy(key.remote_ipv6, to->remote, sizeof(to->remote));
-	__builtin_memcpy(key.local_ipv6, to->local, sizeof(to->local));
-	key.tunnel_ttl = hops_left;
-	return bpf_skb_set_tunnel_key(skb, &key, sizeof(key), BPF_F_TUNINFO_IPV6) &&
-	       bpf_skb_set_tunnel_key(skb, &key, BASIC_KEY, BPF_F_TUNINFO_IPV6);
+	if (!to || !key)
+		return REFUSED_FLAGS;
+	__builtin_memcpy(key->remote_ipv6, to->remote, sizeof(to->remote));
+	__builtin_memcpy(key->local_ipv6, to->local, sizeof(to->local));
+	return BPF_F_TUNINFO_IPV6;
+}
+
+/* Fill in a tunnel key. Returns its flags. */
+static __always_inline __u32 make_key(struct bpf_tunnel_key *key, __u32 src, __u32 dst, const struct hop *hop, __u32 hops_left)
+{
+	__builtin_memset(key, 0, sizeof(*key));
+	key->tunnel_id = dst << ID_BITS | src;
+	key->tunnel_ttl = hops_left;
+	if (is_over_ipv6(hop->remote))
+		return address_ipv6_tunnel(key, hop->remote);
+	key->remote_ipv4 = hop->remote;
+	key->local_ipv4 = hop->local;
+	bind_to_wireguard(key);
+	return TUNNEL_FLAGS;
+}
+
+static __always_inline long use_key(struct __sk_buff *skb, struct bpf_tunnel_key *key, __u32 flags)
+{
+	return bpf_skb_set_tunnel_key(skb, key, sizeof(*key), flags) && bpf_skb_set_tunnel_key(skb, key, BASIC_KEY, flags);
 }
 
 static __always_inline long set_tunnel(struct __sk_buff *skb, __u32 src, __u32 dst, const struct hop *hop, __u32 hops_left)
 {
 	struct bpf_tunnel_key key;
 
-	if (is_over_ipv6(hop->remote))
-		return set_ipv6_tunnel(skb, dst << ID_BITS | src, hop->remote, hops_left);
-	__builtin_memset(&key, 0, sizeof(key));
-	key.tunnel_id = dst << ID_BITS | src;
-	key.remote_ipv4 = hop->remote;
-	key.local_ipv4 = hop->local;
-	key.tunnel_ttl = hops_left;
-	if (bind_to_wireguard(&key))
-		return bpf_skb_set_tunnel_key(skb, &key, sizeof(key), TUNNEL_FLAGS);
-	return bpf_skb_set_tunnel_key(skb, &key, sizeof(key), TUNNEL_FLAGS) &&
-	       bpf_skb_set_tunnel_key(skb, &key, BASIC_KEY, TUNNEL_FLAGS);
+	return use_key(skb, &key, make_key(&key, src, dst, hop, hops_left));
 }
 
 /* Send to a neighbour, from any program except the tunnel device's egress. */
@@ -113,6 +118,11 @@ struct flood {
 	__u32 transport;        /* only children with this transport get a copy now */
 	__u32 others;           /* whether there are children with another transport */
 	struct receivers receivers;
+	__u32 packets, bytes;
+	__u32 peer;             /* the receiver of the present copy, with its key or header */
+	__u32 key_flags;
+	struct bpf_tunnel_key key;
+	struct data_header header;
 };
 
 struct {
@@ -129,33 +139,18 @@ static __always_inline struct flood *our_flood(void)
 	return bpf_map_lookup_elem(&floods, &zero);
 }
 
-static __always_inline long copy_by_sleeve(struct __sk_buff *skb, const struct config *cfg, const struct flood *flood,
-					   const struct child *child)
-{
-	struct data_header header = data_header(flood->src, child->peer, &child->hop, flood->hops_left);
-
-	count(SLEEVE_OUT);
-	return bpf_skb_store_bytes(skb, 0, &header, sizeof(header), 0) || bpf_clone_redirect(skb, cfg->tap_if, 0);
-}
-
-static __always_inline long copy_by_tunnel(struct __sk_buff *skb, const struct config *cfg, const struct flood *flood,
-					   const struct child *child)
-{
-	return set_tunnel(skb, flood->src, child->peer, &child->hop, flood->hops_left) || bpf_clone_redirect(skb, cfg->vx_if, 0);
-}
-
-/* Send a copy to one child of the tree, if it is to get one now. Not static: the kernel then verifies the function once, and
- * not for each call, which would exceed its limit.
+/* Prepare the copy for one child of the tree. Returns whether it is to get one now.
+ *
+ * This function and the next are global and take no packet, so every kernel verifies them once, even without BTF (btf.py). What
+ * remains in the loop is verified for each possible child.
  */
-__noinline int flood_one(struct __sk_buff *skb, __u32 index)
+__noinline int prepare_copy(__u32 index)
 {
-	const struct config *cfg = our_config();
 	struct flood *flood = our_flood();
 	const struct child *child;
 	const struct tree *tree;
-	long failed;
 
-	if (!cfg || !flood || index >= MAX_CHILDREN)
+	if (!flood || index >= MAX_CHILDREN)
 		return 0;
 	tree = bpf_map_lookup_elem(&trees, &flood->src);
 	if (!tree)
@@ -172,23 +167,64 @@ __noinline int flood_one(struct __sk_buff *skb, __u32 index)
 		flood->others = 1;
 		return 0;
 	}
-	failed = flood->transport == TRANSPORT_SLEEVE ? copy_by_sleeve(skb, cfg, flood, child) :
-						    copy_by_tunnel(skb, cfg, flood, child);
-	count(failed ? DROP_SEND : COPIES);
-	if (!failed) {
-		count_sent(skb, child->peer);
-		mark_use(child->peer, USE_FORWARDED);
+	flood->peer = child->peer;
+	if (flood->transport == TRANSPORT_SLEEVE) {
+		flood->header = data_header(flood->src, child->peer, &child->hop, flood->hops_left);
+		count(SLEEVE_OUT);
+	} else {
+		flood->key_flags = make_key(&flood->key, flood->src, child->peer, &child->hop, flood->hops_left);
+	}
+	return 1;
+}
+
+__noinline int count_copy(int error)
+{
+	struct flood *flood = our_flood();
+	struct traffic *counted;
+
+	count(error ? DROP_SEND : COPIES);
+	if (error || !flood)
+		return 0;
+	mark_use(flood->peer, USE_FORWARDED);
+	counted = bpf_map_lookup_elem(&traffic, &flood->peer);
+	if (counted) {
+		counted->tx_packets += flood->packets;
+		counted->tx_bytes += flood->bytes;
 	}
 	return 0;
 }
 
 /* bpf_loop exists only since kernel 5.17. */
-static __always_inline void flood_all(struct __sk_buff *skb, const struct tree *tree)
+static __always_inline int send_copies(struct __sk_buff *skb, __u32 children, __u32 transport)
 {
-	__u32 children = tree->count;
+	const struct config *cfg = our_config();
+	struct flood *flood = our_flood();
 
-	for (__u32 index = 0; index < MAX_CHILDREN && index < children; index++)
-		flood_one(skb, index);
+	if (!cfg || !flood)
+		return 0;
+	flood->transport = transport;
+	flood->packets = packets(skb);
+	flood->bytes = skb->len;
+	for (__u32 index = 0; index < MAX_CHILDREN && index < children; index++) {
+		if (!prepare_copy(index))
+			continue;
+		if (transport == TRANSPORT_SLEEVE)
+			count_copy(bpf_skb_store_bytes(skb, 0, &flood->header, sizeof(flood->header), 0) ?: bpf_clone_redirect(skb, cfg->tap_if, 0));
+		else
+			count_copy(use_key(skb, &flood->key, flood->key_flags) ?: bpf_clone_redirect(skb, cfg->vx_if, 0));
+	}
+	return 0;
+}
+
+/* Not static: with BTF, the kernel then verifies each loop once, and not for each call. */
+__noinline int copy_by_tunnel(struct __sk_buff *skb, __u32 children)
+{
+	return send_copies(skb, children, TRANSPORT_VXLAN);
+}
+
+__noinline int copy_by_sleeve(struct __sk_buff *skb, __u32 children)
+{
+	return send_copies(skb, children, TRANSPORT_SLEEVE);
 }
 
 /* Send a copy to each child in the tree of `src` that is reached by a tunnel. Returns whether there are others. */
@@ -201,11 +237,10 @@ static __noinline __u32 flood_by_tunnel(struct __sk_buff *skb, const struct tree
 	flood->src = src;
 	flood->hops_left = hops_left;
 	flood->from = from;
-	flood->transport = TRANSPORT_VXLAN;
 	flood->others = 0;
 	find_receivers(skb, &flood->receivers);
 	skb->tc_index = TUNNEL_SET;
-	flood_all(skb, tree);
+	copy_by_tunnel(skb, tree->count);
 	skb->tc_index = 0;
 	count(FLOODED);
 	return flood->others;
@@ -216,12 +251,9 @@ static __noinline __u32 flood_by_tunnel(struct __sk_buff *skb, const struct tree
  */
 static __noinline int flood_by_sleeve(struct __sk_buff *skb, const struct tree *tree)
 {
-	struct flood *flood = our_flood();
-
-	if (!flood || make_room(skb))
+	if (make_room(skb))
 		return drop(DROP_SEND);
-	flood->transport = TRANSPORT_SLEEVE;
-	flood_all(skb, tree);
+	copy_by_sleeve(skb, tree->count);
 	return TC_ACT_SHOT;
 }
 

@@ -13,7 +13,7 @@
 #define INSIDE_PREFIX 0xf0000000
 #define BOUND_PREFIX 0xe8000000
 
-/* This host's address on the WireGuard device; 0 if tunnels are not bound. */
+/* This host's address on the WireGuard device; 0 if tunnels are not bound, as on kernels whose keys take no source address. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -21,21 +21,20 @@ struct {
 	__type(value, __u32);
 } bound_source SEC(".maps");
 
-/* Bind the tunnel if it ends inside WireGuard. Returns whether it does: then the key is only safe with its source address. */
-static __always_inline bool bind_to_wireguard(struct bpf_tunnel_key *key)
+/* Bind the tunnel if it ends inside WireGuard. */
+static __always_inline void bind_to_wireguard(struct bpf_tunnel_key *key)
 {
 	const __u32 *entry;
 	__u32 zero = 0, source;
 
 	if ((key->remote_ipv4 & INSIDE_MASK) != INSIDE_PREFIX)
-		return false;
+		return;
 	entry = bpf_map_lookup_elem(&bound_source, &zero);
 	source = entry ? *entry : 0;
 	if (!source)
-		return false;
+		return;
 	key->remote_ipv4 ^= INSIDE_PREFIX ^ BOUND_PREFIX;
 	key->local_ipv4 = source;
-	return true;
 }
 
 static __always_inline __u32 real_destination(__u32 address)
