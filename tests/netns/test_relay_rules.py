@@ -8,15 +8,16 @@ from functools import partial
 
 import pytest
 
-from lab import Host, Lab, receive_all
+from lab import Host, Lab, probe, receive_all
+from lab.offloads import merge_datagrams, receive_timestamps
 from lab.saved_firewall import assert_loads_at_boot
-from netns.test_wireguard_port import DATA, SLEEVE, WIREGUARD
+from netns.test_wireguard_port import ANSWER, COOKIE, DATA, HANDSHAKE, SLEEVE, WIREGUARD
 from tulle.datapath.relay_tables import RelayClient, RelayedPath, RelayTables
 from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
 from tulle.host.sleeve.control_messages import UDP_GRO
 from tulle.host.sleeve.udp import UdpSocket
-from tulle.host.wireguard import relay
+from tulle.host.wireguard import fair_queue, relay
 from tulle.host.wireguard.relay import RelayRules
 from tulle.mesh.peername import PeerName
 
@@ -145,3 +146,60 @@ def test_rejected_rules_are_reported(cluster: Cluster, monkeypatch: pytest.Monke
         assert relay.TABLE in nft.table_names()
 
     cluster.relay.inside(reject_and_accept)
+
+
+def test_datagrams_need_no_checksum_over_ipv4(lab: Lab, cluster: Cluster) -> None:
+    cluster.near.run("ethtool", "-K", "eth0", "tx", "off")
+    lab.switch.rules(f"iifname {cluster.near.switch_port} ip protocol udp udp checksum set 0")
+    near, far, of_relay = map(cluster.bind, (cluster.near, cluster.far, cluster.relay))
+    for target, receiver in ((cluster.alias, far), ((cluster.alias[0], MESH_PORT), of_relay)):
+        for message in WIREGUARD:
+            near.sendto(message, target)
+            assert receiver.recv(2000) == message
+
+
+def test_a_handshake_that_gro_has_merged_with_data_reaches_wireguard(lab: Lab, cluster: Cluster) -> None:
+    merge_datagrams(cluster.relay, lab.switch)
+    cluster.bind(cluster.relay, MESH_PORT).setsockopt(socket.IPPROTO_UDP, UDP_GRO, 1)
+    sender, wireguard = cluster.bind(cluster.near), cluster.bind(cluster.relay)
+    for first in (DATA, HANDSHAKE, ANSWER, COOKIE):
+        for message in (first, DATA):
+            sender.sendto(message, (cluster.alias[0], MESH_PORT))
+        assert {wireguard.recv(2000), wireguard.recv(2000)} == {first, DATA}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("feature", ["rx-gro-list", "rx-udp-gro-forwarding"])
+def test_bursts_pass_interfaces_that_merge_udp(lab: Lab, cluster: Cluster, feature: str) -> None:
+    for host in (cluster.relay, cluster.far):
+        merge_datagrams(host, lab.switch, feature)
+    near, far = cluster.bind(cluster.near), cluster.bind(cluster.far)
+    message = DATA.ljust(1400, b"x")
+    for burst in (1, 20):
+        for _ in range(burst):
+            near.sendto(message, cluster.alias)
+        assert [far.recv(2000) for _ in range(burst)] == [message] * burst
+
+
+def test_a_relay_works_with_fq_and_receive_timestamps(cluster: Cluster) -> None:
+    host = cluster.relay
+    if host.run("tc", "qdisc", "replace", "dev", "eth0", "root", "fq", check=False).returncode:
+        pytest.skip(f"{probe.KERNEL_LACKS} fq")
+    rules = take_over(host)
+
+    async def reconcile() -> None:
+        for difference in await rules.differences(complete=True):
+            await difference.restore()
+        assert not await rules.differences(complete=True)
+
+    near, far = cluster.bind(cluster.near), cluster.bind(cluster.far)
+    with receive_timestamps(host):
+        host.inside(lambda: asyncio.run(reconcile()))
+        for message in WIREGUARD:
+            near.sendto(message, cluster.alias)
+            assert far.recv(2000) == message
+    assert not host.inside(fair_queue.unprepared_links)
+
+    host.inside(partial(rules.use, RelayTables()))
+    host.inside(lambda: asyncio.run(reconcile()))
+    assert host.inside(fair_queue.unprepared_links)

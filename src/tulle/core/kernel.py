@@ -9,7 +9,7 @@ import asyncio
 import errno
 import logging
 import math
-from collections.abc import Callable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,8 +17,9 @@ from ipaddress import IPv4Network, IPv6Network
 
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.datapath.relay_tables import RelayTables
+from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Tables, TransportKind
-from tulle.datapath.wireguard import WireguardPeer, is_inside
+from tulle.datapath.wireguard import CorrectEndpoint, WireguardPeer, is_inside
 from tulle.errors import UserError
 from tulle.host.bpf.layout import Counter
 from tulle.host.bpf.libbpf import BpfUnavailable
@@ -48,6 +49,7 @@ from tulle.host.vxlan.device import KernelPath, mark_device, mark_of_device, rem
 from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined
 from tulle.host.wireguard import relay
 from tulle.host.wireguard.device import Wireguard, remove_wireguard
+from tulle.host.wireguard.endpoints import EndpointReconciler
 from tulle.host.wireguard.vpn import ClientTunnels
 from tulle.mesh.config import is_within
 from tulle.problems import Problem
@@ -111,6 +113,7 @@ class Kernel:
         self.wireguard_listeners: list[Callable[[str], None]] = []
         """Called with the reason why the WireGuard device is missing, and with "" when it exists again."""
         self._wireguard_missing = ""
+        self._endpoints: EndpointReconciler | None = None
         self.remove_on_close = not bridge.adopted
         """Whether everything is removed after ``close``: after a reset, and while the daemon starts unless an
         earlier one left a bridge."""
@@ -232,6 +235,21 @@ class Kernel:
             self.wireguard.use(peers)  # as fast as passing it to a thread
         except OSError as error:
             log.warning("WireGuard rejected a peer; this is tried again: %s", error)
+
+    def watch_endpoints(self, report: Callable[[Mapping[bytes, UdpAddress]], None]) -> None:
+        """Call ``report`` regularly from now on with the endpoints that WireGuard uses, by public key."""
+        if self.wireguard is not None:
+            self._endpoints = EndpointReconciler(self.wireguard, report)
+            self._tasks.spawn(self._endpoints.check.run())
+
+    def traffic_seen(self) -> None:
+        """Containers have exchanged packets with other hosts."""
+        if self._endpoints is not None:
+            self._endpoints.traffic_seen()
+
+    def correct_endpoint(self, order: CorrectEndpoint) -> None:
+        if self._endpoints is not None:
+            self._endpoints.correct(order)
 
     def use_relays(self, tables: RelayTables) -> None:
         """Set the paths through kernel relays, and the hosts for which this host is one."""

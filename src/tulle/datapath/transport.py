@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-from tulle.datapath.sleeve.commands import PathId, SleeveCommand
+from tulle.datapath.sleeve.commands import PathId, SleeveCommand, UdpAddress
 from tulle.datapath.tables import ShortId, TransportKind
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
@@ -106,6 +106,13 @@ class Remapped(msgspec.Struct, frozen=True):
     """A peer sees this host at another address or port than before."""
 
 
+class AddressConfirmed(msgspec.Struct, frozen=True):
+    """A peer has just replied at the endpoint that the sleeve uses. ``local_ip`` "": chosen by the route."""
+
+    endpoint: UdpAddress
+    local_ip: str
+
+
 class SendControl(msgspec.Struct, frozen=True):
     """Send a message to the transport at the other end of the link, over TCP."""
 
@@ -152,6 +159,7 @@ TransportEvent = (
     | Lost
     | Silent
     | Remapped
+    | AddressConfirmed
     | SendControl
     | SendFrame
     | Answered

@@ -6,9 +6,13 @@ is reached by VXLAN, at this address.
 
 On the underlay, WireGuard shares the mesh's UDP port with the sleeve (``host.firewall.ruleset``). So no other
 port must be open, and the endpoints that the sleeve finds for peers behind NAT are valid for both.
+
+WireGuard roams to the source of each packet, and the sleeve chooses among a peer's addresses. If they
+disagree, and the peer still replies at the sleeve's endpoint, the kernel's endpoint is corrected. Otherwise
+the peer has really moved, and the sleeve follows.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
@@ -19,7 +23,7 @@ from tulle.datapath.due_times import DueTimes
 from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Hop, ShortId
-from tulle.datapath.transport import Neighbour, TransportState, TransportStatus
+from tulle.datapath.transport import AddressConfirmed, Neighbour, TransportState, TransportStatus
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
@@ -37,6 +41,9 @@ RENEWAL = 30.0
 """Seconds between attempts with a peer that does not reply. For each, the kernel forgets the peer and begins
 anew: it refuses handshakes with an earlier time than the last handshake, so two hosts whose clocks were set
 back by a day would not connect for a day."""
+
+MIN_CORRECTION_PAUSE, MAX_CORRECTION_PAUSE = 4.0, 300.0
+"""Seconds between corrections of an endpoint. They back off, because with asymmetric routes none lasts."""
 
 
 def inside_address(key: bytes) -> str:
@@ -63,6 +70,23 @@ class WireguardPeer(msgspec.Struct, frozen=True, order=True):
     attempt: int = 0
 
 
+class CorrectEndpoint(msgspec.Struct, frozen=True):
+    """Move the peer with this key from the endpoint ``roamed`` back. ``local_ip`` "": chosen by the route."""
+
+    key: bytes
+    roamed: UdpAddress
+    wanted: UdpAddress
+    local_ip: str
+
+
+class _Roaming(msgspec.Struct):
+    """The kernel's endpoint, while it is not the sleeve's."""
+
+    endpoint: UdpAddress
+    next_correction: float
+    pause: float = MIN_CORRECTION_PAUSE
+
+
 class UnderlayEnds(msgspec.Struct, frozen=True):
     """The endpoint of a neighbour, and this host's address that it sends to."""
 
@@ -80,6 +104,7 @@ class _Known(msgspec.Struct):
     identity: bytes | str
     endpoint: UdpAddress | None
     attempt: int = 0
+    roaming: _Roaming | None = None
 
 
 class WireguardTransport(VxlanTransport):
@@ -146,8 +171,40 @@ class WireguardTransport(VxlanTransport):
         """The sleeve has received a reply from this link's peer at this endpoint."""
         known = self._known.get(link)
         if known is not None and known.endpoint != endpoint:
-            known.endpoint = endpoint
+            known.endpoint, known.roaming = endpoint, None
             self._changed = True
+
+    def endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress], now: Instant) -> set[PeerName]:
+        """Set the kernel's endpoints, by key. Returns the peers whose addresses the sleeve should confirm."""
+        doubtful = set()
+        for known in self._known.values():
+            endpoint = in_kernel.get(known.identity) if isinstance(known.identity, bytes) else None
+            if endpoint is None or endpoint == known.endpoint:
+                known.roaming = None
+                continue
+            if known.roaming is None or known.roaming.endpoint != endpoint:
+                known.roaming = _Roaming(endpoint, now.mono)
+            if now.mono >= known.roaming.next_correction:
+                doubtful.add(known.neighbour.peer)
+        return doubtful
+
+    def corrections(self, confirmed: AddressConfirmed, now: Instant) -> list[CorrectEndpoint]:
+        """What the kernel must change, now that this endpoint is known to work."""
+        orders = []
+        for known in self._known.values():
+            key, roaming = known.identity, known.roaming
+            if known.endpoint == confirmed.endpoint and roaming is not None and isinstance(key, bytes):
+                roaming.next_correction = now.mono + roaming.pause
+                roaming.pause = min(2 * roaming.pause, MAX_CORRECTION_PAUSE)
+                orders.append(CorrectEndpoint(key, roaming.endpoint, confirmed.endpoint, confirmed.local_ip))
+        return orders
+
+    def endpoint_in_use(self, peer: PeerName) -> UdpAddress | None:
+        """Where the kernel sends this peer's packets; None if that is unknown, or they do not pass."""
+        for link, known in self._known.items():
+            if known.neighbour.peer == peer and self._paths[link].established:
+                return known.endpoint if known.roaming is None else known.roaming.endpoint
+        return None
 
     def keys_changed(self, now: Instant) -> bool:
         """Peers may have other keys than before. Returns whether this changes a link."""

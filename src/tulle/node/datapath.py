@@ -18,6 +18,7 @@ from tulle.datapath.sleeve.commands import (
 from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.traffic_report import TrafficReport
 from tulle.datapath.transport import (
+    AddressConfirmed,
     Answered,
     DirectPathDown,
     DirectPathUp,
@@ -199,6 +200,8 @@ class NodeDatapath:
                 case Remapped():
                     self._mesh.nat_mapping_changed(now)
                     self.monitoring.check_all(now)
+                case AddressConfirmed():
+                    self._events += self._wireguard.corrections(event, now)
                 case PathMtuIncreased():
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):
@@ -331,6 +334,12 @@ class NodeDatapath:
     def wireguard_device_changed(self, missing: str, now: Instant) -> None:
         """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
         self._wireguard.device_changed(missing, now)
+
+    def wireguard_endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress], now: Instant) -> None:
+        self._sleeve.confirm_addresses(self._wireguard.endpoints_read(in_kernel, now), now)
+
+    def wireguard_endpoint(self, peer: PeerName) -> UdpAddress | None:
+        return self._wireguard.endpoint_in_use(peer)
 
     def update_wireguard_keys(self, now: Instant) -> None:
         """Use the keys that the members have published, if these have changed."""

@@ -16,6 +16,7 @@ from tulle.datapath.sleeve.commands import (
     PathId,
     ReceivedMessage,
     SendRefused,
+    UdpAddress,
 )
 from tulle.datapath.tables import ShortId, Tables
 from tulle.datapath.traffic_report import TrafficReport
@@ -194,6 +195,10 @@ class Node:
         """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
         self._datapath.wireguard_device_changed(missing, now)
 
+    def wireguard_endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress], now: Instant) -> None:
+        """The kernel has these endpoints, by public key."""
+        self._datapath.wireguard_endpoints_read(in_kernel, now)
+
     def addresses_changed(self, addresses: Mapping[Interface, Reach], now: Instant) -> None:
         """Set the addresses of this host, the most useful first."""
         inside = {str(address.ip) for address, reach in addresses.items() if reach is Reach.INSIDE}
@@ -262,6 +267,10 @@ class Node:
     def transport_status(self, link: LinkId, now: float) -> list[tuple[str, TransportStatus]]:
         """The status of each transport for a link, best first. ``now`` is monotonic."""
         return self._transports.statuses(link, now)
+
+    def wireguard_endpoint(self, peer: PeerName) -> UdpAddress | None:
+        """Where the kernel sends this peer's packets, if they pass."""
+        return self._datapath.wireguard_endpoint(peer)
 
     def is_idle(self, peer: PeerName) -> bool:
         """Whether this reachable peer has no link only because no traffic needs one."""

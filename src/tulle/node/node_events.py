@@ -9,7 +9,7 @@ from tulle.datapath.multicast.pruning import GroupTables
 from tulle.datapath.relay_tables import RelayTables
 from tulle.datapath.sleeve.commands import SleeveCommand
 from tulle.datapath.tables import Tables
-from tulle.datapath.wireguard import WireguardPeer
+from tulle.datapath.wireguard import CorrectEndpoint, WireguardPeer
 from tulle.events import Log
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.mesh_events import CloseLink, Dial, Resolve, Writable
@@ -121,6 +121,7 @@ NodeEvent = (
     | UseTables
     | UseGroups
     | UseWireguard
+    | CorrectEndpoint
     | UseRelays
     | ForgetPathMtus
     | HostsBack

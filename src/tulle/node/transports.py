@@ -15,6 +15,7 @@ from tulle.datapath.sleeve.commands import SleeveCommand
 from tulle.datapath.tables import Hop, ShortId, TransportKind
 from tulle.datapath.transport import (
     Activity,
+    AddressConfirmed,
     Answered,
     DirectPathDown,
     DirectPathUp,
@@ -82,6 +83,7 @@ TransportsEvent = (
     | Lost
     | Silent
     | Remapped
+    | AddressConfirmed
     | SendFrame
     | Answered
     | Unanswered

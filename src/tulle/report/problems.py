@@ -311,7 +311,9 @@ def _about_fragments(report: Report) -> list[Problem]:
         *report.router.direct_paths,
     ]
     fitting = {
-        known.get(path.peer) or path.address: fitting_mtu(path.attrs.path_mtu, ipv6="[" in path.address)
+        known.get(path.peer) or path.address: fitting_mtu(
+            path.attrs.path_mtu, ipv6="[" in (path.attrs.endpoint or path.address)
+        )
         for path in paths
         if path.attrs.name == "wireguard" and path.attrs.path_mtu is not None
     }
@@ -462,7 +464,12 @@ def _missing(report: Report, ipam: IpamReport, share: Share, host: HostReport, u
             path.peer == share.peer and path.state == "direct" and path.attrs.name == "sleeve"
             for path in report.router.direct_paths
         )
-        if has_direct_path or any(connection.failure != DialFailure.CLOSED for connection in failed):
+        may_have_lost_relay = not failed and len(report.router.unreachable) > 1
+        if (
+            has_direct_path
+            or may_have_lost_relay
+            or any(connection.failure != DialFailure.CLOSED for connection in failed)
+        ):
             return Problem(
                 Code.DAEMON_UNREACHABLE,
                 f"the daemon of {who} cannot be reached{reason}, but its containers can.",

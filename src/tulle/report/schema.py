@@ -91,6 +91,8 @@ class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     """Whether tunnel packets skip the host's IP stack; None for a transport in user space."""
     fast_path_reason: str = ""
     """Why they do not."""
+    endpoint: str = ""
+    """Where WireGuard sends the packets, if that is another IP address than the connection has."""
 
     @property
     def degraded(self) -> bool:

@@ -234,7 +234,7 @@ def _direct_path(direct_path: DirectPathReport, report: Report) -> str:
 
 
 def _measures(attrs: ConnectionAttrs, traffic: Traffic | None) -> list[str]:
-    words = []
+    words = [f"endpoint={attrs.endpoint}"] if attrs.endpoint else []
     if attrs.mtu is not None:
         words.append(f"mtu={attrs.mtu}")
     if attrs.path_mtu is not None:

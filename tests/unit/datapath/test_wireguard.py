@@ -5,9 +5,10 @@ from dataclasses import replace
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Hop, ShortId
 from tulle.datapath.tap_frame import ControlFrame, decode
-from tulle.datapath.transport import Established, Lost, Neighbour, SendFrame, TransportState
+from tulle.datapath.transport import AddressConfirmed, Established, Lost, Neighbour, SendFrame, TransportState
 from tulle.datapath.wireguard import (
     RENEWAL,
+    CorrectEndpoint,
     WireguardPeer,
     WireguardTransport,
     inside_address,
@@ -166,3 +167,20 @@ def test_wireguard_uses_the_endpoint_found_by_the_sleeve() -> None:
     book.transport.found_at(LINK, found)
     book.transport.found_at(LinkId(99), found)
     assert book.transport.changed_peers() is None
+
+
+def test_roaming_is_undone_only_if_the_peer_still_replies_at_its_endpoint() -> None:
+    book, private, public = Book(), UdpAddress("10.0.0.2", 6783), UdpAddress("192.0.2.2", 6783)
+    transport, confirmed = book.transport, AddressConfirmed(private, "10.0.0.1")
+    transport.link_up(SECRET, NOW)
+    book.answer()
+    assert not transport.endpoints_read({THEIRS: private}, NOW)
+    assert not transport.corrections(confirmed, NOW)
+
+    assert transport.endpoints_read({THEIRS: public}, NOW) == {PEER}
+    assert transport.endpoint_in_use(PEER) == public
+    assert transport.corrections(confirmed, NOW) == [CorrectEndpoint(THEIRS, public, private, "10.0.0.1")]
+    assert not transport.endpoints_read({THEIRS: public}, NOW), "corrections back off"
+
+    transport.found_at(LINK, public)
+    assert not transport.corrections(confirmed, NOW)

@@ -18,7 +18,8 @@ from tulle.core.node.connections import Links
 from tulle.core.node.disk_writer import DiskWriter
 from tulle.core.node.path_use import PathUse
 from tulle.core.node.pending_requests import Tickets
-from tulle.datapath.sleeve.commands import ReceivedMessage, SendRefused
+from tulle.datapath.sleeve.commands import ReceivedMessage, SendRefused, UdpAddress
+from tulle.datapath.wireguard import CorrectEndpoint
 from tulle.errors import StorageError
 from tulle.events import Log, Save
 from tulle.host.concurrency.tasks import Tasks, log_error
@@ -110,6 +111,7 @@ class NodeRunner:
             RefuseSenders: lambda event: kernel.refuse_senders(event.addresses),
             UseGroups: lambda event: kernel.path.groups.apply(event.tables),
             UseWireguard: lambda event: kernel.use_wireguard(event.peers, event.members),
+            CorrectEndpoint: lambda event: kernel.correct_endpoint(event),
             UseRelays: lambda event: kernel.use_relays(event.tables),
             ForgetPathMtus: lambda _: kernel.forget_path_mtus(),
             HostsBack: lambda event: kernel.reannouncer.hosts_are_back(event.since),
@@ -241,6 +243,11 @@ class NodeRunner:
         self.node.wireguard_device_changed(missing, now())
         self.pump()
 
+    def wireguard_endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress]) -> None:
+        """See ``Node.wireguard_endpoints_read``."""
+        self.node.wireguard_endpoints_read(in_kernel, now())
+        self._pump_soon(called=False)
+
     def host_addresses_changed(self, addresses: Mapping[Interface, Reach]) -> None:
         """See ``Node.addresses_changed``."""
         self.node.addresses_changed(addresses, now())
@@ -324,6 +331,7 @@ class NodeRunner:
             self.node.counted(self._kernel.sleeve.changed_counts(), now())
             if (traffic := self._path_use.poll(now().mono)) is not None:
                 self.node.traffic_seen(traffic, now())
+                self._kernel.traffic_seen()
             if relayed := self._kernel.sleeve.relayed():
                 self.node.relayed(relayed, now())
             if self._kernel.sleeve.end_to_end.needs_new_key():

@@ -5,6 +5,7 @@ from itertools import takewhile
 
 from msgspec import structs
 
+from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TransportState, TransportStatus
 from tulle.datapath.wireguard import WireguardTransport
@@ -55,7 +56,7 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
     encrypted = link.encrypted and not link.both_trusted
     shown = encrypted if node.mesh.config.password is not None else None
     attrs = _attributes(best, dict(statuses).get(best), encrypted, reason, _attempts(best, statuses))
-    attrs = _with_path_mtu(attrs, link.remote[0])
+    attrs = _with_endpoint(attrs, link.remote[0], node.wireguard_endpoint(link.peer))
     return ConnectionReport(
         address=address,
         outbound=link.outbound,
@@ -136,7 +137,7 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
     short_id = peer.short_id if peer and direct else None
     attrs = _attributes(view.transport, view.status, encrypted)
     if view.endpoint is not None:
-        attrs = _with_path_mtu(attrs, view.endpoint[0])
+        attrs = _with_endpoint(attrs, view.endpoint[0], node.wireguard_endpoint(encounter.peer))
     return DirectPathReport(
         peer=format_name(encounter.peer),
         nick_name=mesh.nickname(encounter.peer),
@@ -192,6 +193,13 @@ def _attributes(
         reason=reason,
         transports=list(transports),
     )
+
+
+def _with_endpoint(attrs: ConnectionAttrs, address: str, in_kernel: UdpAddress | None) -> ConnectionAttrs:
+    """WireGuard may use another underlay than the connection to ``address``."""
+    if attrs.name == WireguardTransport.name and in_kernel is not None and in_kernel.ip != address:
+        attrs, address = structs.replace(attrs, endpoint=format_address(in_kernel)), in_kernel.ip
+    return _with_path_mtu(attrs, address)
 
 
 def _with_path_mtu(attrs: ConnectionAttrs, address: str) -> ConnectionAttrs:

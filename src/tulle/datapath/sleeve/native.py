@@ -26,7 +26,7 @@ from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathSilent, 
 from tulle.datapath.sleeve.peer_addresses import PeerAddresses
 from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest, decode
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import TIMER_SLACK, Remapped, TransportState, TransportStatus
+from tulle.datapath.transport import TIMER_SLACK, AddressConfirmed, Remapped, TransportState, TransportStatus
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
@@ -60,6 +60,7 @@ class _Asked(msgspec.Struct, frozen=True):
     size: int | None = None
     follow: bool = False
     is_trial: bool = False
+    confirms: bool = False
 
 
 class NativePathMonitor:
@@ -79,7 +80,7 @@ class NativePathMonitor:
         """Trial probes and replies that were sent. They take another underlay, so they are not loss."""
         self._count = PathCounters(0, 0, 0, 0)
         self._sent = self._received = 0
-        self._standing_by = False
+        self._standing_by = self._carries_frames = False
         self._kernel_path_failed = False
         """Since the last reply. Overload does not delay a kernel's replies, so it is not the cause."""
         self._busy_until = self._large_until = now.mono
@@ -142,6 +143,11 @@ class NativePathMonitor:
         self._echoes.check_now(now.mono)
         self.tick(now)
 
+    def confirm_address(self, now: Instant) -> None:
+        """Probe the address in use once. A reply causes ``AddressConfirmed``."""
+        if self._established and self._addresses.current is not None:
+            self._ask(_Asked(self._addresses.current, confirms=True), now.mono)
+
     def set_idle(self, is_idle: bool, now: Instant) -> None:
         """Set whether the path is neither in use nor monitored."""
         self._is_idle = is_idle
@@ -202,8 +208,8 @@ class NativePathMonitor:
 
     @property
     def _measures(self) -> bool:
-        """Whether the MTU matters now."""
-        return self._established and not self._standing_by
+        """Whether the MTU matters now. Even on standby, the path carries the frames that its peer relays."""
+        return self._established and (self._carries_frames or not self._standing_by)
 
     # What it is asked
 
@@ -306,7 +312,8 @@ class NativePathMonitor:
 
     def _set_probe_interval(self, now: float) -> None:
         # On standby, the sleeve still carries the frames that its peer relays in an encrypted cluster.
-        is_idle = now >= self._busy_until if self._standing_by else self._is_idle
+        self._carries_frames = now < self._busy_until
+        is_idle = not self._carries_frames if self._standing_by else self._is_idle
         idle_interval = NAT_INTERVAL if self._setup.through_nat else IDLE_INTERVAL
         self._echoes.set_interval(idle_interval if is_idle else INTERVAL, now)
         self._size.busy(now < self._large_until, now)
@@ -366,6 +373,8 @@ class NativePathMonitor:
             self._echoes.answered(asked.echo, now)
         if asked.size is not None and source == self._addresses.current:
             self._size.answered(asked.size, now)
+        if asked.confirms and source == self._addresses.current:
+            self._events.append(AddressConfirmed(source, self._addresses.local_for(source)))
         excused = self._size.unanswered_searches + self._trial_datagrams
         self._loss.report(reply.received, reply.expected, excused, now)
         self._review(now)
@@ -379,7 +388,7 @@ class NativePathMonitor:
     # Judging
 
     def _review(self, now: float) -> None:
-        is_silent = self._measures and self._echoes.unanswered
+        is_silent = self._established and not self._standing_by and self._echoes.unanswered
         if is_silent and not self._is_silent:
             self._events.append(PathSilent())
         self._is_silent = is_silent

@@ -18,7 +18,7 @@ from tulle.datapath.sleeve.commands import (
     UsePath,
 )
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import Remapped, TransportStatus
+from tulle.datapath.transport import AddressConfirmed, Remapped, TransportStatus
 from tulle.instant import Instant
 
 
@@ -67,7 +67,9 @@ class SendControlMessage(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-PathEvent = SendMessage | UsePath | PathUp | PathDown | PathSilent | Remapped | SendControlMessage
+PathEvent = (
+    SendMessage | UsePath | PathUp | PathDown | PathSilent | Remapped | AddressConfirmed | SendControlMessage
+)
 """``OpenPath`` and ``ClosePath`` come from the transport."""
 
 

@@ -3,7 +3,7 @@
 It keeps the paths. What happens on each path is decided by its monitor, see ``path_monitor``.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 
 import msgspec
 
@@ -144,6 +144,13 @@ class SleeveTransport:
         if path is not None:
             path.monitor.check_now(now)
             self._update(path)
+
+    def confirm_addresses(self, peers: Set[PeerName], now: Instant) -> None:
+        """Test whether these peers still reply at the addresses in use, with or without a link."""
+        for path in self._paths.values():
+            if path.peer in peers and isinstance(path.monitor, NativePathMonitor):
+                path.monitor.confirm_address(now)
+                self._update(path)
 
     def stand_by(self, link: LinkId, standing_by: bool, now: Instant) -> None:
         """Set whether another transport carries the frames of this link."""

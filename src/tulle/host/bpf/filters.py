@@ -56,6 +56,11 @@ def attach(ifindex: int, direction: Direction, program: int, handle: int = HANDL
         libbpf().call("bpf_tc_attach", ctypes.byref(hook), ctypes.byref(options))
 
 
+def detach(ifindex: int, direction: Direction, handle: int) -> None:
+    """Remove tulle's program with this handle. The hook stays, because other programs may use it."""
+    libbpf().call("bpf_tc_detach", ctypes.byref(_hook(ifindex, direction)), ctypes.byref(_options(handle)))
+
+
 def attached(ifindex: int, direction: Direction, handle: int = HANDLE) -> int | None:
     """The kernel's id of tulle's program on a hook; None if there is none."""
     options = _options(handle)

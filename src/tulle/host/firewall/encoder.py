@@ -97,6 +97,7 @@ _DIRECTIONS = {"original": b"\0", "reply": b"\1"}
 _FIELDS = {
     ("ether", "daddr"): (_LINK, 0, _ETHER),
     ("ether", "saddr"): (_LINK, 6, _ETHER),
+    ("ip", "ttl"): (_NETWORK, 8, Type(0, 1, _big)),
     ("ip", "saddr"): (_NETWORK, 12, IPV4),
     ("ip", "daddr"): (_NETWORK, 16, IPV4),
     ("ip6", "hoplimit"): (_NETWORK, 7, Type(0, 1, _big)),
@@ -197,6 +198,8 @@ class _Rule:
         elif kind == "dup":
             self._put(ip_address(content["addr"]).packed)
             self._append("dup", number(1, _REGISTER))
+        elif kind == "counter" and isinstance(content, str):  # a named counter
+            self._append("objref", number(1, 1) + text(2, content))
         elif kind == "counter":
             self._append("counter", attribute(1, bytes(8)) + attribute(2, bytes(8)))
         elif kind == "jump":
@@ -235,7 +238,7 @@ class _Rule:
 
     def _match_prefix(self, left: Any, prefix: Any, negated: bool) -> None:
         network, bits = ip_address(prefix["addr"]).packed, prefix["len"]
-        if bits % 8 == 0:
+        if bits and bits % 8 == 0:
             self._load(left, bits // 8)
             self._compare(network[: bits // 8], negated)
         else:
@@ -263,6 +266,9 @@ class _Rule:
             return Type(0, self._load_fields(place), _big)
         if kind == "jhash":
             self._hash(place)
+            return _NUMBER
+        if kind == "numgen":  # counts the packets that reach it
+            self._append("numgen", number(1, _REGISTER) + number(2, place["mod"]) + number(3, 0))
             return _NUMBER
         if kind == "socket":
             self._append("socket", number(1, _SOCKET[place["key"]]) + number(2, _REGISTER))
@@ -352,7 +358,7 @@ class _Rule:
         if kind == "payload":
             header, offset, found = self._place(place)
             where = number(2, header) + number(3, offset) + number(4, found.length)
-            is_in_pseudo_header = header == _NETWORK
+            is_in_pseudo_header = found in (IPV4, IPV6)
             checksum_at = _CHECKSUMS[place.get("protocol", "udp")]
             checksum = number(6, checksum_at > 0) + number(7, checksum_at) + number(8, is_in_pseudo_header)
             self._append("payload", number(5, _REGISTER) + where + checksum)

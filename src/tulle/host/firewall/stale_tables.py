@@ -19,6 +19,7 @@ _OPTIONAL = {
         "tulle-overlaps",
         "tulle-published",
         "tulle-resolver",
+        "tulle-roaming",
         "tulle-uplinks",
     ),
     "ip": ("tulle-migration", "tulle-nodes", "tulle-ports-*", "tulle-relay"),

@@ -10,6 +10,8 @@ or the name of a Weave Net peer, which may look the same, so length and fixed pa
 is translated after all other packet filters for incoming packets, and before them for outgoing ones.
 """
 
+from collections.abc import Sequence
+
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET
 from tulle.host.firewall import marks
 from tulle.host.firewall.expressions import (
@@ -27,8 +29,9 @@ from tulle.host.firewall.expressions import (
 from tulle.host.firewall.nft import Rule
 
 _UDP_HEADER = 8
-MESSAGES = {
-    "data": (4, None, (12, 4)),
+_DATA = 4
+_MESSAGES = {
+    "data": (_DATA, None, (12, 4)),
     "handshake": (1, 148, None),
     "answer": (2, 92, (76, 16)),
     "cookie": (3, 64, None),
@@ -82,28 +85,48 @@ def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
 def _shared_port(mesh_port: int) -> list[Rule]:
     own_port = mesh_port + PORT_OFFSET
     destination = field("udp", "dport")
+    rules = [("input", "WireGuard by the mesh port alone", [match(destination, own_port), DROP])]
+    for name, form in message_forms().items():
+        conditions = [match(destination, mesh_port), *form]
+        rules += rewriting("delivered", f"WireGuard {name}", conditions, [put(destination, own_port)], ACCEPT)
+    return rules
+
+
+def message_forms(reserved: int = 3) -> dict[str, list[Expression]]:
+    """The conditions for each kind of message whose first ``reserved`` bytes after the type are zero.
+
+    GRO may have appended shorter data messages. Then the next message shows where the first one ends.
+    """
+
+    def begins(offset: int, kind: int) -> Expression:
+        return match(datagram_bytes(offset, 1 + reserved), kind << 8 * reserved)
+
+    forms = {}
+    for name, (kind, length, zeros) in _MESSAGES.items():
+        content = [begins(0, kind), *([match(datagram_bytes(*zeros), 0)] if zeros else [])]
+        if length is None:
+            forms[name] = content
+        else:
+            forms[name] = [match(field("udp", "length"), _UDP_HEADER + length), *content]
+            forms[f"{name} and data"] = [*content, begins(length, _DATA)]
+    return forms
+
+
+def rewriting(
+    chain: str,
+    comment: str,
+    conditions: Sequence[Expression],
+    changes: Sequence[Expression],
+    *then: Expression,
+) -> list[Rule]:
+    """Rules that change received datagrams. The kernel would update a checksum of 0, which means none
+    (RFC 768). A changed datagram must no longer meet the ``conditions``, or leave the chain."""
+    checksum = field("udp", "checksum")
+    without_checksum = [match(checksum, 0), *conditions, *changes, put(checksum, 0), *then]
     return [
-        ("input", "WireGuard by the mesh port alone", [match(destination, own_port), DROP]),
-        *[
-            (
-                "delivered",
-                f"WireGuard {name}",
-                [match(destination, mesh_port), *is_message(*form), put(destination, own_port)],
-            )
-            for name, form in MESSAGES.items()
-        ],
+        (chain, f"no checksum: {comment}" if comment else "", without_checksum),
+        (chain, comment, [*conditions, *changes, *then]),
     ]
-
-
-def is_message(
-    kind: int, length: int | None, zeros: tuple[int, int] | None, reserved: int = 3
-) -> list[Expression]:
-    """Match one of the ``MESSAGES``, whose first ``reserved`` bytes after the type are zero."""
-    found = [match(field("udp", "length"), _UDP_HEADER + length)] if length is not None else []
-    found.append(match(datagram_bytes(0, 1 + reserved), kind << 8 * reserved))
-    if zeros is not None:
-        found.append(match(datagram_bytes(*zeros), 0))
-    return found
 
 
 def datagram_bytes(offset: int, length: int) -> Expression:

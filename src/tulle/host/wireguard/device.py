@@ -17,6 +17,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET, WireguardPeer, inside_address
 from tulle.errors import UserError
 from tulle.host.netlink import interfaces
@@ -55,7 +56,7 @@ class Wireguard:
         self.name = device_name(bridge)
         self.address = IPv4Address(inside_address(public_key(private)))
         self._private = private
-        self._port = mesh_port + PORT_OFFSET
+        self.port = mesh_port + PORT_OFFSET
         self._mtu = mtu + VXLAN_OVERHEAD
         self._peers: dict[bytes, Peer] = {}
         self._attempts: dict[bytes, int] = {}
@@ -68,7 +69,7 @@ class Wireguard:
         except OSError as error:
             reason = error.strerror
             if error.errno == errno.EADDRINUSE:
-                reason = f"UDP port {self._port} is in use"
+                reason = f"UDP port {self.port} is in use"
             raise UserError(
                 f"the WireGuard device {self.name} could not be created: {reason}", 503
             ) from error
@@ -93,6 +94,20 @@ class Wireguard:
         finally:
             self._peers = wanted  # not earlier: the reconciler would miss them
 
+    def endpoints(self) -> dict[bytes, UdpAddress]:
+        """Where the kernel sends the packets of each peer. Blocking. Raises OSError."""
+        if self.missing():
+            return {}
+        with WireguardSocket() as wireguard:
+            found = wireguard.read(self.name)
+        peers = found.peers.values() if found else ()
+        return {peer.key: UdpAddress(*peer.endpoint) for peer in peers if peer.endpoint}
+
+    def restore_endpoints(self, keys: Collection[bytes]) -> None:
+        """Undo the roaming of these peers, and send each a packet, which it follows. Raises OSError."""
+        with WireguardSocket() as wireguard:
+            wireguard.announce(self.name, [self._peers[key] for key in keys if key in self._peers])
+
     def forget_others(self, in_use: Collection[str]) -> None:
         """Remove former hosts, except those with addresses ``in_use``: hosts without a daemon, and those that
         are not connected yet. Blocking. Raises OSError.
@@ -112,10 +127,10 @@ class Wireguard:
         """The desired state."""
         return [
             UnreachableInside(),
-            WireguardLink(self.name, self._mtu, self._private, self._port, lambda: self._peers),
+            WireguardLink(self.name, self._mtu, self._private, self.port, lambda: self._peers),
             Address(self.name, IPv4Interface(self.address), netlink.SCOPE_LINK),
             Route(self.name, INSIDE, TABLE),
-            _rules(self._port - PORT_OFFSET + 1),
+            _rules(self.port - PORT_OFFSET + 1),
         ]
 
 
@@ -170,7 +185,7 @@ class WireguardLink:
         rtnl.send([netlink.set_named_link(self.name, [("IFLA_MTU", self.mtu)], up=True)])
 
     def _missing(self, found: Device) -> list[Peer]:
-        """Peers to add or correct. Endpoints are not compared, because WireGuard updates them."""
+        """Peers to add or correct. WireGuard may roam, so endpoints are left to ``endpoints.py``."""
         return [peer for key, peer in self.peers().items() if not _is_same(found.peers.get(key), peer)]
 
 

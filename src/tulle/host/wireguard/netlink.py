@@ -97,7 +97,19 @@ class WireguardSocket(NetlinkSocket):
             attribute(_PEER_KEY, key) + attribute(_PEER_FLAGS, _REMOVE_PEER.to_bytes(4, "little"))
             for key in unwanted
         ]
-        entries += map(_encode_peer, wanted)
+        self._set_peers(name, [*entries, *map(_encode_peer, wanted)])
+
+    def announce(self, name: str, hosts: Iterable[Peer]) -> None:
+        """Set these peers, and send each a packet: the kernel does that when keepalives are turned on."""
+        entries = []
+        for peer in hosts:
+            entries += [
+                attribute(_PEER_KEY, peer.key) + attribute(_PEER_KEEPALIVE, bytes(2)),
+                _encode_peer(peer),
+            ]
+        self._set_peers(name, entries)
+
+    def _set_peers(self, name: str, entries: Sequence[bytes]) -> None:
         for start in range(0, len(entries), _PEERS_PER_MESSAGE):
             listed = b"".join(
                 attribute(NESTED, entry) for entry in entries[start : start + _PEERS_PER_MESSAGE]

@@ -4,6 +4,10 @@ The ends translate between alias ports and slots, before all other packet filter
 when receiving. The relay receives a message like any other for the mesh port, and sends a copy (``dup``) as
 its own packet. So it needs no IP forwarding, and firewalls and NAT routers see only the mesh's connections.
 
+Of datagrams that GRO has merged, a rule changes only the first, and interfaces with ``rx-gro-list`` or
+``rx-udp-gro-forwarding`` merge whatever the socket wants. But GRO does not merge datagrams with different
+TTLs, so ends and relay alternate them.
+
 The comments of the rules hold the entries, from which the next daemon reads them.
 """
 
@@ -17,13 +21,15 @@ from typing import TypeVar
 
 import msgspec
 
-from tulle.datapath.relay_tables import FORWARDED, RelayClient, RelayedPath, RelayTables
+from tulle.datapath.relay_tables import ALIAS_PORTS, FORWARDED, RelayClient, RelayedPath, RelayTables
 from tulle.datapath.wireguard import PORT_OFFSET
 from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import ACCEPT, DROP, field, match, put
+from tulle.host.firewall.expressions import ACCEPT, DROP, Expression, field, match, put
 from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.wireguard_rules import MESSAGES, datagram_bytes, is_message
+from tulle.host.firewall.wireguard_rules import datagram_bytes, message_forms, rewriting
+from tulle.host.netlink import interfaces
 from tulle.host.reconcile.reconciler import Difference
+from tulle.host.wireguard import endpoints, fair_queue
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.problems import Code, Problem
 
@@ -41,6 +47,8 @@ _CHAINS = (
 _BOTH_SLOTS, _SENDER_SLOT, _RECEIVER_SLOT = datagram_bytes(2, 2), datagram_bytes(2, 1), datagram_bytes(3, 1)
 _SOURCE_PORT, _DESTINATION_PORT = field("udp", "sport"), field("udp", "dport")
 _LABELS: dict[type, str] = {RelayedPath: "path", RelayClient: "client"}
+_TTLS = 96, 97
+"""Neither is a usual default, which the direct messages between the same two ports have."""
 REJECTION_LIFETIME = 600.0
 """Seconds for which a rejection is reported. Hosts that need the relay try it again within this time."""
 
@@ -60,6 +68,7 @@ class RelayRules:
         self._rejection, self._rejected_at = "", 0.0
         comments = [comment for table in self._owned.values() for comment in table.comments()]
         self.tables = RelayTables(_parse(comments, RelayedPath), _parse(comments, RelayClient))
+        self._was_relay = bool(self.tables.clients)
         self.use(self.tables)
 
     def use(self, tables: RelayTables) -> None:
@@ -77,7 +86,7 @@ class RelayRules:
                 Code.TRANSPORT_DEGRADED,
                 f"this host's kernel rejects the nftables table {TABLE} ({self._rejection}), so relayed"
                 " traffic needs another relay or the slower sleeve",
-                "run `modprobe -a nft_dup_ipv4 nft_dup_ipv6`, or boot a kernel that has these modules",
+                "run `modprobe -a nft_dup_ipv4 nft_dup_ipv6 nft_numgen`, or boot a kernel that has them",
             )
         ]
 
@@ -87,8 +96,27 @@ class RelayRules:
             await asyncio.to_thread(self._try_write)
             return []
         restore = partial(asyncio.to_thread, self._write)
-        return [
+        changed = [
             found for table in self._owned.values() for found in await table.differences(complete, restore)
+        ]
+        return changed + await self._queue_differences(complete)
+
+    async def _queue_differences(self, complete: bool) -> list[Difference]:
+        is_relay = bool(self.tables.clients)
+        role_changed, self._was_relay = is_relay != self._was_relay, is_relay
+        if role_changed and not is_relay:
+            await asyncio.to_thread(fair_queue.remove_programs)
+        if not is_relay or not (complete or role_changed):
+            return []
+        return [
+            Difference(
+                "program",
+                f"the program that lets relayed packets pass fq on {interfaces.name_of(link)}",
+                "is missing",
+                partial(asyncio.to_thread, fair_queue.prepare, link),
+                expected=True,
+            )
+            for link in await asyncio.to_thread(fair_queue.unprepared_links)
         ]
 
     def _try_write(self) -> None:
@@ -112,22 +140,29 @@ class RelayRules:
 
 
 def remove_tables() -> None:
-    """Blocking. Raises OSError."""
+    """Also removes the programs for ``fq``, and the table of ``endpoints``. Blocking. Raises OSError."""
+    fair_queue.remove_programs()
+    OwnedTable(endpoints.TABLE).remove()
     for family in _FAMILIES:
         OwnedTable(TABLE, family).remove()
 
 
 def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:
-    rules: list[nft.Rule] = []
-    for path in _of_family(tables.paths, family):
+    paths = _of_family(tables.paths, family)
+    to_alias = match(_DESTINATION_PORT, {"range": [ALIAS_PORTS[0], ALIAS_PORTS[-1]]})
+    rules: list[nft.Rule] = [
+        ("leaving", "", [to_alias, match(field(family, "daddr"), relay_ip), *_alternate_ttl(family)])
+        for relay_ip in sorted({path.ip for path in paths})
+    ]
+    for path in paths:
         rules += _path_rules(path, family, mesh_port + PORT_OFFSET)
     for client in _of_family(tables.clients, family):
         rules += _client_rules(client, family, mesh_port)
     if not rules:
         return []
     rules.append(("arriving", "other traffic", [match(field("th", "dport"), mesh_port, "!="), ACCEPT]))
-    for name, form in MESSAGES.items():
-        conditions = [match(_DESTINATION_PORT, mesh_port), *is_message(*form, reserved=1)]
+    for name, form in message_forms(reserved=1).items():
+        conditions = [match(_DESTINATION_PORT, mesh_port), *form]
         rules.append(("arriving", f"relayed {name}", [*conditions, {"jump": {"target": "senders"}}]))
     others = (
         "leaving",
@@ -145,7 +180,7 @@ def _path_rules(path: RelayedPath, family: str, wireguard_port: int) -> Iterator
     from_peer = match(_BOTH_SLOTS, (path.peer_slot + FORWARDED) << 8 | path.own_slot)
     from_relay = [match(field(family, "saddr"), path.ip), match(_SOURCE_PORT, path.port)]
     ports = [put(_SOURCE_PORT, path.alias_port), put(_DESTINATION_PORT, wireguard_port)]
-    yield "senders", "", [from_peer, *from_relay, put(_BOTH_SLOTS, 0), *ports, ACCEPT]
+    yield from rewriting("senders", "", [from_peer, *from_relay], [put(_BOTH_SLOTS, 0), *ports], ACCEPT)
 
 
 def _client_rules(client: RelayClient, family: str, mesh_port: int) -> Iterator[nft.Rule]:
@@ -155,13 +190,23 @@ def _client_rules(client: RelayClient, family: str, mesh_port: int) -> Iterator[
         match(source, client.ip),
         match(_SOURCE_PORT, client.port),
     ]
-    forward = [put(_SENDER_SLOT, client.slot + FORWARDED), {"jump": {"target": "receivers"}}]
-    yield "senders", _comment(client), [*from_client, *forward]
+    forwarded = [put(_SENDER_SLOT, client.slot + FORWARDED)]
+    yield from rewriting(
+        "senders", _comment(client), from_client, forwarded, {"jump": {"target": "receivers"}}
+    )
 
     addresses = [put(source, client.local_ip), put(destination, client.ip)]
     ports = [put(_SOURCE_PORT, mesh_port), put(_DESTINATION_PORT, client.port)]
     send = {"dup": {"addr": client.ip}}
-    yield "receivers", "", [match(_RECEIVER_SLOT, client.slot), *addresses, *ports, send, DROP]
+    to_client = match(_RECEIVER_SLOT, client.slot)
+    yield "receivers", "", [to_client, *_alternate_ttl(family)]
+    yield from rewriting("receivers", "", [to_client], [*addresses, *ports], send, DROP)
+
+
+def _alternate_ttl(family: str) -> list[Expression]:
+    ttl = field(family, "ttl" if family == "ip" else "hoplimit")
+    every_other = match({"numgen": {"mode": "inc", "mod": 2}}, 0)
+    return [put(ttl, _TTLS[0]), every_other, put(ttl, _TTLS[1])]
 
 
 def _of_family(entries: Iterable[_Entry], family: str) -> list[_Entry]:

@@ -8,7 +8,7 @@ from datapath.sleeve.wire import LINK, PORT, Datagram, Wire
 from tulle.datapath.sleeve.commands import ReceivedMessage, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import Established, Lost, Remapped, TransportState
+from tulle.datapath.transport import AddressConfirmed, Established, Lost, Remapped, TransportState
 
 ELSEWHERE = UdpAddress("203.0.113.9", 41000)
 
@@ -356,3 +356,24 @@ def test_an_outage_is_not_loss(worked_for: int, blocked: set[int]) -> None:
         losses = [end.transport.status(LINK).loss for end in wire.ends]
         assert not any(losses)
     assert losses == [0, 0]
+
+
+def test_a_path_on_standby_follows_the_mtu_only_while_it_carries_relayed_frames() -> None:
+    wire, sizes = spared(), list[int]()
+    wire.tap = lambda datagram: sizes.append(datagram.size)
+    wire.run(30)
+    assert max(sizes) < 200
+    for size in (1472, 1392):
+        wire.most[0] = size
+        until(wire, lambda size=size: wire.ends[0].target.size == size, 6)
+
+
+@pytest.mark.parametrize("blocked", [set(), {0}])
+def test_only_a_reply_confirms_the_address(blocked: set[int]) -> None:
+    wire = linked()
+    end, other = wire.ends
+    wire.blocked = blocked
+    end.transport.confirm_addresses(end.transport.sightings().keys(), wire.now)
+    wire.run(0.2)
+    confirmed = [event.endpoint for event in end.news if isinstance(event, AddressConfirmed)]
+    assert confirmed == ([] if blocked else [other.at])

@@ -1,0 +1,88 @@
+"""Reads the endpoints to which WireGuard has roamed, and corrects them; ``datapath.wireguard`` decides which.
+
+WireGuard replies to the source of the last packet. Under load, packets are always under way on the old path,
+and the first of them undoes a new endpoint. So for a moment, nftables gives these packets the addresses of
+the new path. Meanwhile, the peer roams there too. The rules expire without the daemon.
+"""
+
+import asyncio
+import math
+import socket
+import time
+from collections.abc import Callable, Mapping
+
+from tulle.datapath.sleeve.commands import UdpAddress
+from tulle.datapath.wireguard import CorrectEndpoint
+from tulle.host.concurrency.checks import Check
+from tulle.host.firewall import nft
+from tulle.host.firewall.expressions import ACCEPT, DROP, field, match, put
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.wireguard_rules import rewriting
+from tulle.host.wireguard.device import Wireguard
+from tulle.mesh.peer_addresses import is_ipv6
+
+TABLE = "tulle-roaming"
+HOLD = 2
+"""Seconds for which the rules apply: longer than a round trip."""
+BUSY_INTERVAL, IDLE_INTERVAL = 4.0, 60.0
+"""Seconds between two readings, with and without container traffic."""
+_DEBOUNCE = 0.2
+_CHAIN = nft.Chain("arriving", "input", "filter", 312)
+"""After the chains that give WireGuard's messages its own port."""
+
+
+class EndpointReconciler:
+    """``report`` gets the kernel's endpoints, by public key."""
+
+    def __init__(self, device: Wireguard, report: Callable[[Mapping[bytes, UdpAddress]], None]) -> None:
+        self._device, self._report = device, report
+        self._table = OwnedTable(TABLE)
+        self._pending: dict[bytes, CorrectEndpoint] = {}
+        self._next_reading = -math.inf
+        self.check = Check("the endpoints of WireGuard", self._reconcile, IDLE_INTERVAL, debounce=_DEBOUNCE)
+
+    def traffic_seen(self) -> None:
+        if (now := time.monotonic()) >= self._next_reading:
+            self._next_reading = now + BUSY_INTERVAL
+            self.check.request()
+
+    def correct(self, order: CorrectEndpoint) -> None:
+        """After a failure, the next reading causes another order."""
+        self._pending[order.key] = order
+        self.check.request()
+
+    async def _reconcile(self) -> None:
+        orders, self._pending = self._pending, {}
+        if orders:
+            port = self._device.port
+            rules = [rule for order in orders.values() for rule in _rules(order)]
+            ports = nft.Set("held", "inet_service", [port], {"flags": ["timeout"], "timeout": HOLD})
+            await asyncio.to_thread(self._table.write, nft.whole_table(TABLE, [_CHAIN], rules, [ports]))
+            self._device.restore_endpoints(orders)
+            await asyncio.sleep(HOLD)
+        await asyncio.to_thread(self._table.remove)
+        self._report(await asyncio.to_thread(self._device.endpoints))
+
+
+def _rules(order: CorrectEndpoint) -> list[nft.Rule]:
+    """No rule can change a packet's IP version or interface. Then those of one round trip are dropped."""
+    roamed, wanted = order.roamed, order.wanted
+    family = "ip6" if is_ipv6(roamed.ip) else "ip"
+    source, source_port = field(family, "saddr"), field("udp", "sport")
+    on_old_path = [
+        match(field("udp", "dport"), "@held"),
+        match(source, roamed.ip.partition("%")[0]),
+        match(source_port, roamed.port),
+    ]
+    if is_ipv6(roamed.ip) != is_ipv6(wanted.ip) or "%" in wanted.ip:
+        return [(_CHAIN.name, "", [*on_old_path, DROP])]
+    local = put(field(family, "daddr"), order.local_ip or _source_address(wanted))
+    changes = [put(source, wanted.ip), put(source_port, wanted.port), local]
+    return rewriting(_CHAIN.name, "", on_old_path, changes, ACCEPT)
+
+
+def _source_address(remote: UdpAddress) -> str:
+    """As the routing table chooses it. Sends nothing. Raises OSError."""
+    with socket.socket(socket.AF_INET6 if is_ipv6(remote.ip) else socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.connect(remote)
+        return str(udp.getsockname()[0])

@@ -1,0 +1,80 @@
+"""Lets the packets of a kernel relay pass the queueing discipline ``fq``, which is usual with BBR.
+
+While any process wants receive timestamps, as chrony does, the copy that ``dup`` sends keeps its time of
+arrival (Linux 6.1 and 6.12). ``fq`` takes that for a departure time decades ahead, and drops the packet.
+So on a relay, each interface with ``fq`` has an eBPF program that clears such times. It stays when the daemon
+stops. All functions block, and raise OSError.
+"""
+
+import errno
+import socket
+import struct
+from importlib.resources import files
+
+from tulle.host.bpf import filters, hook_order
+from tulle.host.bpf.filters import Direction
+from tulle.host.bpf.libbpf import BpfUnavailable
+from tulle.host.bpf.loader import BpfObject
+from tulle.host.netlink import interfaces
+from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
+from tulle.host.netlink.notifications import ROUTING, attributes
+from tulle.host.netlink.own_interfaces import is_container_veth
+
+_PROGRAM = "tulle_relay_out"
+_HANDLE = 0x6671
+_GET_QDISC, _KIND = 38, 1
+_QDISC = struct.Struct("=4xi12x")
+_FQ, _INGRESS = b"fq\0", b"ingress\0"
+
+
+def unprepared_links() -> list[int]:
+    """The indexes of the interfaces that have ``fq``, but not the program."""
+    return [link for link in _links_with(_FQ) if not _in_tcx(link) and not _has_filter(link)]
+
+
+def prepare(link: int) -> None:
+    """Attach the program. TCX needs no qdisc, but Linux 6.6."""
+    with BpfObject((files("tulle.host.bpf") / "relay.bpf.o").read_bytes()) as programs:
+        programs.load({})
+        try:
+            hook_order.attach_first(link, Direction.EGRESS, programs.program(_PROGRAM))
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            if link in _links_with(_INGRESS):  # the filter would be attached to the wrong direction
+                remedy = "replace the qdisc ingress by clsact, or fq by fq_codel"
+                raise OSError(errno.EEXIST, remedy) from error
+            filters.attach(link, Direction.EGRESS, programs.program(_PROGRAM), _HANDLE)
+
+
+def remove_programs() -> None:
+    try:
+        for link in (index for index, name in socket.if_nameindex() if not is_container_veth(name)):
+            for program_id in _in_tcx(link):
+                hook_order.detach(link, Direction.EGRESS, program_id)
+            if _has_filter(link):
+                filters.detach(link, Direction.EGRESS, _HANDLE)
+    except (BpfUnavailable, PermissionError):
+        return  # a host without eBPF has never been a relay
+
+
+def _links_with(kind: bytes) -> set[int]:
+    with NetlinkSocket(ROUTING) as kernel:
+        qdiscs = [body for _, body in kernel.request(_GET_QDISC, DUMP, _QDISC.pack(0))]
+    return {
+        _QDISC.unpack_from(body)[0] for body in qdiscs if (_KIND, kind) in attributes(body[_QDISC.size :])
+    }
+
+
+def _in_tcx(link: int) -> list[int]:
+    attached = hook_order.tcx_programs(link, Direction.EGRESS)
+    return [program_id for program_id in attached if hook_order.name_of(program_id) == _PROGRAM]
+
+
+def _has_filter(link: int) -> bool:
+    try:
+        return filters.attached(link, Direction.EGRESS, _HANDLE) is not None
+    except OSError:
+        if interfaces.name_of(link) is None:
+            return False
+        raise
