@@ -148,3 +148,11 @@ def test_a_new_host_notes_that_it_lacks_the_published_addresses(lab: Lab) -> Non
         assert "`tulle set --published-addresses 10.99.0.0/16`" in new.tulle("status")
         assert "--published-addresses" not in first.tulle("status")
         advice.run(restart_with_option, "tulle set")
+
+
+def test_the_value_for_all_addresses_opens_them(lab: Lab) -> None:
+    host = lab.host()
+    host.launch("--published-addresses", "0.0.0.0/0,::/0")
+    host.tulle("port", "add", "8081:80", "web")
+    with Echo(backend(host, "web", "web0"), 80):
+        assert is_allowed(outside_client(lab), host.address, 8081)
