@@ -8,6 +8,7 @@ import struct
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,7 +24,8 @@ from tulle.host.bpf import layout
 from tulle.host.bpf.filters import Direction, attach, attached
 from tulle.host.bpf.layout import Config, Counter
 from tulle.host.bpf.loader import BpfObject
-from tulle.host.vxlan.device import DeviceNames, remove_device
+from tulle.host.reconcile.objects import restore
+from tulle.host.vxlan.device import DeviceNames, KernelPath, remove_device
 
 pytestmark = pytest.mark.slow
 
@@ -217,3 +219,50 @@ def test_an_unknown_own_id_is_left_alone(lab: Lab) -> None:
     node.path.close()
     node.reopen()
     assert node.path.tables.self_id == ShortId(1)
+
+
+def test_a_new_tap_does_not_double_the_counters(lab: Lab) -> None:
+    one, two = nodes = make_nodes(lab, 2)
+    full_mesh(nodes)
+    two.container()
+    assert one.container().pings("10.1.0.2", size=20_000)
+    before = one.path.traffic(two.id).tx_bytes
+    one.host.ip(f"link delete {one.path.names.tap}")
+    one.path = opened(one.host.inside(lambda: asyncio.run(one.path.recreate(PORT, MTU))))
+    assert before <= one.path.traffic(two.id).tx_bytes < 2 * before
+
+
+def test_a_thread_that_invalidates_flows_does_not_undo_the_fence(lab: Lab) -> None:
+    (node,) = make_nodes(lab, 1)
+    with ThreadPoolExecutor(1) as thread:
+        invalidating = thread.submit(lambda: [node.path.forget_macs(()) for _ in range(20_000)])
+        deadline = 0
+        while not invalidating.done():
+            assert node.path.fence == deadline
+            deadline += 1
+            node.path.set_fence(deadline)
+
+
+@pytest.mark.parametrize("cause", ["another tool adds a filter", "notifications are lost"])
+def test_removed_programs_of_a_veth_are_restored(lab: Lab, cause: str) -> None:
+    (node,) = make_nodes(lab, 1)
+    node.container()
+    node.path.close()
+    veth = f"tl{node.number:012x}"
+
+    async def scenario() -> None:
+        path = opened(await KernelPath.ensure(BRIDGE, PORT, MTU))
+        if cause == "notifications are lost":
+            path.bypass._notifications.close()
+        node.host.run("tc", "qdisc", "delete", "dev", veth, "clsact")
+        index = socket.if_nametoindex(veth)
+        if cause == "notifications are lost":
+            path.bypass._missed()
+        else:
+            attach(index, Direction.INGRESS, path.early_checks[Direction.INGRESS], handle=99)
+        async with asyncio.timeout(15):
+            while not all(attached(index, direction) for direction in Direction):
+                await asyncio.sleep(0.2)
+                restore(path.describe())
+
+    node.host.inside(lambda: asyncio.run(scenario()))

@@ -11,8 +11,8 @@ from tulle.host.bpf.layout import Config
 from tulle.host.vxlan.device import DeviceNames, KernelPath
 
 
-def path() -> KernelPath:
-    made = KernelPath(DeviceNames.of("tulle"), Mock(), 7)
+def path(vxlan_index: int = 7) -> KernelPath:
+    made = KernelPath(DeviceNames.of("tulle"), Mock(), vxlan_index)
     made.container_maps = Mock()
     made._former_lanes, made.groups, made._maps, made.bypass, made._open = (Mock() for _ in range(5))
     made.fast_path, made._binding = Mock(), Mock()
@@ -22,7 +22,7 @@ def path() -> KernelPath:
 
 def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would keep its programs open. Counters continue."""
-    old, new = path(), path()
+    old, new = path(), path(vxlan_index=8)
     monkeypatch.setattr(new, "apply", Mock())
 
     async def ensure(*_: object, bypass: bool, has_pods: bool, wireguard: object) -> KernelPath:

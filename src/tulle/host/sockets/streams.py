@@ -100,8 +100,10 @@ class TlsStream:
             await self._flush()
 
     async def end(self) -> None:
+        unread = self._incoming.read()  # OpenSSL would take data for an error while it shuts down
         with contextlib.suppress(OSError):  # it wants to wait for the end of the other stream
             self._tls.unwrap()
+        self._incoming.write(unread)
         with contextlib.suppress(OSError):
             await self._flush()
 
@@ -113,18 +115,23 @@ class TlsStream:
             try:
                 result = step()
             except ssl.SSLWantReadError:
-                await self._flush()
+                await self._flush_unless_sending()
                 data = await self._plain.receive()
                 if not data:
                     raise ConnectionResetError("the connection was closed without an end of TLS") from None
                 self._incoming.write(data)
             else:
-                await self._flush()
+                await self._flush_unless_sending()
                 return result
+
+    async def _flush_unless_sending(self) -> None:
+        """The other side may not read until it can write, so a receiver must not wait for a sender."""
+        if not self._sending.locked():
+            await self._flush()
 
     async def _flush(self) -> None:
         async with self._sending:
-            if data := self._outgoing.read():
+            while data := self._outgoing.read():
                 await self._plain.send(data)
 
 

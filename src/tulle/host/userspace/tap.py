@@ -81,14 +81,15 @@ class BridgeTap(Tap):
 
     def write_all(self, frames: Sequence[bytes | memoryview]) -> list[bytes | memoryview]:
         """Forward frames from other hosts; returns those that the bridge did not accept."""
-        refused = []
+        refused, was_scheduled = [], bool(self._passed_on)
         for frame in frames:
             for_us, others = self._switch.from_wire(frame, self._passing.take)
             self._passed_on += others
             if for_us and not self.write_data(frame):
                 refused.append(frame)
-        if self._passed_on:
-            asyncio.get_running_loop().call_soon(self._pass_on)
+        if self._passed_on and not was_scheduled:
+            # The sleeve calls this inside the loop's wait, which ``call_soon`` would not end.
+            asyncio.get_running_loop().call_soon_threadsafe(self._pass_on)
         return refused
 
     def _pass_on(self) -> None:

@@ -109,6 +109,8 @@ class Bypass:
             wanted = self._desired_link(link["index"], link.get_attr("IFLA_IFNAME"))
             if wanted.changes(link, self._bridge):
                 self._misconfigured[wanted.index] = wanted
+            if wanted.index in self._installed and not _has_programs(wanted.index):
+                self._installed.discard(wanted.index)
         self.install_on_new(link["index"] for link in veths)
 
     def _desired_link(self, index: int, name: str) -> Link:
@@ -156,10 +158,10 @@ class Bypass:
             elif index in self._installed:
                 self._not_forwarding[index] = self._desired_link(index, name)
         for index, has_program in program_changes(data):
-            if has_program:
-                self._without_program.discard(index)
-            elif index in self._installed:
+            if not has_program and index in self._installed:
                 self._without_program.add(index)
+            elif index in self._without_program and _has_programs(index):  # the filter may be another tool's
+                self._without_program.discard(index)
         self._without_program.difference_update(gone)
         for veth in container_veths(data):
             if veth.index not in self._installed and veth.index not in self._new:
@@ -235,6 +237,14 @@ def program_changes(data: bytes) -> Iterator[tuple[int, bool]]:
 
 def _text(name: bytes) -> str:
     return name.rstrip(b"\0").decode(errors="replace")
+
+
+def _has_programs(veth: int) -> bool:
+    """False also if that is unknown, for example because the veth was just removed."""
+    try:
+        return all(veth_programs.attached(veth, direction) is not None for direction in Direction)
+    except OSError:
+        return False
 
 
 def _may_exist(index: int) -> bool:
