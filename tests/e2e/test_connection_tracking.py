@@ -308,7 +308,7 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
         assert passes(inside, idle)
 
 
-@pytest.mark.mode(Mode.KERNEL_PATH)
+@pytest.mark.mode(Mode.VXLAN)
 def test_a_client_learns_a_smaller_mtu_between_the_hosts(lab: Lab) -> None:
     """No daemon runs that could choose another transport."""
     entrance, own = hosts = lab.cluster(2)

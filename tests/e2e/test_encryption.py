@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Host, Lab, Mode, wait_until
 from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available
 
@@ -17,9 +17,9 @@ PASSWORD = "swordfish-in-the-dark"
 
 
 @pytest.fixture(scope="module")
-def line() -> Generator[list[Host]]:
+def line(request: pytest.FixtureRequest) -> Generator[list[Host]]:
     """Three hosts of which the outer two reach each other over the middle only, and trust the wire."""
-    with Lab() as lab:
+    with Lab(mode=getattr(request, "param", Mode.README)) as lab:
         lab.forks = False  # a test reads the daemons' command lines
         one, two, three = lab.make_hosts(3)
         lab.cut(one, three)
@@ -105,6 +105,7 @@ def _command_line(pid: int) -> str:
         return ""
 
 
+@pytest.mark.parametrize("line", [Mode.NO_WIREGUARD], ids=["sleeve"], indirect=True)
 def test_datagrams_that_were_recorded_forged_or_cut_short_change_nothing(line: list[Host]) -> None:
     one, two, three = line
     here, there = one.container("c"), three.container("d")

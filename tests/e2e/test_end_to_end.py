@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.wiretap import Wiretap
 from netns.vxlan_lab import transfer
 
@@ -85,7 +85,7 @@ def launch(hosts: list[Host], *arguments: str) -> None:
 
 @pytest.fixture(scope="module")
 def line() -> Generator[Line]:
-    with Lab() as lab:
+    with Lab(mode=Mode.NO_WIREGUARD) as lab:
         hosts = lab.make_hosts(4)
         lab.switch.cut(
             (one.address, other.address)

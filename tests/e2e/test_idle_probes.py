@@ -14,7 +14,7 @@ def transport(host: Host) -> str:
     return ", ".join(str(link["Attrs"].get("name")) for link in host.report()["Router"]["Connections"])
 
 
-@pytest.mark.mode(Mode.KERNEL_PATH)
+@pytest.mark.mode(Mode.VXLAN)
 def test_an_idle_path_costs_little_and_traffic_still_reveals_a_black_hole(lab: Lab) -> None:
     one, two = hosts = lab.cluster(2)
     client, server = one.container("client"), two.container("server")

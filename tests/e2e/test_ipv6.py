@@ -91,7 +91,7 @@ def test_a_firewall_that_drops_by_default_lets_other_hosts_in(lab: Lab, program:
     one.launch()
     two.launch(one)
     lab.wait_connected(hosts)
-    wait_until(lambda: "fastdp" in one.view("connections"), what="tunnels")
+    wait_until(one.kernel_transports, what="tunnels")
 
 
 def test_frames_take_the_other_family_if_only_they_are_blocked(lab: Lab) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, wait_until
+from lab import Container, Host, Lab, Mode, wait_until
 from lab.wiretap import Wiretap
 from netns.vxlan_lab import transfer
 
@@ -45,7 +45,7 @@ class Pair:
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Generator[Pair]:
     directory = tmp_path_factory.mktemp("shorter")
     (directory / "sitecustomize.py").write_text(SHORTER)
-    with pytest.MonkeyPatch.context() as patch, Lab() as lab:
+    with pytest.MonkeyPatch.context() as patch, Lab(mode=Mode.NO_WIREGUARD) as lab:
         patch.setenv("PYTHONPATH", str(directory))
         hosts = lab.cluster(2, "--password", "renewed-again-and-again")
         boxes = [host.container("box") for host in hosts]

@@ -82,7 +82,7 @@ def is_said(line: Line, host: Host) -> bool:
 
 @pytest.fixture(scope="module")
 def line() -> Generator[Line]:
-    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
+    with Lab(mode=Mode.ALWAYS_IPV6 | Mode.NO_WIREGUARD) as lab:
         yield make_line(lab)
 
 

@@ -47,7 +47,7 @@ class Pair:
 
 @pytest.fixture(scope="module")
 def pair() -> Generator[Pair]:
-    with Lab(mode=Mode.KERNEL_PATH) as lab:
+    with Lab(mode=Mode.VXLAN) as lab:
         router = lab.router("narrow", 200, "10.99.9.1/24", mtu=WIDEST)
         for interface in ("all", "outside"):
             router.run("sysctl", "-q", "-w", f"net.ipv4.conf.{interface}.send_redirects=0")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Lab, wait_until
+from lab import Lab, Mode, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
@@ -21,6 +21,7 @@ end_to_end.session_secret = lambda *inputs: bytes(32) if os.path.exists("{switch
 """A session that begins while the file exists has a wrong secret for good."""
 
 
+@pytest.mark.mode(Mode.NO_WIREGUARD)
 def test_an_undecryptable_session_is_reported_and_replaced(
     lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

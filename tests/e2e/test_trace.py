@@ -34,7 +34,7 @@ class Net:
 
 @pytest.fixture(scope="module")
 def net() -> Generator[Net]:
-    with Lab(mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as lab:  # some faults need VXLAN or IPv6
+    with Lab(mode=Mode.VXLAN | Mode.ALWAYS_IPV6) as lab:  # some faults need VXLAN or IPv6
         hosts = lab.cluster(3)
         web, db = hosts[0].container("web"), hosts[2].container("db")
         addresses = hosts[0].attach(web, "--hostname", "web"), hosts[2].attach(db, "--hostname", "db")

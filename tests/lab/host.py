@@ -77,7 +77,8 @@ class Host(Namespace):
     @property
     def should_use_wireguard(self) -> bool:
         """False if the test has turned the kernel's data path off, or confines the daemon."""
-        return "--no-fastdp" not in self._arguments and not self.daemon_wrapper
+        is_off = "--no-fastdp" in self._arguments or Mode.NO_WIREGUARD in self.mode
+        return not is_off and not self.daemon_wrapper
 
     @property
     def switch_port(self) -> str:

@@ -23,6 +23,7 @@ from lab.wait import Polling, wait_until
 
 H = TypeVar("H", bound=Host)
 
+WIREGUARD_PORT = 6786
 FAST_PATH = os.environ.get("LAB_FAST_PATH") != "off"
 """With "off", each host has an IPsec policy without effect, so tunnel packets take the regular path."""
 
@@ -110,6 +111,10 @@ class Lab:
         host = kind(self, short, number, addresses[0], directory)
         host.further_addresses = addresses[1:]
         self.adopt(host)
+        if Mode.NO_WIREGUARD in self.mode and machine.has_link_kind("wireguard"):
+            occupant = host.socket()
+            self.at_end(occupant.close)
+            occupant.bind(("", WIREGUARD_PORT))
         if not FAST_PATH:
             for anywhere in ("0.0.0.0/0", "::/0"):
                 host.ip(f"xfrm policy add src {anywhere} dst {anywhere} proto udp dport 6784 dir out")

@@ -16,8 +16,11 @@ class Mode(enum.Flag):
     README = 0
     KERNEL_PATH = enum.auto()
     """Traffic needs no daemon: if the kernel lacks WireGuard, the underlay is a trusted subnet."""
+    NO_WIREGUARD = enum.auto()
+    """Encrypted traffic takes the sleeve on every kernel, because another socket has WireGuard's port."""
     ALWAYS_IPV6 = enum.auto()
     UNAUTHENTICATED = enum.auto()
+    VXLAN = KERNEL_PATH | NO_WIREGUARD
     BARE = UNAUTHENTICATED | ALWAYS_IPV6
     """The daemon's own defaults: the lab adds nothing to the arguments of ``launch``."""
 
@@ -26,7 +29,7 @@ class Mode(enum.Flag):
         variables = {}
         if Mode.ALWAYS_IPV6 not in self:
             variables["TULLE_CONTAINER_IPV6"] = "on-request"
-        if Mode.KERNEL_PATH in self and not machine.has_link_kind("wireguard"):
+        if Mode.KERNEL_PATH in self and (Mode.NO_WIREGUARD in self or not machine.has_link_kind("wireguard")):
             variables["TULLE_TRUSTED_SUBNETS"] = UNDERLAY
         return variables
 
