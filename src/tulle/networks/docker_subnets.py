@@ -25,9 +25,6 @@ MAX_HELD = len(DOCKER) - MIN_FREE - 3
 """If tulle networks hold more, new networks may fail: ``docker0``, ``docker_gwbridge`` and a LAN take one
 subnet each. Networks of version 0.9 or earlier, or with subnets that users chose, can hold that many."""
 
-MAX_BORROWED = len(_SMALL) // 2
-"""How many of the scarce subnets tulle networks may hold in order to keep their Docker IDs."""
-
 GWBRIDGE = "docker_gwbridge"
 """The network and the bridge through which Docker publishes the ports of containers on tulle networks."""
 _GWBRIDGE_SUBNETS = IPv4Network("172.16.212.0/22"), IPv4Network("10.213.212.0/22")
@@ -53,9 +50,12 @@ def is_left_to_hosts(subnet: IPv4Network, taken: Iterable[IPv4Network]) -> bool:
     return subnet in _SMALL and _are_scarce(taken)
 
 
-def may_borrow(subnet: IPv4Network, networks: Set[IPv4Network], routes: Set[IPv4Network]) -> bool:
-    """Whether a network that must keep its Docker ID may have a subnet that ``is_left_to_hosts``."""
-    return len(networks & set(_SMALL)) < MAX_BORROWED and not any(map(subnet.overlaps, routes))
+def may_borrow(subnet: IPv4Network, taken: Set[IPv4Network], routes_elsewhere: Set[IPv4Network]) -> bool:
+    """Whether a network that must keep its Docker ID may have a subnet that ``is_left_to_hosts``.
+
+    All hosts lose that subnet, so half of the small subnets must stay free.
+    """
+    return count_free(taken) > len(_SMALL) // 2 and not any(map(subnet.overlaps, routes_elsewhere))
 
 
 def to_reserve(

@@ -419,6 +419,14 @@ class HostAdvertisements:
         notes = (notes[note_numbers.ROUTES] for notes in self._notes.values() if note_numbers.ROUTES in notes)
         return {IPv4Network(word) for note in notes for word in note.words}
 
+    def routes_elsewhere(self) -> set[IPv4Network]:
+        """The ``routes`` of the other hosts."""
+        return {
+            IPv4Network(word)
+            for words in self._words_of_others(note_numbers.ROUTES).values()
+            for word in words
+        }
+
     def legacy_networks(self) -> set[str]:
         """The ids of the networks with ``has_legacy_names`` on other hosts."""
         return {

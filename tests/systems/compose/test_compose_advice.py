@@ -46,3 +46,14 @@ def test_two_project_names_and_a_changed_network(lab: Lab) -> None:
     ):
         from_status.run(partial(compose, two), "docker compose up")
         from_trace.run(partial(compose, two), "docker compose up")
+
+
+def test_a_project_with_the_ipam_driver_becomes_isolated(lab: Lab) -> None:
+    (engine,) = joined_engines(lab, 1)
+    write_project(engine, "db", ipam={"driver": "tulle"})
+    compose(engine, "docker compose up -d")
+    with followed(Code.NETWORK_NOT_ISOLATED, engine.host.report, "shop_default") as advice:
+        advice.run(partial(compose, engine), "docker compose down")
+        write_project(engine, "db")
+        compose(engine, "docker compose up -d")
+    assert "shop_default" in engine.host.tulle("network", "ls")

@@ -153,7 +153,8 @@ class NetworkPublisher:
         channel = self._networks.channel
         others = (other for other in channel.live.values() if other.name != name)
         is_taken = any(other.range.overlaps(subnet) for other in others)
-        is_borrowed = needs_id and may_borrow(subnet, channel.subnets, channel.hosts.routes())
+        # Docker has avoided the routes of this host, whose advertisement may still have a removed bridge.
+        is_borrowed = needs_id and may_borrow(subnet, channel.taken(), channel.hosts.routes_elsewhere())
         return is_taken or (is_left_to_hosts(subnet, channel.taken()) and not is_borrowed)
 
     async def find(self, ident: str) -> ListedNetwork:

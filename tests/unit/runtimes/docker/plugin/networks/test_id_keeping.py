@@ -6,11 +6,20 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from tulle.networks.docker_subnets import DOCKER, MAX_BORROWED
+from tulle.networks.docker_subnets import DOCKER
+from tulle.networks.host_advertisements import has_route
 from tulle.runtimes.docker.client import Summary
 from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
 
-from .test_isolated_network_sync import PROJECT, FakeEngine, Here, new_engine, preferred, use_elsewhere
+from .test_isolated_network_sync import (
+    PROJECT,
+    FakeEngine,
+    Here,
+    new_engine,
+    preferred,
+    tell_from_elsewhere,
+    use_elsewhere,
+)
 
 
 async def create(engine: FakeEngine, name: str, subnet: str, by_api: bool = True, **settings: Any) -> bool:
@@ -40,7 +49,16 @@ async def test_which_clients_keep_the_id(settings: dict[str, Any], is_kept: bool
 async def test_half_of_the_scarce_subnets_are_left_to_bridges() -> None:
     engine = new_engine()
     kept = [await create(engine, f"job{index}", str(subnet)) for index, subnet in enumerate(DOCKER[:24])]
-    assert kept == [True] * (15 + MAX_BORROWED) + [False]
+    assert kept == [True] * 23 + [False]
+
+
+@pytest.mark.parametrize("is_elsewhere", [False, True])
+async def test_a_scarce_subnet_yields_only_to_a_bridge_of_another_host(is_elsewhere: bool) -> None:
+    engine = new_engine()
+    engine.ours.networks.channel.tell("routes", None, map(has_route, DOCKER[:16]))
+    if is_elsewhere:
+        tell_from_elsewhere(engine, has_route(DOCKER[15]))
+    assert await create(engine, "job", str(DOCKER[15])) != is_elsewhere
 
 
 @pytest.mark.parametrize("obstacle", ["", "fixed address", "ID", "other settings", "unused winner"])
