@@ -1,7 +1,7 @@
 """``trace`` and the map name the relay, and ``trace`` tells a kernel relay from the relayed sleeve."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 from msgspec import structs
@@ -59,3 +59,16 @@ def test_trace_shows_the_transport_of_the_relayed_traffic(kernel_transport: str,
 def test_the_map_does_not_show_a_kernel_relay_as_a_direct_path() -> None:
     path = host_view(report_of_h1("wireguard")).paths[-1]
     assert (path.peer, path.transport, path.via) == (PEER_IDS["h3"], "", "h2")
+
+
+def test_a_failed_dial_to_another_address_does_not_hide_a_connection() -> None:
+    report = report_of_h1("")
+    (link,) = report.router.connections
+    failed = ConnectionReport(
+        address="198.51.100.2:6783", outbound=True, state="retrying", info="", peer=link.peer
+    )
+    report = structs.replace(report, router=structs.replace(report.router, connections=[link, failed]))
+    hops = Hops(
+        Mock(), MagicMock(**{"__getitem__.return_value.address": None}), AsyncMock(return_value=report)
+    )
+    assert asyncio.run(hops.hop(link.peer)).transport == "wireguard"

@@ -44,7 +44,8 @@ class Hops:
         peer, report = _peer(body), await self._report()
         router, names = report.router, nicknames(report)
         here, there = router.nick_name, names.get(peer) or peer
-        links = {connection.peer: connection for connection in router.connections if connection.peer}
+        # The first entry of a host is its connection, and later ones are failed dials to its other addresses.
+        links = {connection.peer: connection for connection in router.connections[::-1] if connection.peer}
         link = links.get(peer)
         if link is not None and link.state == "established":
             return _direct(here, there, link.attrs)
