@@ -10,7 +10,7 @@ from test_published_ports import Answering, ask
 
 from lab import Container, Host, Lab, Mode, wait_until
 from testlib.problem_codes import provoked
-from tulle.host.firewall.host_access import SOURCES
+from tulle.host.firewall.default_gateway import HOST_SOURCES
 from tulle.networks.ipv6 import with_prefix
 from tulle.problems import Code
 
@@ -54,7 +54,7 @@ def test_each_host_reaches_a_container(lab: Lab) -> None:
     server = Answering(box, "web", 80)
     seen = [seen_as(host, address, "web") for host in lab.hosts]
     assert len(set(seen)) == 3, "so their ports do not collide"
-    assert all(ip_address(source) in SOURCES for source in seen[:2])
+    assert all(ip_address(source) in HOST_SOURCES for source in seen[:2])
     for host in lab.hosts:
         seen_as(host, address, "web", udp=True)
         wait_until(lambda host=host: host.knows("web"), what=f"{host.short} knows the name")

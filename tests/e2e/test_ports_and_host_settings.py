@@ -9,6 +9,8 @@ from e2e.test_connection_tracking import CLIENT, CLIENT_6, backend, listening, o
 from lab import Lab, Mode, firewalls, wait_until
 from lab.engines import EngineHost
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
+from testlib.problem_codes import provoked
+from tulle.problems import Code
 
 
 @pytest.fixture(scope="module")
@@ -49,6 +51,22 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
         wait_until(lambda: "tulle" in host.run("iptables", "-S", "FORWARD", "1").stdout)
         assert is_blocked()
         assert attempt(client, host.address, 443, udp=True, wait=1) != ANSWERED
+
+
+def test_an_allow_rule_of_ufw_for_the_mesh_port_needs_a_deny_rule(lab: Lab, programs: Path) -> None:
+    host, client = lab.host(kind=EngineHost), outside_client(lab)
+    firewalls.start_ufw(host, programs)
+    firewalls.ufw(host, "allow", "from", "10.99.0.222", "to", "any", "port", "6783")
+    host.launch()
+    line = wait_until(lambda: provoked(Code.MESH_PORT_UNRESTRICTED, host.report()))
+    assert "ufw deny 6783" in " ".join(host.tulle("status").split())
+    host.tulle("status", "--check")
+    for command in line.split("`")[1].split(" && "):
+        firewalls.ufw(host, *command.split()[1:])
+    wait_until(lambda: host.report()["Problems"] == [])
+    with client.socket(socket.AF_INET, socket.SOCK_STREAM) as connection:
+        connection.settimeout(0.5)
+        assert connection.connect_ex((str(host.address), 6783))
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)

@@ -58,7 +58,7 @@ def test_the_rules_are_those_that_nft_makes(
     forwards = [Forward(Port("tcp", 443), REPLICAS, ANY[4])]
     forwards += [Forward(Port(protocol, 53), ipv4_only, ANY[4]) for protocol in ("tcp", "udp")]
     commands = [
-        *whole_table(config, PEERS, replace(wanted, can_reject=True)),
+        *whole_table(config, PEERS, replace(wanted, can_reject=True, can_count=True)),
         *(one for version in ADDRESSES for one in published_ports.commands("tl1", version, ADDRESSES, PORTS)),
         *cluster_table(
             [rule for forward in forwards for rule in rules_of(forward)], (), spares_listeners=True

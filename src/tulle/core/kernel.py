@@ -122,6 +122,7 @@ class Kernel:
         self.reannouncer = Reannouncer(bridge.name)
         self._plan = plan
         self.firewall = firewall
+        firewall.has_ipv6_containers = lambda: any(endpoint.ipv6 for endpoint in veths.endpoints)
         self.published = PublishedPortsTable(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None

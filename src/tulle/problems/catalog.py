@@ -113,6 +113,26 @@ class Code(Enum):
         "An explicit rule in this host's firewall drops traffic that tulle needs.",
         "Delete the rule in the message, or accept that traffic before it.",
     )
+    PACKETS_LOST = (
+        Severity.WARNING,
+        "This host's firewall drops containers' replies, fails their reverse path, or changes tulle's marks.",
+        "Correct the chain in the message. The problem ends when a packet passes or the firewall changes.",
+    )
+    PACKETS_FILTERED = (
+        Severity.INFO,
+        "This host has dropped all recent egress, clients of published ports, or connections to containers.",
+        "Nothing, if you intend that. Otherwise accept that traffic in the chain in the message.",
+    )
+    MESH_PORT_UNRESTRICTED = (
+        Severity.INFO,
+        "A firewall rule allows tulle's port for some sources, but tulle opens it to all.",
+        "Allow all your hosts, and then add the explicit drop rule in the message.",
+    )
+    EGRESS_UNRESTRICTED = (
+        Severity.INFO,
+        "A forward chain allows only some egress, but its default deny does not apply to tulle's containers.",
+        "Let the accept rules match tulle's bridge, and then add the explicit reject rule in the message.",
+    )
     SAVED_FIREWALL_OPEN = (
         Severity.ERROR,
         "A saved firewall has accept rules of tulle without their conditions, so ports are open at boot.",

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from tulle.trace.diagnosis import hosts
 from tulle.trace.facts import (
+    Dropped,
     EgressChoice,
     Hop,
     IngressState,
@@ -33,6 +34,20 @@ def _how_to_publish(end: Location, port: str) -> str:
     return f"run `tulle port add {port or 'PORT'} {end.name}{network}`"
 
 
+def in_firewall(host: str, dropped: Sequence[Dropped], has_failed: bool = False) -> list[Step]:
+    """What a host's firewall drops. Unless the trace's own packets have failed, it may be other traffic."""
+    return [
+        Step(
+            location=host,
+            detail="firewall",
+            status="note" if each.may_be_intended and not has_failed else "problem",
+            text=each.text,
+            advice=each.advice,
+        )
+        for each in dropped
+    ]
+
+
 def through_port(
     client: str, port: str, at: Mapping[str, IngressState | str], ends: Sequence[tuple[End, int]]
 ) -> Trace:
@@ -43,11 +58,18 @@ def through_port(
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
     has_policy = any(end.interface is not None and end.interface.rules and not end.refusal for end, _ in ends)
     at_hosts = [_ingress(host, client, port, ingress, has_policy) for host, ingress in at.items()]
-    reached = any(step.status == "ok" for step in at_hosts) and all(
+    dropped = [
+        step
+        for host, found in at.items()
+        if not isinstance(found, str)
+        for step in in_firewall(host, found.dropped)
+    ]
+    blocked = {step.location for step in dropped if step.status == "problem"}
+    reached = any(step.status == "ok" and step.location not in blocked for step in at_hosts) and all(
         step.status != "problem" for step in served
     )
     text = "is outside, so packets were sent from the hosts; firewalls and forward rules are not tested"
-    steps = [Step(location=client, detail="", status="note", text=text), *at_hosts, *served]
+    steps = [Step(location=client, detail="", status="note", text=text), *at_hosts, *dropped, *served]
     return Trace(reached=reached, steps=steps, end=ends[0][0].location if ends else None)
 
 
@@ -149,6 +171,8 @@ def from_host(path: TracedPath) -> Trace:
         if steps[-1].status == "ok" and not path.port_is_open:
             steps[-1] = end.step("problem", f"port {path.port} does not answer, although a process listens")
     reached = replies.any and end.refusal is None and (path.port is None or path.port_is_open)
+    if not reached:
+        steps += in_firewall(start.location.host, replies.dropped, has_failed=True)
     return Trace(reached=reached, steps=steps, start=start.location, end=end.location)
 
 

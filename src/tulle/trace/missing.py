@@ -49,6 +49,8 @@ def outside(start: Location, name: str, found: DnsAnswer, path: Sequence[Step] =
     else:
         outcome = "does not exist" if found.answered else "gets no answer from DNS"
         steps = [here.step("problem", f"the name {name} {outcome}", f"ask another DNS server about {name}")]
+    if not found.addresses:  # the query is egress too
+        steps += path
     return Trace(reached=False, steps=steps, start=start)
 
 

@@ -31,6 +31,13 @@ _CANARY = """table ip canary; delete table ip canary
     table ip canary { chain c { type filter hook prerouting priority 0; ip daddr 192.0.2.1 drop; }; }"""
 
 
+def wait_until_seen(host: Host) -> None:
+    """Wait until the daemon has read the current firewall."""
+    host.nft(_CANARY)
+    listing = "nft", "list", "table", "ip", "canary"
+    wait_until(lambda: "tulle" in host.run(*listing).stdout, 60, "the daemon has seen the change", 0.25)
+
+
 def _probes(*ports: int) -> set[Probe]:
     return {
         Probe(source, version, protocol, port)
@@ -107,9 +114,7 @@ class Site:
 
     def _compare_running(self, moment: str, ruleset: Ruleset) -> Iterator[str]:
         host = self._tulle.host
-        host.nft(_CANARY)  # otherwise the scan could come before the daemon has done any harm
-        listing = "nft", "list", "table", "ip", "canary"
-        wait_until(lambda: "tulle" in host.run(*listing).stdout, 60, "the daemon has seen the change", 0.25)
+        wait_until_seen(host)  # otherwise the scan could come before the daemon has done any harm
         if self._tool.lets_tulle_open_its_port(ruleset):
             yield from self._differences(
                 moment, host, (*SERVICE_PORTS, DOCKER_PORT), (MESH_PORT, PUBLISHED_PORT)

@@ -15,6 +15,8 @@ from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.features.trace.probes import Probe, Probes
+from tulle.host.firewall.checkpoints import Traffic
+from tulle.host.firewall.outcome import Counts, losses_between
 from tulle.host.maps.egress import Destination
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
@@ -25,14 +27,15 @@ from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import format_name
 from tulle.networks.mac_address import network_of
 from tulle.node.node import Node
+from tulle.problems import Code
 from tulle.resources.published_ports import Port
-from tulle.trace.facts import EgressChoice, IngressState, Replies
+from tulle.trace.facts import Dropped, EgressChoice, IngressState, Replies
 
 _SECONDS = 1.0
 
 
 class ExternalProbes:
-    """Implements the RPC subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit``."""
+    """Serves ``trace-entrance``, ``trace-reach``, ``trace-exit`` and ``trace-egress``."""
 
     def __init__(
         self,
@@ -48,6 +51,21 @@ class ExternalProbes:
         rpc.serve("trace-entrance", self.ingress)
         rpc.serve("trace-reach", probes.limited(self.reach))
         rpc.serve("trace-exit", probes.limited(self.exit))
+        rpc.serve("trace-egress", self.egress)
+
+    async def egress(self, _: object) -> list[Dropped]:
+        """Where containers' connections to external networks have stopped on this host."""
+        return await self._dropped(Traffic.EGRESS)
+
+    async def _dropped(self, *traffic: Traffic, since: Counts | None = None) -> list[Dropped]:
+        """``since``: the counters before the trace's own packets, of which even one shows a loss."""
+        firewall = self._kernel.firewall
+        counts = await firewall.count()
+        seen = losses_between(since, counts) if since else []
+        return [
+            Dropped(text=loss.facts, advice=loss.remedy, may_be_intended=loss.code is Code.PACKETS_FILTERED)
+            for loss in firewall.losses(*traffic, seen=seen)
+        ]
 
     async def ingress(self, body: object) -> IngressState:
         """A published port here, for a client with this address."""
@@ -78,11 +96,17 @@ class ExternalProbes:
         found, address = listening[0]
         if address.version not in found.ip_versions:
             return IngressState(problem="no backend has an IPv6 address, so IPv6 clients are refused")
+        before = await self._kernel.firewall.count()
+        answer = await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS)
+        dropped = await self._dropped(Traffic.PUBLISHED)
+        if not dropped and (protocol, answer) == ("tcp", "silent"):
+            dropped = await self._dropped(Traffic.HOST, since=before)
         return IngressState(
             containers=len(found.service.targets),
             has_route=True,
-            answer=await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS),
+            answer=answer,
             conflict=self._ports.conflict(found.service, ip_address(client)),
+            dropped=dropped if address.version == 4 else [],
         )
 
     async def reach(self, probe: Probe) -> Replies:
@@ -90,11 +114,12 @@ class ExternalProbes:
         target, ipam = IPv4Address(probe.address), self._node.ipam
         if ipam is None or not (target in ipam.config.allocation_range or self._host_reaches(target)):
             raise UserError(f"{target} is not in the range of the containers")
+        before = await self._kernel.firewall.count()
         pinged, answer = await asyncio.gather(
             asyncio.to_thread(packets.ping_host, target, _SECONDS),
             asyncio.to_thread(packets.connect, target, probe.port or packets.DISCARD, probe.udp, _SECONDS),
         )
-        return Replies(ping=pinged, port=answer)
+        return Replies(ping=pinged, port=answer, dropped=await self._dropped(Traffic.HOST, since=before))
 
     async def exit(self, probe: Probe) -> EgressChoice | None:
         """The gateway that the kernel chooses for a container's packets; None if there is none for them."""

@@ -16,8 +16,8 @@ from tulle.features.trace.search import Search
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.report.schema import Report, nicknames
 from tulle.resources.published_ports import Backend, Port
-from tulle.trace.external import through_port, unpublished
-from tulle.trace.facts import EgressChoice, IngressState, Interface, Location, Replies, Trace
+from tulle.trace.external import in_firewall, through_port, unpublished
+from tulle.trace.facts import Dropped, EgressChoice, IngressState, Interface, Location, Replies, Step, Trace
 from tulle.trace.path import End, TracedPath
 
 MAX_QUERIED = 8
@@ -58,7 +58,7 @@ class ExternalTracer:
             wanted = "" if number is None else str(Port(protocol, number))
             return unpublished(ends[0], wanted, [str(port_status.port) for port_status in theirs])
         port, targets = fitting[0].port, sorted(fitting[0].service.targets)[:MAX_QUERIED]
-        offset = number - port.number if number is not None and number in port.numbers else 0
+        offset = _offset(fitting[0], number)
         targets = [target._replace(port=target.port + offset) for target in targets]
         port = port._replace(number=port.number + offset, size=1)
         me, known = report.router.name, nicknames(report)
@@ -105,6 +105,11 @@ class ExternalTracer:
         )
         return None if replies is None else replace(path, end=there, replies=replies)
 
+    async def egress(self, gateway: Location) -> list[Step]:
+        """What the firewall of this host has done to containers' egress lately."""
+        dropped, _ = await self._rpc.try_call(gateway.peer, "egress", None, list[Dropped])
+        return in_firewall(gateway.host, dropped or ())
+
     async def exit(self, report: Report, start: Location, address: str) -> EgressChoice | None:
         """The gateway of a container for an address; None if there is none, or its host does not tell."""
         probe = Probe(address=start.address, other=address)
@@ -116,6 +121,13 @@ def _forwards_to(status: PortStatus, end: Location) -> bool:
     """Even if the container is unhealthy."""
     is_target = any(str(target.address) == end.address for target in status.service.targets)
     return is_target or begins_name(end.names, status.service.name)
+
+
+def _offset(status: PortStatus, number: int | None) -> int:
+    """The position of a port in a published range, on the hosts or else in the containers."""
+    firsts = status.port.number, *sorted(target.port for target in status.service.targets)
+    offsets = (number - first for first in firsts if number is not None)
+    return next((offset for offset in offsets if 0 <= offset < status.port.size), 0)
 
 
 def _inner_ports(status: PortStatus) -> set[int]:

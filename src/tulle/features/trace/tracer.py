@@ -157,7 +157,9 @@ class Tracer:
             is_possible = not other.network or other.peer == location.peer
             tested = await self._external.from_host(path) if is_possible else None
             if other.network and not (
-                tested and tested.replies and (tested.replies.any or tested.end.refusal)
+                tested
+                and tested.replies
+                and (tested.replies.any or tested.replies.dropped or tested.end.refusal)
             ):
                 return isolated(path)
             if tested is not None:
@@ -184,13 +186,17 @@ class Tracer:
         )
 
     async def _leave(self, report: Report, starts: Sequence[Location], address: str) -> list[Step]:
-        """The path from a container to an address behind a gateway; none if there is no gateway for it."""
+        """The path from a container to an external address; none without a gateway or a loss."""
         paths: list[list[Step]] = []
         for start in starts if is_ip(address) else ():
             if not start.is_host and (found := await self._external.exit(report, start, address)):
                 gateway = Location(peer=found.peer or start.peer, host=found.host, name=found.host)
                 hops = await self._hops(report.router.name, start, gateway)
-                paths.append([*through_gateway(start, address, found, hops)])
+                paths.append(
+                    [*through_gateway(start, address, found, hops), *await self._external.egress(gateway)]
+                )
+        if not paths and not starts[0].is_host and (not address or _is_outside_address(report, address)):
+            return await self._external.egress(starts[0])
         return max(paths, key=len, default=[])
 
     async def _with_command(self, report: Report, text: str, found: Found, others: Found) -> Found:

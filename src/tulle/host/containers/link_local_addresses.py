@@ -9,7 +9,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.host.containers import reply_routing
-from tulle.host.firewall.host_access import SOURCES
+from tulle.host.firewall.default_gateway import HOST_SOURCES
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.networks.endpoints import Endpoint
@@ -28,5 +28,5 @@ def narrow(rtnl: Rtnl, index: int, endpoint: Endpoint, gateway: IPv4Address) -> 
         *(netlink.add_address(index, IPv4Interface(address.ip)) for address in wide),
         replace(route, attributes=[*route.attributes, ("RTA_PREFSRC", str(wide[0].ip))]),
         *(netlink.delete_subnet_address(index, address) for address in reversed(wide)),
-        reply_routing.reply_route(index, gateway, SOURCES),
+        reply_routing.reply_route(index, gateway, HOST_SOURCES),
     ]

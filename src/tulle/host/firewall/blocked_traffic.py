@@ -26,7 +26,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.problems import Code, Problem, limited
 
-_INTERNET_ADDRESS = IPv4Address("192.0.2.1")
+INTERNET_ADDRESS = IPv4Address("192.0.2.1")
 _MAX_SHOWN = 3
 _MAX_HOSTS = 32
 """So many other hosts are checked."""
@@ -73,17 +73,23 @@ class Obstacles:
             if (place := table.dropping_rule(base.name, flow.packet, overridden)) is not None:
                 yield Obstacle(table.chain_name(base.name), table.rule_name(place))
 
-    def between_containers(self, config: FirewallConfig) -> list[Obstacle]:
-        """The rules that drop all packets on the bridge."""
+    def between_containers(self, config: FirewallConfig, has_ipv6: bool) -> list[Obstacle]:
+        """The rules that drop all packets on the bridge. ``has_ipv6``: some container has such an address."""
         bridged = {Field.INCOMING: config.bridge, Field.OUTGOING: config.bridge, Field.STATE: "untracked"}
         ipv4 = {**bridged, Field.FAMILY: "ipv4", **_in_range(config, Field.SOURCE, Field.DESTINATION)}
-        packets: tuple[Packet, ...] = ipv4, {**bridged, Field.FAMILY: "ipv6"}
+        packets: list[Packet] = [ipv4, {**bridged, Field.FAMILY: "ipv6"}] if has_ipv6 else [ipv4]
         return sorted({found for packet in packets for found in self.of(Flow("forward", packet, True))})
+
+    def between_hosts(self, port: int, peers: Sequence[str]) -> Iterator[tuple[str, Obstacle]]:
+        """The rules that block the mesh port for these addresses, each with a description of that traffic."""
+        hosts = [ip_address(address.partition("%")[0]) for address in peers[:_MAX_HOSTS]]
+        for traffic, flow in _host_flows(port, hosts):
+            yield from ((traffic, found) for found in self.of(flow))
 
     def to_local_server(self, address: IPv4Address | IPv6Address, port: int) -> str:
         """The rule that drops this host's UDP packets to its own address; "" if there is none."""
         own = single(int(address))
-        packet = {**_new("udp", port, address.version), Field.SOURCE: own, Field.DESTINATION: own}
+        packet = {**new_connection("udp", port, address.version), Field.SOURCE: own, Field.DESTINATION: own}
         flows = (
             Flow("output", {**packet, Field.OUTGOING: "lo"}),
             Flow("prerouting", {**packet, Field.INCOMING: "lo"}),
@@ -96,8 +102,9 @@ class Obstacles:
         if not self._chains:
             return []
         blocked: dict[str, str] = {}
-        hosts = [ip_address(address.partition("%")[0]) for address in peers[:_MAX_HOSTS]]
-        for traffic, flow in (*_host_flows(config.port, hosts), *_container_flows(config, routes)):
+        for traffic, found in self.between_hosts(config.port, peers):
+            blocked.setdefault(found.rule, traffic)
+        for traffic, flow in _container_flows(config, routes):
             for found in self.of(flow):
                 blocked.setdefault(found.rule, traffic)
         remedy = "delete it, or accept that traffic before it"
@@ -110,9 +117,9 @@ class Obstacles:
 
 def _host_flows(port: int, hosts: Iterable[IPv4Address | IPv6Address]) -> Iterator[tuple[str, Flow]]:
     for host in (None, *hosts):
-        link, own = _route_to(host) if host else (ANY_UPLINK, None)
+        link, own = route_to(host) if host else (ANY_UPLINK, None)
         for protocol in default_deny.PROTOCOLS:
-            packet = _new(protocol, port, host.version if host else 4)
+            packet = new_connection(protocol, port, host.version if host else 4)
             inbound, outbound = {**packet, Field.INCOMING: link}, {**packet, Field.OUTGOING: link}
             if host:
                 inbound[Field.SOURCE] = outbound[Field.DESTINATION] = single(int(host))
@@ -127,10 +134,10 @@ def _container_flows(config: FirewallConfig, routes: bool) -> Iterator[tuple[str
     sent = {Field.FAMILY: "ipv4", Field.INCOMING: config.bridge, **_in_range(config, Field.SOURCE)}
     if config.resolver is not None and not config.has_pods:
         for port in (53, REDIRECTED_DNS):
-            query = {**sent, **_new("udp", port), Field.DESTINATION: single(int(config.resolver))}
+            query = {**sent, **new_connection("udp", port), Field.DESTINATION: single(int(config.resolver))}
             yield f"containers' DNS queries to {config.resolver}:{port}", Flow("input", query, True)
     if routes:
-        uplink, _ = _route_to(_INTERNET_ADDRESS)
+        uplink, _ = route_to(INTERNET_ADDRESS)
         request = {**sent, Field.OUTGOING: uplink, Field.STATE: "new"}
         yield f"all connections from {config.bridge} to external networks", Flow("forward", request)
         links = {Field.FAMILY: "ipv4", Field.INCOMING: uplink, Field.OUTGOING: config.bridge}
@@ -138,7 +145,7 @@ def _container_flows(config: FirewallConfig, routes: bool) -> Iterator[tuple[str
         yield f"all replies from external networks to {config.bridge}", Flow("forward", reply)
 
 
-def _new(protocol: str, port: int, version: int = 4) -> dict[Field, Value]:
+def new_connection(protocol: str, port: int, version: int = 4) -> dict[Field, Value]:
     first = {Field.FAMILY: f"ipv{version}", Field.STATE: "new", Field.TCP_FLAGS: "syn"}
     return {**first, Field.PROTOCOL: protocol, Field.PORT: single(port)}
 
@@ -148,7 +155,7 @@ def _in_range(config: FirewallConfig, *fields: Field) -> dict[Field, Value]:
     return dict.fromkeys(fields, addresses(inside)) if inside is not None else {}
 
 
-def _route_to(address: IPv4Address | IPv6Address) -> tuple[str, str | None]:
+def route_to(address: IPv4Address | IPv6Address) -> tuple[str, str | None]:
     """The interface and the source of the route to an address. This sends no packet."""
     with Rtnl() as rtnl:
         route = rtnl.get(netlink.find_route(address))

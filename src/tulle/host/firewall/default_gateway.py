@@ -37,6 +37,8 @@ ROUTED, UNROUTED = "routed", "unrouted"
 """The nftables sets that store a ``Routed``, also for the next daemon."""
 ROUTED_6, UNROUTED_6 = "routed6", "unrouted6"
 """The IPv6 addresses of the same containers."""
+HOST_SOURCES = IPv4Network("169.254.64.0/18")
+"""The addresses under which containers see hosts. The metadata of clouds have others."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -194,6 +194,15 @@ class ForeignTable:
                     seen.add(rule.target)
                     pending.append(rule.target)
 
+    def fingerprint(self) -> int:
+        """The same for each reading of the same rules."""
+        rules = (
+            (chain, rule.handle, rule.verdict, *((each.values, each.negated) for each in rule.conditions))
+            for chain, rules in self.chains.items()
+            for rule in rules
+        )
+        return hash((self.family, self.name, *self.base_chains, *rules))
+
     def is_unsafe_to_save(self, chain: str) -> bool:
         """Whether tulle's rules in a chain have a form that the table's own tool may misread."""
         return False

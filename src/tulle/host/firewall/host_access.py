@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Set
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from tulle.host.firewall import marks, nft
-from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.default_gateway import HOST_SOURCES, Gateway
 from tulle.host.firewall.expressions import (
     IS_FIRST,
     IS_LOCAL,
@@ -48,8 +48,6 @@ from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.networks.ipv6 import PREFIX, with_prefix
 
 TABLE = "tulle-host"
-SOURCES = IPv4Network("169.254.64.0/18")
-"""The addresses under which containers see hosts. The metadata of clouds have others."""
 _SOURCES_6 = PREFIX[1 << 16]
 _SETS = {4: "containers", 6: "containers6"}
 _ADMITTED, _MACHINES = "admitted", "machines"
@@ -170,13 +168,13 @@ def _both(addresses: Iterable[int]) -> list[IPv4Address | IPv6Address]:
 
 def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     ours = marks.has(marks.CONNECTION, marks.OF_HOST)
-    number = zlib.crc32(gateway.mac.encode()) % SOURCES.num_addresses
+    number = zlib.crc32(gateway.mac.encode()) % HOST_SOURCES.num_addresses
     tunnels = [match(field("th", "dport"), {"range": [port, port + 1]}), TCP_UDP]
     yield "chosen", "new connections", [IS_FIRST, {"jump": {"target": "first_packets"}}]
     yield "source", "other traffic", [marks.has(marks.CONNECTION, marks.OF_HOST, "!="), RETURN]
     yield "first_packets", "other hosts", [*tunnels, RETURN]
     for protocol, own, shared in (
-        ("ip", SOURCES[number], gateway.address),
+        ("ip", HOST_SOURCES[number], gateway.address),
         ("ip6", _SOURCES_6 + number, RESOLVER_6),
     ):
         to_container = match(field(protocol, "daddr"), f"@{_SETS[own.version]}")

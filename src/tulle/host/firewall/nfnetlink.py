@@ -22,6 +22,9 @@ from tulle.host.sockets.socket_buffers import set_buffer_size
 
 NEWTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN = 0, 2, 3, 4, 5
 NEWRULE, GETRULE, DELRULE, NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM = 6, 7, 8, 9, 12, 13, 14
+NEWOBJ, GETOBJ = 18, 19
+OBJECT_NAME, OBJECT_TYPE, OBJECT_DATA = 2, 3, 4
+COUNTER_OBJECT, COUNTER_PACKETS = 1, 2
 FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
 NAME, TABLE = 1, 1
 """The attribute with the name of a table: of the table itself, and of the objects in it."""
@@ -161,6 +164,16 @@ class NftSocket(NetlinkSocket):
         """The members of a set, each as the kernel describes it."""
         found = self.dump(GETSETELEM, family, named_set(table, name))
         return [member for message in found for member in members_in(message)]
+
+    def counters(self, family: int, table: str) -> dict[str, int]:
+        """The packets of each named counter of a table."""
+        found = self.dump(GETOBJ, family, attribute(TABLE, name_bytes(table)))
+        counters = (dict(attributes(message.body)) for message in found)
+        return {
+            text_of(each[OBJECT_NAME]): int.from_bytes(dict(attributes(each[OBJECT_DATA]))[COUNTER_PACKETS])
+            for each in counters
+            if int.from_bytes(each[OBJECT_TYPE]) == COUNTER_OBJECT
+        }
 
     def has_member(self, family: int, table: str, name: str, key: bytes) -> bool:
         """Whether a set contains a value, without reading all of it."""

@@ -35,15 +35,20 @@ from tulle.host.firewall.encoder import (
 from tulle.host.firewall.expressions import Expression
 from tulle.host.firewall.nfnetlink import (
     APPEND,
+    COUNTER_OBJECT,
     CREATE,
     DELTABLE,
     FAMILIES,
     GETTABLE,
     NEWCHAIN,
+    NEWOBJ,
     NEWRULE,
     NEWSET,
     NEWSETELEM,
     NEWTABLE,
+    OBJECT_DATA,
+    OBJECT_NAME,
+    OBJECT_TYPE,
     RULE_CHAIN,
     RULE_EXPRESSIONS,
     RULE_USERDATA,
@@ -134,8 +139,19 @@ def exists(name: str, family: str = "inet") -> bool:
 
 @cache
 def can_reject() -> bool:
-    """Whether the kernel has ``nft_reject_inet``. The trial changes nothing. Blocking. Raises OSError."""
-    name, rule = "tulle-reject-probe", ("probe", "", [{"reject": {"type": "icmpx", "expr": "no-route"}}])
+    """Whether the kernel has ``nft_reject_inet``. Blocking. Raises OSError."""
+    return _supports({"reject": {"type": "icmpx", "expr": "no-route"}})
+
+
+@cache
+def can_count() -> bool:
+    """Whether the kernel has named counters, which are optional before Linux 6.2. Raises OSError."""
+    return _supports({"counter": "probe"})
+
+
+def _supports(statement: Expression) -> bool:
+    """The trial changes nothing."""
+    name, rule = "tulle-statement-probe", ("probe", "", [statement])
     try:
         apply_here([*whole_table(name, [Chain("probe")], [rule]), *removal(name)])
     except FileNotFoundError:
@@ -188,7 +204,9 @@ def contents(
     kernel track all connections."""
     rules = list(rules)
     used = {chain for chain, _, _ in rules}
-    added: list[tuple[str, Command]] = []
+    counters = (each["counter"] for _, _, expressions in rules for each in expressions if "counter" in each)
+    named = sorted({counter for counter in counters if isinstance(counter, str)})
+    added: list[tuple[str, Command]] = [("counter", {"name": counter}) for counter in named]
     for nft_set in sets:
         added.append(("set", {"name": nft_set.name, "type": nft_set.kind, **nft_set.options}))
         added += [("element", {"name": nft_set.name, "elem": nft_set.elements})] if nft_set.elements else []
@@ -229,6 +247,9 @@ class _Encoder:
             elif kind == "element":
                 the_set = named_set(content["table"], content["name"])
                 yield from change_elements(NEWSETELEM, family, the_set, self._members(content))
+            elif kind == "counter":
+                described = text(OBJECT_NAME, content["name"]) + number(OBJECT_TYPE, COUNTER_OBJECT)
+                yield Message(NEWOBJ, family, place + described + nested(OBJECT_DATA, b""))
             elif kind == "chain":
                 yield Message(NEWCHAIN, family, place + _chain(content))
             else:

@@ -7,7 +7,7 @@ of replies.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Any
 
@@ -33,7 +33,7 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
     with Rtnl() as rtnl:
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
         routes = _routes(rtnl)
-        uplinks = _uplinks(routes)
+        uplinks = _uplinks(routes, bridges)
         wanted: dict[IPv4Network | IPv6Network, int] = {}
         for route in routes:
             link = route.get_attr("RTA_OIF")
@@ -68,8 +68,9 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
     """The names and the subnets of the bridges that are not uplinks. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         routes = _routes(rtnl)
-        uplinks = _uplinks(routes)
-        bridges = {link.index: link.name for link in list_links(rtnl, "bridge") if link.index not in uplinks}
+        bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
+    for index in _uplinks(routes, bridges):
+        del bridges[index]
     return {*bridges.values(), *(_network(route) for route in routes if route.get_attr("RTA_OIF") in bridges)}
 
 
@@ -87,8 +88,18 @@ def forget_other_bridges() -> None:
         rtnl.send([netlink.delete_route(route) for route in _routes(rtnl, OTHER_BRIDGES)])
 
 
-def _uplinks(routes: list[Any]) -> set[int]:
-    return {route.get_attr("RTA_OIF") for route in routes if route.get_attr("RTA_GATEWAY") is not None}
+def _uplinks(routes: list[Any], bridges: Mapping[int, str]) -> set[int]:
+    """An engine's bridge needs the host's default route: other gateways there are VPN containers."""
+    found = set()
+    for route in routes:
+        links = (
+            [route.get_attr("RTA_OIF")] if route.get_attr("RTA_GATEWAY") else route.get_attr("RTA_MULTIPATH")
+        )
+        is_default = not route["dst_len"] and route.get_attr("RTA_TABLE") == netlink.MAIN_TABLE
+        for link in bridges.keys() & set(links or ()):
+            if is_default or not _USUAL_NAMES.fullmatch(bridges[link]):
+                found.add(link)
+    return found
 
 
 def _routes(rtnl: Rtnl, table: int | None = None) -> list[Any]:

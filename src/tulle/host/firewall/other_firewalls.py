@@ -22,6 +22,8 @@ class OtherFirewalls:
         self.tables: list[ForeignTable] = []
         self.obstacles = Obstacles([])
         """A new object after each change of any table, including tulle's own."""
+        self.fingerprint = 0
+        """Changes with the rules of ``tables``, but not with tulle's own tables."""
         self.saved = SavedRules()
 
     def read(self) -> None:
@@ -39,6 +41,7 @@ class OtherFirewalls:
             self._legacy = legacy
         self.tables = [*self._nftables, *self._legacy]
         self.obstacles = Obstacles(self.tables)
+        self.fingerprint = hash(tuple(table.fingerprint() for table in self.tables))
         self.saved.notice(self.tables)
 
     def changes(self, accepted: AcceptedTraffic | None) -> list[ChainPlan]:

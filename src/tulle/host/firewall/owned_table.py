@@ -139,6 +139,11 @@ class OwnedTable:
         with NftSocket() as kernel:
             return kernel.members(self._number, self._name, name)
 
+    def counters(self) -> dict[str, int]:
+        """The packets that each named counter has seen since the table was written."""
+        with NftSocket() as kernel:
+            return kernel.counters(self._number, self._name)
+
     def comments(self) -> Counter[str]:
         """How many rules in the kernel have each comment."""
         with NftSocket() as kernel:

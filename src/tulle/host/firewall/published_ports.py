@@ -197,10 +197,10 @@ class PublishedPortsTable:
         """Replace only the rules that change, if possible."""
         similar, before, after = _regrouped(self._similar, self.ports, ports)
         comments = dict(self._comments)
-        outdated = [comments.pop(forward) for forward in before - after]
+        outdated = [comments.pop(forward) for forward in before - after if forward in comments]
         rules_for = partial(rules_of, refuses=nft.can_reject())
         new = {forward: rules_for(forward) for forward in sorted(after - before, key=_comment)}
-        comments.update((forward, rules[0][1]) for forward, rules in new.items())
+        comments.update((forward, rules[0][1]) for forward, rules in new.items() if rules)
         if not ports:
             self._table.remove()
         elif not self._change_rules(outdated, list(new.values())):

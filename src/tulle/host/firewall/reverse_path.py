@@ -5,7 +5,7 @@ cannot skip a single rule. So tulle's rules before it decide as the rest of the 
 passes the check. If they cannot express that, there are none, because explicit rules take precedence.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network, IPv6Network
 from typing import NamedTuple
 
@@ -72,6 +72,16 @@ def exemptions(
             first.setdefault(place.chain, place)
     for place in first.values():
         yield place, _stand_ins(table, place, source) if default_deny.is_editable(place.chain) else []
+
+
+def without_exemption(tables: Iterable[ForeignTable], sources: Sequence[Source]) -> Iterator[str]:
+    """The names of the reverse-path rules that still see the IPv4 packets of these sources."""
+    for table in tables:
+        places = [place for base in table.base_chains for place in checks(table, base)]
+        for source in (source for source in sources if source.subnet.version == 4):
+            yield from (
+                table.rule_name(place) for place, rules in exemptions(table, places, source) if not rules
+            )
 
 
 def _results(rule: ForeignRule, source: Source) -> set[bool | None]:

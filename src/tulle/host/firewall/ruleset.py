@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Network
 
 from tulle.host.firewall import after_dnat, lost_marks, marks, missing_routes, nft, pods
 from tulle.host.firewall import default_gateway as gateway
+from tulle.host.firewall.checkpoints import Checkpoints
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.early_exit import with_early_exits
 from tulle.host.firewall.expressions import (
@@ -39,7 +40,7 @@ REDIRECTED_DNS = 5354
 OWN_TABLE = "tulle"
 PEERS = {4: "peers4", 6: "peers6"}
 """The sets with the addresses of peers, by IP version."""
-PRIVATE_SUBNETS = (
+PRIVATE_SUBNETS: tuple[IPv4Network | IPv6Network, ...] = (
     *map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "169.254.0.0/16")),
     *map(IPv6Network, ("fc00::/7", "fe80::/10")),
 )
@@ -93,7 +94,7 @@ class Wanted:
     packets of containers from this host's own packets, so their ports are blocked here. ``drops_output``:
     another process drops outgoing packets by default. ``publishes``: connections to ports of this host go to
     containers on any host. ``has_clients``: VPN clients enter through this host. ``can_reject``: the
-    kernel has ``nft_reject_inet``.
+    kernel has ``nft_reject_inet``. ``can_count``: it has named counters.
     """
 
     exposed: Sequence[Exposed] = ()
@@ -104,6 +105,7 @@ class Wanted:
     publishes: bool = False
     has_clients: bool = False
     can_reject: bool = False
+    can_count: bool = False
 
     @property
     def forwards_by_marks(self) -> bool:
@@ -160,7 +162,15 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *(match(meta("oifname"), device) for device in (config.wireguard, config.bridge)),
     ]
     chains = [chain.name for chain in _CHAINS]
-    return _before_early_exits(config) + with_early_exits(_rules(config, wanted), chains, selectors)
+    first, rules = _before_early_exits(config), _rules(config, wanted)
+    if config.gateway is not None and not config.has_pods:
+        if wanted.can_count:
+            counting = Checkpoints(config.gateway, _networks_of(wanted.exposed), wanted.forwards_by_marks)
+            first += counting.first()
+            rules = [*counting.before_own_drops(), *rules, *counting.after_own_drops()]
+        if wanted.forwards_by_marks:
+            rules = [*lost_marks.rules(config.bridge), *rules]
+    return first + with_early_exits([*_bridged(config), *rules], chains, selectors)
 
 
 def _before_early_exits(config: FirewallConfig) -> list[Rule]:
@@ -175,7 +185,6 @@ def _before_early_exits(config: FirewallConfig) -> list[Rule]:
 def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     if config.has_pods and config.gateway is not None:
         return [
-            *_bridged(config),
             *_spoofed(config),
             *_encrypted_traffic(config),
             *wireguard_rules(config.wireguard, config.port),
@@ -186,8 +195,6 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
             *([("leaving", "no mark for tunnels", marks.remove())] if wanted.drops_output else ()),
         ]
     return [
-        *(lost_marks.rules(config.bridge) if config.gateway is not None and wanted.forwards_by_marks else ()),
-        *_bridged(config),
         *_spoofed(config),
         *_encrypted_traffic(config),
         *(missing_routes.rules(config.gateway, wanted.can_reject) if config.gateway is not None else ()),
@@ -293,7 +300,7 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     outwards = [match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge, "!=")]
     ports = match(field("th", "dport"), any_of([config.port, config.port + 1]))
     rules += [
-        *_from_other_hosts(config, ports),
+        *_from_other_hosts(config),
         ("forward", "no control of others", [*outwards, TCP_UDP, ports, DROP]),
     ]
     closed_ports = sorted(others.ports | {*config.closed_ports})
@@ -307,14 +314,21 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     return rules
 
 
-def _from_other_hosts(config: FirewallConfig, ports: Expression) -> list[Rule]:
-    if not config.private_only:
-        return [("input", "other hosts", [TCP_UDP, ports, _FOR_HOST])]
-    rules: list[Rule] = []
-    for subnet in PRIVATE_SUBNETS:
-        source = match(field("ip" if subnet.version == 4 else "ip6", "saddr"), prefix(subnet))
-        rules.append(("input", f"other hosts in {subnet}", [source, TCP_UDP, ports, _FOR_HOST]))
-    return rules
+def _from_other_hosts(config: FirewallConfig) -> list[Rule]:
+    """Over TCP, the number of the tunnel's port is the usual port of the API, which must not be opened."""
+    sources: dict[str, list[Expression]] = {"other hosts": []}
+    if config.private_only:
+        sources = {
+            f"other hosts in {subnet}": [
+                match(field("ip" if subnet.version == 4 else "ip6", "saddr"), prefix(subnet))
+            ]
+            for subnet in PRIVATE_SUBNETS
+        }
+    return [
+        ("input", f"{name}, {protocol}", [*source, match(field(protocol, "dport"), ports), _FOR_HOST])
+        for name, source in sources.items()
+        for protocol, ports in (("udp", any_of([config.port, config.port + 1])), ("tcp", config.port))
+    ]
 
 
 def _output_accepts(config: FirewallConfig) -> list[Rule]:

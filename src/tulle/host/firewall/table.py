@@ -20,13 +20,17 @@ from tulle.host.firewall import (
     firewalld_api,
     legacy_iptables,
     nft,
+    outcome,
     protected_tables,
+    reverse_path,
 )
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall import vpn as clients
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
+from tulle.host.firewall.allowlists import Allowlists
 from tulle.host.firewall.blocked_traffic import Obstacle, Obstacles
 from tulle.host.firewall.chain_policy import ChainPlan
+from tulle.host.firewall.checkpoints import Traffic
 from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Routed
 from tulle.host.firewall.foreign_rules import ForeignRule
 from tulle.host.firewall.nfnetlink import FAMILIES, key_of
@@ -63,6 +67,10 @@ class Firewall:
         """Returns the known addresses and ports of other hosts."""
         self.needed_hosts: Callable[[], list[str]] = list
         """Returns the addresses of other hosts that no rule should block, the most important first."""
+        self.has_ipv6_containers: Callable[[], bool] = lambda: True
+        self._outcome = outcome.Outcome()
+        self._is_outdated = False
+        """The kernel has refused the last change of the table."""
         self._docker_ports = False
         self.foreign = OtherFirewalls(config.bridge)
         self._compared: Obstacles | None = None
@@ -77,9 +85,10 @@ class Firewall:
         self._written: dict[str, list[ForeignRule]] = {}
         """tulle's last rules in each foreign chain. Adding other rules is no repair."""
         self._evaluated: object = None
-        """What ``_blocking`` and ``_blocked_traffic`` were computed from."""
+        """What the next three were computed from."""
         self._blocking: list[Obstacle] = []
         self._blocked_traffic: list[Problem] = []
+        self._allowlists: list[Problem] = []
         self.blocked_by: Sequence[str] = ()
         """The chains that drop all packets between containers, including legacy iptables chains."""
 
@@ -97,10 +106,16 @@ class Firewall:
                 for chain in await asyncio.to_thread(self.foreign.changes, None):
                     self._written[str(chain)] = [rule for rule in chain.actual if rule.is_ours]
                 can_reject = await asyncio.to_thread(nft.can_reject)
+                can_count = await asyncio.to_thread(nft.can_count)
             self._docker_ports = await asyncio.to_thread(nft.exists, docker_user.TABLE, "ip")
             has_clients = await asyncio.to_thread(nft.exists, clients.TABLE)
             self._wanted = Wanted(
-                tuple(exposed), routed, publishes=publishes, has_clients=has_clients, can_reject=can_reject
+                tuple(exposed),
+                routed,
+                publishes=publishes,
+                has_clients=has_clients,
+                can_reject=can_reject,
+                can_count=can_count,
             )
             await self._load()
         routes = (ROUTES, IPV6_ROUTES)
@@ -156,7 +171,7 @@ class Firewall:
     async def set_docker_ports(self, docker_ports: bool) -> None:
         """Accept the packets whose addresses ``docker_user`` replaces."""
         async with self._lock:
-            if docker_ports != self._docker_ports:
+            if docker_ports != self._docker_ports or self._is_outdated:
                 self._docker_ports, self._compared = docker_ports, None
                 await self._load()
 
@@ -169,7 +184,7 @@ class Firewall:
     async def _want(self, **changes: Any) -> None:
         async with self._lock:
             before, self._wanted = self._wanted, replace(self._wanted, **changes)
-            if not self._has_same_rules(before):
+            if self._is_outdated or not self._has_same_rules(before):
                 await self._load()
 
     def _has_same_rules(self, before: Wanted) -> bool:
@@ -217,9 +232,29 @@ class Firewall:
         return [
             *self.foreign.saved.problems(),
             *self._blocked_traffic,
+            *self._allowlists,
             *self._blocked_host_services(),
             *self._blocked_forwarding(),
         ]
+
+    async def count(self) -> outcome.Counts:
+        """Read the ``checkpoints`` for ``losses``. Empty while the table changes. Raises OSError."""
+        if self._lock.locked() or self.config.has_pods:
+            return {}
+        async with self._lock:
+            counts = await asyncio.to_thread(self._table.counters)
+            self._outcome.record(counts, self.foreign.fingerprint, asyncio.get_running_loop().time())
+            return counts
+
+    def losses(self, *traffic: Traffic, seen: Sequence[outcome.Loss] = ()) -> list[Problem]:
+        """Where this traffic has not passed lately, or was just ``seen`` to stop."""
+        passages = [loss.passage for loss in (*seen, *self._outcome.losses())]
+        passages = [passage for passage in dict.fromkeys(passages) if passage.traffic in traffic]
+        if not passages:
+            return []
+        tables = self.foreign.tables
+        rule = next(reverse_path.without_exemption(tables, self._accepted().sources), "")
+        return [outcome.describe(passage, tables, self.config.bridge, rule) for passage in passages]
 
     def _blocked_host_services(self) -> list[Problem]:
         if not self._lacks_zone or not self.routed.networks or self.config.has_pods:
@@ -254,17 +289,24 @@ class Firewall:
             await asyncio.to_thread(self.foreign.saved.search)
         found = await self._own_differences(complete)
         await self._find_obstacles()
+        await self.count()
         return [*found, *self._blocked()]
 
     async def _find_obstacles(self) -> None:
         obstacles, routes = self.foreign.obstacles, bool(self.routed.networks)
         hosts = self.needed_hosts() if obstacles.has_drop_rules else []
-        if (state := (obstacles, hosts, routes)) != self._evaluated:
-            self._blocking = await asyncio.to_thread(obstacles.between_containers, self.config)
+        has_ipv6 = obstacles.has_drop_rules and self.has_ipv6_containers()
+        if (state := (obstacles, hosts, routes, has_ipv6)) != self._evaluated:
+            self._blocking = await asyncio.to_thread(obstacles.between_containers, self.config, has_ipv6)
             self._blocked_traffic = await asyncio.to_thread(
                 obstacles.problems, self.config, hosts, routes and not self._blocking
             )
+            self._allowlists = await asyncio.to_thread(self._find_allowlists, routes)
             self._evaluated = state
+
+    def _find_allowlists(self, routes: bool) -> list[Problem]:
+        lists = Allowlists(self.foreign.tables, self.foreign.obstacles, self.config)
+        return [*lists.for_mesh_port(), *(lists.for_egress() if routes and not self.config.has_pods else ())]
 
     def _blocked(self) -> list[Difference]:
         """The chains that drop packets between containers before tulle's rule accepts them."""
@@ -284,6 +326,8 @@ class Firewall:
 
     async def _own_differences(self, complete: bool) -> list[Difference]:
         async with self._lock:
+            if self._is_outdated:
+                return [Difference(_KIND, str(self._table), "lacked a change", self._restore, True)]
             if self.forwards and self.others() != self._wanted.others:
                 await self._load()
             elif self._compared and not (complete or self._routes_changed or legacy_iptables.in_use()):
@@ -421,6 +465,7 @@ class Firewall:
         return f"let it accept TCP port {port} and UDP ports {port} to {port + 1}, and port 53 from {bridge}"
 
     async def _load(self) -> None:
+        self._is_outdated = True
         with _explained():
             await asyncio.to_thread(self.foreign.read)
             self._wanted = replace(
@@ -435,6 +480,8 @@ class Firewall:
             await asyncio.to_thread(
                 self._table.write, rules.whole_table(self.config, self._peers, self._wanted)
             )
+        self._is_outdated = False
+        self._outcome.counters_reset()
 
     async def _uplinks(self) -> Sequence[str]:
         return (

@@ -1,0 +1,122 @@
+"""``status`` reports the traffic that no longer passes the host, and allowlists that tulle's rules bypass."""
+
+import re
+from collections.abc import Callable
+
+import pytest
+
+from lab.namespace import Namespace
+from lab.reach import ANSWERED, Echo, attempt, is_allowed
+from netns.support import Run
+from netns.test_firewall_hardening import (
+    BACKEND,
+    BANNED,
+    HERE,
+    RPFILTER,
+    SHOREWALL,
+    iptables,
+    nftables,
+    publish,
+    servers,
+)
+from netns.test_gateway import OUTSIDE, Boxes, boxes, serve
+from testlib.problem_codes import provoked, provoked_alone
+from tulle.host.firewall import lost_marks, reverse_path
+from tulle.host.firewall.checkpoints import Traffic
+from tulle.host.firewall.outcome import MIN_LOST
+from tulle.host.firewall.table import Firewall
+from tulle.problems import Code, Problem
+
+__all__ = ["boxes", "servers"]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("servers")]
+
+Problems = Callable[..., list[Problem]]
+EGRESS, CLIENT = ("front", OUTSIDE, 80), ("outside", HERE, 8080)
+
+
+@pytest.fixture
+def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
+    def after(script: str, *connections: tuple[str, object, int]) -> list[Problem]:
+        async def connect(firewall: Firewall) -> None:
+            await publish(firewall)
+            for client, address, port in connections:
+                for _ in range(MIN_LOST):
+                    attempt(boxes[client], address, port, wait=0.05)
+                await firewall.count()
+            found.extend([*firewall.losses(*Traffic), *firewall.problems()])
+
+        found: list[Problem] = []
+        host.run("sh", "-ec", script)
+        serve(run, during=connect)
+        return found
+
+    return after
+
+
+def test_an_unknown_reverse_path_rule(problems: Problems, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reverse_path, "checks", lambda *_: [])
+    found = problems(iptables(RPFILTER), EGRESS, CLIENT)
+    assert re.search("replies.*prerouting hook.*ip raw PREROUTING", provoked(Code.PACKETS_LOST, found))
+    assert "to external networks" in provoked(Code.PACKETS_FILTERED, found)
+
+
+def test_a_reverse_path_rule_without_an_exemption(problems: Problems) -> None:
+    found = problems(iptables(RPFILTER, "-t raw -A PREROUTING -p tcp --dport 25 -j DROP"), EGRESS)
+    assert "exempt the interface tulle" in provoked_alone(Code.PACKETS_LOST, found)
+
+
+def test_marks_that_are_not_restored(problems: Problems, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lost_marks, "rules", lambda _: [])
+    found = problems(iptables(SHOREWALL), EGRESS, CLIENT)
+    assert re.search("changes their mark.*ip mangle FORWARD", provoked(Code.PACKETS_LOST, found))
+    assert "published ports" in provoked(Code.PACKETS_FILTERED, found)
+
+
+@pytest.mark.parametrize("hook", ["prerouting", "forward", "postrouting"])
+def test_a_block_that_may_be_intended_is_a_note(problems: Problems, hook: str) -> None:
+    found = problems(nftables(f"{hook} priority 0", "tcp dport 80 drop"), EGRESS, CLIENT)
+    assert [(each.code, hook in each.facts) for each in found] == [(Code.PACKETS_FILTERED, True)] * 2
+    assert "inet admin c" in provoked(Code.PACKETS_FILTERED, found)
+
+
+def test_no_false_alarms(problems: Problems) -> None:
+    assert problems(":", ("outside", HERE, 23), ("front", HERE, 23)) == [], "scans"
+    by_tulle = ("inner", OUTSIDE, 80), ("inner", HERE, 8080), ("front", BACKEND, 80), ("front", OUTSIDE, 6783)
+    assert problems(":", *by_tulle, ("front", "10.47.0.1", 80)) == []
+    assert problems("ip route del default", ("front", "192.0.2.1", 80)) == []
+    assert problems(iptables(f"-A DOCKER-USER -d {BANNED} -j DROP"), EGRESS, ("front", BANNED, 80)) == []
+
+
+def remedy(line: str) -> str:
+    return line.split("`")[1]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        iptables(f"-A INPUT -s {BANNED} -p tcp --dport 6783 -j ACCEPT", "-A INPUT -j REJECT"),
+        iptables(
+            "-P INPUT DROP", "-A INPUT -i eth1 -p tcp --dport 6783 -j ACCEPT", program="iptables-legacy"
+        ),
+        nftables("input priority 0", f"ip saddr {BANNED} tcp dport {{ 22, 6783 }} accept; drop"),
+    ],
+    ids=["iptables", "legacy", "nft"],
+)
+def test_an_allowlist_for_the_mesh_port(
+    host: Namespace, boxes: Boxes, problems: Problems, script: str
+) -> None:
+    line = provoked_alone(Code.MESH_PORT_UNRESTRICTED, problems(script))
+    with Echo(host, 6783):
+        assert is_allowed(boxes["outside"], HERE, 6783)
+        assert problems(remedy(line)) == []
+        assert attempt(boxes["outside"], HERE, 6783) != ANSWERED
+
+
+def test_an_allowlist_for_egress(boxes: Boxes, problems: Problems) -> None:
+    assert problems(iptables("-A FORWARD -i wire -p tcp --dport 443 -j ACCEPT")) == [], "that is ingress"
+    rules = f"policy drop; ct state established accept; ip daddr {OUTSIDE} tcp dport 80 accept"
+    line = provoked_alone(Code.EGRESS_UNRESTRICTED, problems(nftables("forward priority 0", rules)))
+    assert is_allowed(boxes["front"], BANNED, 80)
+    assert problems(remedy(line)) == []
+    assert attempt(boxes["front"], BANNED, 80) != ANSWERED
+    assert is_allowed(boxes["front"], OUTSIDE, 80)
