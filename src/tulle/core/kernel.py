@@ -262,13 +262,13 @@ class Kernel:
         if self._held is not None:
             self._held = tables
             return
-        change = self.path.apply(tables)
-        # Frames to a forgotten MAC address are flooded, so that all hosts could read them.
-        if change.drop_routes and not self.sleeve.is_encrypted:
-            self.path.forget_peers(change.drop_routes)
         hops = [hop for hops in (tables.direct, tables.routes) for hop in hops.values()]
         self._uses_sleeve = any(hop.transport is TransportKind.SLEEVE for hop in hops)
         self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.transport is TransportKind.VXLAN))
+        change = self.path.apply(tables)  # last: after an error, only this step is retried
+        # Frames to a forgotten MAC address are flooded, so that all hosts could read them.
+        if change.drop_routes and not self.sleeve.is_encrypted:
+            self.path.forget_peers(change.drop_routes)
 
     def hold_tables(self) -> None:
         """Exchange no frames of containers with other hosts until ``release_tables``."""
@@ -332,8 +332,7 @@ class Kernel:
         self.sleeve.use_tap(self.path.tap)
         if self._on_frame is not None:
             self.path.tap.on_frame(self._on_frame)
-        if not bridge.adopted:
-            self.exposure.restore(bridge)
+        self.exposure.restore(bridge)  # even if it was adopted, from an attempt that failed
         self.bridge = bridge
         await self.rejoin()
 

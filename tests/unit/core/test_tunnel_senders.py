@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -112,4 +113,33 @@ async def test_a_change_that_the_firewall_refuses_is_tried_again(monkeypatch: py
     await reconcile()
     await reconcile()
     assert firewall.allowed == [{"10.99.0.2"}]
+    await kernel._stop_tasks()
+
+
+async def test_the_firewall_follows_tables_that_the_kernel_takes_later(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The data path retries only its own maps."""
+    kernel, firewall = await open_kernel(monkeypatch)
+    kernel.path.apply = Mock(side_effect=OSError("no memory"))
+    with pytest.raises(OSError, match="no memory"):
+        kernel.use_tables(tables("10.99.0.2"))
+    await reconcile()
+    assert firewall.allowed == [{"10.99.0.2"}]
+    await kernel._stop_tasks()
+
+
+async def test_a_repair_that_takes_two_attempts_moves_exposed_addresses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    kernel, _ = await open_kernel(monkeypatch)
+    bridges = [Bridge(index=2), Bridge(adopted=True, index=2)]
+    monkeypatch.setattr(module, "ensure_bridge", AsyncMock(side_effect=bridges))
+    monkeypatch.setattr(module, "mark_device", AsyncMock())
+    kernel._plan, kernel.sleeve, kernel.exposure, kernel.veths = Mock(), Mock(), Mock(), AsyncMock()
+    kernel.path.recreate = AsyncMock(side_effect=[UserError("port in use"), Mock()])
+    with pytest.raises(UserError):
+        await kernel.recreate_devices()
+    await kernel.recreate_devices()
+    assert [call.args[0].index for call in kernel.exposure.restore.mock_calls] == [2]
     await kernel._stop_tasks()

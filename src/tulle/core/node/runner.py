@@ -133,7 +133,10 @@ class NodeRunner:
 
     def _notify(self, event: NodeEvent) -> None:
         for handler in self._subscribers.get(type(event), ()):
-            handler(event)
+            try:
+                handler(event)
+            except Exception as error:
+                log_error(f"{type(event).__name__} was not executed", error)
 
     def pump(self) -> None:
         """Execute the node's events until there are no more. Any part of the node may have been called."""

@@ -37,7 +37,7 @@ from tulle.mesh.views import DialFailure
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import Network
-from tulle.node.node_events import Frame, UseTables
+from tulle.node.node_events import Frame, NetworksChanged, UseTables
 from tulle.node.write_ahead import WriteAhead
 
 IP = IPv4Address("10.1.1.1")
@@ -325,3 +325,14 @@ async def test_what_is_due_at_once_is_no_sign_of_an_overload(
     async with asyncio.timeout(20):
         await done.wait()
     assert not rig.runner.node.load.is_overloaded
+
+
+async def test_a_failing_subscriber_does_not_stop_the_later_ones(
+    rig: Rig, caplog: pytest.LogCaptureFixture
+) -> None:
+    later = Mock()
+    for handler in Mock(side_effect=OSError("no memory")), later:
+        rig.runner.subscribe(NetworksChanged, handler)
+    rig.runner._execute(NetworksChanged())
+    later.assert_called_once()
+    assert "no memory" in caplog.text
