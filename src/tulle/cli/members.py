@@ -120,10 +120,14 @@ def owner_key(session: Session, as_json: bool) -> None:
     public = b64encode(parse_owner_key(text).public).decode()
     session.client.post("owner-key", body={"public": public})
     note("keep this key on paper or in a file, but on no host; it is shown only once:")
-    if as_json:
-        say_result(True, {"owner_key": text})
-    else:
-        say(text)
+    try:
+        if as_json:
+            say_result(True, {"owner_key": text})
+        else:
+            say(text)
+    except (OSError, UserError):
+        note(text)  # the cluster accepts no second key
+        raise
 
 
 def _ask_since(session: Session, host: str) -> str | None:

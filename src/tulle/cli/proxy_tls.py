@@ -13,7 +13,7 @@ from tulle.host.state.atomic_files import write_private
 _LAST_SEEN = "engine-tls"
 """In the state directory, with one option in each line."""
 _DEFAULT_FILES = {"tlscacert": "ca.pem", "tlscert": "cert.pem", "tlskey": "key.pem"}
-_DEFAULT_DIRECTORY = "/root/.docker"
+_DEFAULT_DIRECTORY = "~root/.docker"
 
 
 def detected_tls(flags: Mapping[str, Any], state_dir: str) -> dict[str, Any]:
@@ -29,7 +29,7 @@ def detected_tls(flags: Mapping[str, Any], state_dir: str) -> dict[str, Any]:
     if options.keys() & {"tls", "tlsverify"}:
         for name, file in _DEFAULT_FILES.items():
             if name != "tlscacert" or "tlsverify" in options:
-                options.setdefault(name, f"{_DEFAULT_DIRECTORY}/{file}")
+                options.setdefault(name, os.path.expanduser(f"{_DEFAULT_DIRECTORY}/{file}"))
     if not {"tlscert", "tlskey"} <= options.keys():
         return {}
     note("note: the proxy uses TLS as the Docker engine does; --no-detect-tls turns that off")

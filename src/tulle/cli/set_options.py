@@ -11,7 +11,7 @@ import click
 
 from tulle.cli import service, service_settings, systemctl
 from tulle.cli.flags import FLAGS, launch_options
-from tulle.cli.interruptions import despite_hangup
+from tulle.cli.interruptions import despite_hangup, interruptible
 from tulle.cli.launch import Launch
 from tulle.cli.program_name import Personality
 from tulle.cli.service_options import Value, changed_variables, current_options, normalized
@@ -176,8 +176,8 @@ def _is_run_by_hand(session: Session) -> bool:
 
 
 def apply_changes(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
-    """Raises UserError. An interrupted command is finished by repeating it."""
-    with despite_hangup():  # the restart may end the user's own connection
+    """Raises UserError. A killed command is finished by repeating it."""
+    with despite_hangup(), interruptible():  # the restart may end the user's own connection
         outcome = _apply(session, changes)
         if "trusted_subnets" in changes and not changes["trusted_subnets"] and _trusts_subnets(session):
             # They are from `cluster encrypt`, and only an empty option overrides these.
@@ -215,6 +215,10 @@ def _apply(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
         return _Outcome.UNCHANGED if is_stored else _Outcome.SAVED
     try:
         systemctl.restart()
+    except KeyboardInterrupt:
+        service_settings.restore_settings(before)
+        systemctl.restart()
+        raise
     except UserError as error:
         service_settings.restore_settings(before)
         text = f"the former options were restored, because {error}"

@@ -28,7 +28,7 @@ def set_enabled(enabled: bool) -> None:
 
     systemd does not wait for the disk, but callers go on to delete the password.
     """
-    from tulle.host.state.store import sync_directory
+    from tulle.host.state.atomic_files import sync_directory
 
     verb = "enable" if enabled else "disable"
     done = run(verb, "--quiet", UNIT)

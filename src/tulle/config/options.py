@@ -257,13 +257,18 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
     "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # users write -H=ADDR, as for Docker
 }
-SWITCHES = tuple(field.name for field in fields(LaunchOptions) if field.type is bool)
+_DERIVED = ("settings_problems", "unconfigured", "trusts_no_subnet")
+"""Not given by users."""
+
+SWITCHES = tuple(
+    field.name for field in fields(LaunchOptions) if field.type is bool and field.name not in _DERIVED
+)
 
 
 def parse_options(raw: Raw) -> LaunchOptions:
     """Parse flags; missing ones and None have their default value. Raises FlagError."""
     given = {flag: value for flag, value in raw.items() if value is not None}
-    unknown = given.keys() - {*PARSERS, *LISTS, *SWITCHES, "settings_problems"}
+    unknown = given.keys() - {*PARSERS, *LISTS, *SWITCHES, *_DERIVED}
     if unknown:
         raise FlagError(min(unknown), "there is no such flag")
     values = {flag: _parse(flag, value) for flag, value in given.items()}
@@ -301,7 +306,7 @@ def _parse(flag: str, value: RawValue) -> Any:
             return tuple(dict.fromkeys(map(LISTS[flag], items)))
         if flag == "settings_problems":  # found by ``launch``, not given by users
             return tuple(str(value).splitlines())
-        if flag in SWITCHES:
+        if flag in (*SWITCHES, *_DERIVED):
             return value if isinstance(value, bool) else flag_values.boolean(str(value))
         text = " ".join(value) if isinstance(value, (list, tuple)) else str(value)
         return PARSERS[flag](text if flag == "password" else text.strip())

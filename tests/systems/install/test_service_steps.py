@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from e2e.test_not_set_up import OTHER_PUBLIC, PUBLIC, reaches
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.mode import PASSWORD
@@ -151,3 +152,35 @@ def test_an_interrupted_set_is_undone_or_can_be_repeated(machine: Debian) -> Non
         machine.sh("tulle set --mtu 1300")
         assert report(machine)["MTU"] == 1300
         machine.sh("tulle set --unset mtu")
+
+
+@SIGNALS
+def test_an_interrupted_move_ends_in_the_other_cluster(lab: Lab, machine: Debian, signal: str) -> None:
+    (other,) = lab.cluster(1)
+    machine.sh("echo TULLE_PASSWORD=former >/etc/default/tulle; tulle enable --container-ipv6 on-request")
+    machine.sh(
+        f"{other.tulle('host', 'invite')} &"
+        "until journalctl -u tulle | grep -q ': stopping'; do sleep 0.1; done;"
+        f"kill -{signal} $!; wait"
+    )
+    wait_until(lambda: succeeds(machine, "tulle logs | grep 'is in the cluster of'"), 90, "the move ends")
+    assert runs_after_boot(machine)
+    wait_until(lambda: len(report(machine)["Router"]["Peers"]) == 2, 90, "it connects again")
+
+
+def test_firewalld_opens_to_private_addresses_until_init(
+    lab: Lab, debian_packages: tuple[Path, Path]
+) -> None:
+    machine, other = Debian(lab, "trixie", packages=["firewalld", "dbus"]), lab.host()
+    wait_until(lambda: succeeds(machine, "firewall-cmd --state"), 120, "firewalld runs")
+    other.ip(f"address add {OTHER_PUBLIC}/24 dev eth0")
+    machine.sh(f"ip address add {PUBLIC}/24 dev eth0; dpkg --install {machine.put(debian_packages[0])}")
+    machine.sh("systemctl enable --now tulle")
+    wait_until(lambda: reaches(other, machine.address), 120, "the port is open to private addresses")
+    machine.sh("systemctl restart tulle")  # it must recognize its own rules
+    assert reaches(other, machine.address)
+    assert not reaches(other, PUBLIC)
+    assert "removeRichRule" not in machine.sh("tulle logs").stdout
+    machine.sh("tulle init")
+    wait_until(lambda: reaches(other, PUBLIC), 120, "the port is open")
+    assert "source" not in machine.sh("firewall-cmd --list-rich-rules").stdout

@@ -325,7 +325,7 @@ def test_the_proxy_has_tls_if_the_engine_uses_its_default_files(
     seen = flags_of(monkeypatch)
     monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: ["--tlsverify"])
     assert tulle("daemon", "run", "-H", "tcp://127.0.0.1:2376").status == 0
-    assert (seen[0].tlsverify, seen[0].tlskey) == (True, "/root/.docker/key.pem")
+    assert (seen[0].tlsverify, seen[0].tlskey) == (True, str(Path("~root/.docker/key.pem").expanduser()))
 
 
 def test_flags_win_over_the_environment(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:

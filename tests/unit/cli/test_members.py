@@ -1,14 +1,18 @@
-"""``host revoke`` and ``cluster encrypt``."""
+"""``host revoke``, ``cluster owner-key`` and ``cluster encrypt``."""
 
 import time
+from contextlib import redirect_stdout
 from pathlib import Path
 
 import pytest
 
 from tulle.api.client import Client
 from tulle.cli import lock
+from tulle.cli.command_line import run
 from tulle.cli.members import _parse_time
+from tulle.cli.program_name import TULLE
 from tulle.errors import UserError
+from tulle.host_keys.owner_key import parse_owner_key
 
 
 def test_a_time_can_be_typed_as_the_help_writes_it() -> None:
@@ -19,3 +23,10 @@ def test_encrypt_fails_if_the_daemon_does_not_return(tmp_path: Path, monkeypatch
     monkeypatch.setattr(lock, "RECONNECT_TIMEOUT", 0.1)
     with pytest.raises(UserError, match="has not restarted with encryption"):
         lock.wait_until_encrypted(Client(str(tmp_path / "tulle.sock")), 1)
+
+
+@pytest.mark.usefixtures("daemon")
+def test_a_full_disk_does_not_lose_the_only_owner_key(capsys: pytest.CaptureFixture[str]) -> None:
+    with open("/dev/full", "w") as full, redirect_stdout(full):
+        assert run(TULLE, ["cluster", "owner-key"]) == 1
+    assert parse_owner_key(capsys.readouterr().err.splitlines()[1])

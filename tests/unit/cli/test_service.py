@@ -4,6 +4,7 @@ import errno
 import json
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -647,3 +648,11 @@ def test_down_fails_if_the_service_stays_enabled(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(service, "shut_down", lambda _: 0)
     monkeypatch.setattr(systemctl, "run", answering("ExecStart=/opt/start.sh", failing=("disable",)))
     assert run(TULLE, ["down"]) == 1
+
+
+def test_ctrl_c_during_the_restart_restores_the_options(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(systemctl, "restart", Mock(side_effect=[KeyboardInterrupt, None]))
+    assert run(TULLE, ["set", "--mtu", "9000"]) == 130
+    assert systemd.read_text() == ""
