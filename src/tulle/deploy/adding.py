@@ -142,8 +142,6 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
     package = package.for_host(host.machine, host.format)
     check(host, package)
     cluster.check()
-    if host.version != package.version:
-        _wait_for_dpkg(shell, cluster, report_step)
     with workplace(shell, _undo_script(host)) as place:
         shell.run(f"copy_atomically $settings {place}/settings")
         try:
@@ -186,6 +184,7 @@ def _join(
     if host.version != package.version:
         report_step("receives the package")
         shell.put(package.file(), f"{place}/new.{package.format}")
+        _wait_for_dpkg(shell, cluster, report_step)
         cluster.check()
         report_step("installs it")
         shell.run(f"keep_package {place}; install_package {place}/new.{package.format}")
