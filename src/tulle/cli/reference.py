@@ -5,6 +5,7 @@ A test checks that the page is current.
 
 import re
 import sys
+import textwrap
 from collections.abc import Iterator
 
 import click
@@ -17,6 +18,7 @@ from tulle.cli.containers import WORDS_HELP
 from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.session import DEFAULT_STATE_DIR
 
+_WRAPPER = textwrap.TextWrapper(120, break_on_hyphens=False)
 _INTRODUCTION = f"""\
 # CLI
 
@@ -34,7 +36,7 @@ on standard error.
 
 Commands with `[--json]` in their usage can print their result as JSON.
 
-{" ".join(WORDS_HELP.split())}
+{_WRAPPER.fill(" ".join(WORDS_HELP.split()))}
 
 With several daemons on one machine (one per network namespace), these options select one. They may stand
 before or after the name of a command:
@@ -119,7 +121,7 @@ def _described(name: str, entry: Entry, heading: str) -> Iterator[str]:
 def _paragraphs(text: str | None) -> Iterator[str]:
     for paragraph in (text or "").strip().split("\n\n"):
         if paragraph:
-            yield " ".join(paragraph.split())
+            yield _WRAPPER.fill(" ".join(paragraph.split()))
             yield ""
 
 

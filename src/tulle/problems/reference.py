@@ -1,5 +1,7 @@
 """Generates the reference: ``python -m tulle.problems.reference > docs/reference/problems.md``."""
 
+import textwrap
+
 from tulle.problems.catalog import Code
 from tulle.problems.causes import CAUSES
 
@@ -19,13 +21,14 @@ _INTRODUCTION = """\
 
 def reference() -> str:
     """The page, with one heading and anchor for each code, in alphabetical order."""
-    paragraphs = [_INTRODUCTION]
+    paragraphs = []
     for code in sorted(Code, key=str):
         paragraphs += [f"## {code}", f"**{code.severity.capitalize()}.** {code.meaning}", code.remedy]
         if code in CAUSES:
             links = ", ".join(f"[{cause}](#{cause})" for cause in CAUSES[code])
             paragraphs.append(f"Can follow from {links}.")
-    return "\n\n".join(paragraphs)
+    wrapped = (textwrap.fill(paragraph, 120, break_on_hyphens=False) for paragraph in paragraphs)
+    return "\n\n".join([_INTRODUCTION, *wrapped])
 
 
 if __name__ == "__main__":
