@@ -221,7 +221,7 @@ def queued(
     queue = [claim for claim in map(claim_of_setting, same_number) if claim.port == wanted.port]
     own = [claim.place for claim in queue if claim.name == wanted.name]
     number = f"_{wanted.port.number}-"
-    for dns_name in [service for service in directory.services if number in service]:
+    for dns_name in {when_ready(service) for service in directory.services if number in service}:
         if (claim := claim_of_name(dns_name, domain)) is not None and claim.port == wanted.port:
             queue.append(claim)
             if claim.name == wanted.name and (not project or may_join(dns_name)):
@@ -277,7 +277,7 @@ def services(
     """
     domain = domain.lower().rstrip(".")
     claims: dict[Port, list[tuple[Claim, str]]] = {}  # each with the name of its containers
-    for full in sorted(labels):
+    for full in sorted(set(map(when_ready, labels))):  # a name that is not ready keeps its place
         if (claim := claim_of_name(full, domain)) is not None:
             claims.setdefault(claim.port, []).append((claim, full.removesuffix(f".{domain}")))
     for claim in map(claim_of_setting, settings):

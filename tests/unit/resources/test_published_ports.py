@@ -261,3 +261,12 @@ def test_a_port_does_not_mix_the_services_of_two_projects() -> None:
         for key in there.at(int(IPv4Address(address))):
             there.discard(key)
     assert served(HTTPS) == (["10.32.0.2"], ())
+
+
+def test_a_name_keeps_its_port_while_no_replica_is_ready() -> None:
+    """The plain stand-in arrives later, and not at all from a host whose daemon is down."""
+    there = containers(("_unhealthy._443-443._tcp.web", "10.32.0.1"), ("_443-443-1._tcp.api", "10.32.0.2"))
+    assert behind(there) == {HTTPS: Service("web", frozenset(), others=("api",))}
+    replica = "_443-443._tcp.web.tulle.internal."
+    for project in ("", "shop"):
+        assert queued(replica, there, "tulle.internal.", (), project) == replica

@@ -20,7 +20,7 @@ from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.published_ports.projects import project_of
 from tulle.host.concurrency import failures
 from tulle.names.catalog import Catalog, Kind
-from tulle.names.hostname import is_hostname, wire_form
+from tulle.names.hostname import is_hostname
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.problems import Code
@@ -161,7 +161,7 @@ class PublishLabels:
         published: dict[tuple[int, bool, str], Endpoint] = {}
         for endpoint in endpoints:
             name = self._queued(container, backend.names[0], endpoint)
-            exists = is_hostname(name) and self._names.nameserver.directory.named(wire_form(name))
+            exists = is_hostname(name) and self._names.nameserver.catalog.named(name)
             claim = claim_of_name(name, self._names.domain) if exists else None
             if claim is not None and not endpoint.network.internal and holder_of(endpoint):
                 # Queue order. The project's network wins a tie, so replicas follow a claim that has moved.
