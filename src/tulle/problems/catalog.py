@@ -180,7 +180,7 @@ class Code(Enum):
 
     HOST_UNREACHABLE = (
         Severity.ERROR,
-        "A permanent host is unreachable. Meanwhile, each new Docker network changes its ID once.",
+        "A permanent host is unreachable. Its containers get no traffic, and its addresses stay reserved.",
         "Start it, or repair the underlay. If it is gone for good, run `tulle host rm --force HOST` on one"
         " host.",
     )
