@@ -48,9 +48,10 @@ class ManagedPlugin:
         self._connect = connect
         networks = NetworkRecords(store, records, None)
         ipam = Ipam(containers, None)
+        self._swarm = SwarmNetworks(engine, containers.networks)
         network_sync: NetworkSync = SharedOnly(ipam, SwarmNetworks.scope)
         if containers.addresses.default_subnet is not None:
-            network_sync = SwarmNetworks(engine, containers.networks)
+            network_sync = self._swarm
         self._driver = Driver(networks, ipam, wire, containers, network_sync)
         self._server = DriverServer(self._driver)
         self._leftovers = Leftovers(self._driver, engine.is_busy)
@@ -88,6 +89,7 @@ class ManagedPlugin:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """Look for peers as soon as Docker responds."""
+        self._swarm.has_engine_started = True
         managed_entry.link_namespaces()
         self._rechecks.request(self._find_peers)
 

@@ -30,24 +30,32 @@ class SwarmNetworks(NetworkSync):
     def __init__(self, engine: DockerClient, networks: IsolatedNetworks) -> None:
         self.networks = networks
         self._engine = engine
+        self.has_engine_started = False
+        """Until its API has responded, a manager only asks again for the networks that it had before."""
 
     async def allocate(self, request: NetworkAllocation) -> dict[str, dict[str, str]]:
         """The options of a network for all nodes, which refuse wrong ones where users see it.
 
         After an election, a manager asks again for existing networks. Networks that earlier versions created
-        have no options, and stay a part of the shared network.
+        have no options, and stay a part of the shared network. Raises UserError if a network may be new,
+        because the response is final. The swarm repeats a refused request.
         """
         options = request.options or {}
         if SWARM in options:
             return {"Options": options}
+        may_be_new = self.has_engine_started
         try:
             response = await self._engine.request("GET", f"/networks/{request.network_id}", timeout=TIMEOUT)
             found = msgspec.json.decode(response, type=ListedNetwork)
         except (UserError, msgspec.MsgspecError) as error:
-            effect = f"the swarm network {request.network_id[:12]} is not isolated"
+            state = "cannot be used yet" if may_be_new else "is not isolated"
+            effect = f"the swarm network {request.network_id[:12]} {state}"
             remedy = "remove it, and create it again"
             failures.report(request.network_id, Code.SETTING_UNAPPLIED, effect, error, remedy)
+            if may_be_new:
+                raise UserError(f"{effect}: {error}", 503) from error
             return {"Options": {}}
+        failures.cured(request.network_id)
         return {"Options": {} if found.driver else {**options, SWARM: found.name}}  # no driver: it is new
 
     async def free(self, request: NetworkRemoval) -> dict[str, str]:

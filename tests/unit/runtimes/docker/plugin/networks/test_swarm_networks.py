@@ -6,6 +6,8 @@ from typing import Any, cast
 
 import pytest
 
+from tulle.errors import UserError
+from tulle.host.concurrency import failures
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
@@ -75,3 +77,12 @@ async def test_a_network_of_an_earlier_version_stays_shared(
     record = await swarm.admit(NetworkRecord("n1", "10.0.1.0/24", own_ipam=False, isolated=""))
     assert await swarm.of(record) == SHARED
     assert not swarm.networks.channel.live
+
+
+async def test_a_network_that_may_be_new_is_refused_after_an_engine_error(swarm: SwarmNetworks) -> None:
+    swarm.has_engine_started = True
+    with pytest.raises(UserError, match="cannot be used yet"):
+        await allocated(swarm, {})
+    assert "n1 cannot be used yet" in str(failures.problems())
+    assert await allocated(swarm, {}, Name="shop") == {"tulle.swarm": "shop"}
+    assert failures.problems() == []
