@@ -276,13 +276,17 @@ class NetworkAddresses:
     async def _is_held(self, body: object) -> bool:
         return self._addresses.holder(parse_ip(msgspec.convert(body, str))) is not None
 
-    def adopt(self, network: Network, ident: str, interface: IPv4Interface) -> None:
-        """Claim an address that a running container has, and what represents it, in the background."""
+    def adopt(self, network: Network, ident: str, interface: IPv4Interface, veth: str = "") -> None:
+        """Claim an address that a running container has, and what represents it, in the background.
+
+        ``veth`` identifies the container if ``ident`` is not its ID.
+        """
         claims = [interface]
         if network.isolated and (window := self._window(network)).contains(interface.ip):
             claims.append(window.in_ring(interface.ip))
         for address in {claim.ip: claim for claim in claims}.values():
-            self._addresses.claim_later(ident, address)
+            is_stand_in = address.ip != interface.ip  # another network may use it, which is no conflict
+            self._addresses.claim_later(ident, address, "" if is_stand_in else veth or ident)
 
     async def _check_free(self, network: Network, address: IPv4Address) -> None:
         """Raises UserError if another host uses the address and does not release it in time."""

@@ -20,12 +20,14 @@ from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import now
 from tulle.core.requests import NetworkRequest
 from tulle.errors import StorageError, UserError
+from tulle.host.concurrency import failures
+from tulle.host.concurrency.waiting import wait_until
 from tulle.host.netlink.route_conflicts import HostRoute
 from tulle.host.userspace.path import DataPath
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
-from tulle.networks.network import Network
+from tulle.networks.network import SHARED, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import AddressRequest
@@ -309,3 +311,13 @@ async def test_a_recovered_copy_allocates_on_the_successor_of_its_pools_network(
     networks.remove(small)
     with pytest.raises(UserError, match="has just been removed"):
         await ipam.request_address(request)
+
+
+async def test_a_running_container_whose_address_is_taken_is_reported(networks: IsolatedNetworks) -> None:
+    addresses = networks.addresses._addresses
+    taken = await addresses.allocate("db", addresses.allocator.config.default_subnet)
+    networks.addresses.adopt(SHARED, "web", taken)
+    await wait_until(failures.problems, 10, 0.01)
+    assert str(taken.ip) in provoked_alone(Code.ADDRESS_CONFLICT, failures.problems())
+    failures.forget("web")
+    assert failures.problems() == []

@@ -56,7 +56,7 @@ class Addresses:
             raise UserError(f"{interface.ip} is in use", 409)
         self._give(ident, interface)
 
-    def adopt(self, network: Network, ident: str, interface: IPv4Interface) -> None:
+    def adopt(self, network: Network, ident: str, interface: IPv4Interface, veth: str) -> None:
         self._give(ident, interface)
 
     def release(self, ident: str, address: IPv4Address | None) -> list[IPv4Interface]:

@@ -216,7 +216,9 @@ class Ipam:
         """Allocate the address of a running container again after our state was lost."""
         network, interface = endpoint.network, endpoint.addresses[0]
         if self.covers(interface.network, network):
-            self._networks.addresses.adopt(network, DOCKER_HOLDER + endpoint.veth[:16], interface)
+            self._networks.addresses.adopt(
+                network, DOCKER_HOLDER + endpoint.veth[:16], interface, endpoint.veth
+            )
 
     async def release_address(self, request: AddressRelease) -> Response:
         """Free an address; a free one is no error."""
