@@ -9,7 +9,7 @@ from collections.abc import Container, Mapping, Sequence
 from msgspec import structs
 
 from tulle.errors import UserError
-from tulle.networks.network import IPV6_LABEL, OWN_LABELS, UNCONFIRMED, Network, without_subnet
+from tulle.networks.network import IPV6_LABEL, OWN_LABELS, TRANSIENT, UNCONFIRMED, Network, without_subnet
 from tulle.networks.options import specifies_ipv6
 
 _COMPOSE = "com.docker.compose."
@@ -41,6 +41,7 @@ def are_twins(network: Network, other: Network) -> bool:
     """Whether two networks of one name would be one network, if neither had kept Docker's choices."""
     return (
         (UNCONFIRMED in network.labels or UNCONFIRMED in other.labels)
+        and network.labels.get(TRANSIENT) == other.labels.get(TRANSIENT)
         and (network.generation, network.ipv6) == (other.generation, other.ipv6)
         and _settings(network) == _settings(other)
     )

@@ -274,7 +274,7 @@ class Plugin:
         await self._driver.route()  # slow, and users may wait for a network
         await self._driver.apply_recovered_records()
         self._has_networks.set()
-        if changes != self._changes_seen or unknown != self._networks.unknown():
+        if changes != self._changes_seen or unknown != self._networks.unknown() or self.repair.has_intents:
             self._changes_seen = changes
             self._rechecks.request(self._read_containers)
             self._rechecks.request(self.repair.survey)

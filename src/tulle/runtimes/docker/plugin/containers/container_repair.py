@@ -112,6 +112,11 @@ class ContainerRepair:
     async def stop(self) -> None:
         await self._rechecks.stop()
 
+    @property
+    def has_intents(self) -> bool:
+        """Whether a container that tulle has disconnected waits for its reconnection."""
+        return bool(self._intents)
+
     def problems(self) -> list[Problem]:
         """The containers that Docker has refused to connect or start again."""
         return list(self._failed.values())

@@ -58,7 +58,7 @@ class NetworkMerger:
             return
         log.info("the network %s was created twice, so its containers here move to the other", copy.name)
         self.vacated.add(copy.id)
-        self._tried.add(copy.id)
         for summary in members:
             if summary.alive:
                 await self._disconnect(summary.id, copy.name)
+                self._tried.add(copy.id)

@@ -129,9 +129,10 @@ class NetworkPublisher:
         is_movable = not requested.ipv4 and not wanted.gateway
         must_move = is_movable and self._must_move(wanted.range, wanted.name, self._keeps_id(listed))
         is_tiny = wanted.range.num_addresses < MIN_DIVIDED_SIZE
-        if (is_tiny and not is_movable) or (
-            self._networks.creation_lock.is_held(listed.id) and not must_move
-        ):
+        lock = self._networks.creation_lock
+        # A single host recovers the same definition, and so the network of its running containers.
+        is_confirmed = lock.is_held(listed.id) or (record.scope is Scope.UNKNOWN and not lock.others())
+        if (is_tiny and not is_movable) or (is_confirmed and not must_move):
             log.info("Docker's network %s (%s) is available on all hosts", wanted.name, wanted.subnet)
             return self._networks.create(wanted)
         if self._keeps_id(listed) and not must_move:

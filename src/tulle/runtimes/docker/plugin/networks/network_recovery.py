@@ -80,12 +80,18 @@ class NetworkRecovery:
             return None
         names = listed.name, listed.name.removesuffix(f".{self._driver}")
         may_be_shared = self._may_be_shared(listed, record)
+        is_marked = _has_copy_marks(listed.labels, listed.is_default_deny)
+
+        def looks_like_copy(network: Network) -> bool:
+            lacks_marks = _has_copy_marks(network.labels, network.closed) and not is_marked
+            return network.range == record.subnet and not lacks_marks
+
         candidates = [
             network
             for network in self._networks.all()
             if network.name in names
             and network.engine != SWARM_ENGINE
-            and (network.range == record.subnet or not may_be_shared)
+            and (looks_like_copy(network) or not may_be_shared)
             and (network.closed or not listed.is_default_deny)
             and (network.internal or not listed.internal)
         ]
@@ -102,7 +108,7 @@ class NetworkRecovery:
         """A copy has tulle's IPAM driver too, and may have a subnet inside the shared range."""
         if record.scope is Scope.SHARED or (record.own_ipam and listed.name == self._driver):
             return True
-        is_copy = listed.is_default_deny or any(name.startswith(OWN_LABELS) for name in listed.labels or ())
+        is_copy = _has_copy_marks(listed.labels, listed.is_default_deny)
         return record.own_ipam and self._ipam.covers(record.subnet) and not is_copy
 
     async def _decide(self, listed: ListedNetwork, record: NetworkRecord, has_learned: bool) -> None:
@@ -118,3 +124,8 @@ class NetworkRecovery:
             raise UserError("its record was lost, and no other host has it")
         else:
             self._publisher.publish_listed(listed)
+
+
+def _has_copy_marks(labels: Mapping[str, str] | None, is_default_deny: bool) -> bool:
+    """Every copy inherits these from its isolated network, and no part of the shared network has them."""
+    return is_default_deny or any(name.startswith(OWN_LABELS) for name in labels or ())

@@ -6,10 +6,14 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from tulle.errors import StorageError
 from tulle.networks.docker_subnets import DOCKER
 from tulle.networks.host_advertisements import has_route
+from tulle.networks.network import TRANSIENT
 from tulle.runtimes.docker.client import Summary
+from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
+from tulle.runtimes.docker.plugin.plugin import Plugin
 
 from .test_isolated_network_sync import (
     PROJECT,
@@ -61,14 +65,17 @@ async def test_a_scarce_subnet_yields_only_to_a_bridge_of_another_host(is_elsewh
     assert await create(engine, "job", str(DOCKER[15])) != is_elsewhere
 
 
-@pytest.mark.parametrize("obstacle", ["", "fixed address", "ID", "other settings", "unused winner"])
+@pytest.mark.parametrize(
+    "obstacle", ["", "fixed address", "ID", "other settings", "unused winner", "transient"]
+)
 async def test_running_containers_move_to_an_equal_network(
     obstacle: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = new_engine()
     engine.has_unique_names = True
     here = cast(Here, engine.ours.networks)
-    await create(engine, "shop", "172.18.0.0/16", Internal=obstacle == "other settings")
+    labels = {TRANSIENT: "1"} if obstacle == "transient" else {}
+    await create(engine, "shop", "172.18.0.0/16", Internal=obstacle == "other settings", Labels=labels)
     (own,), (ident,) = here.all(), engine.there
     winner = here.create(preferred(own))
     here.in_use, engine.known.joined = {own.id}, {ident}
@@ -87,3 +94,33 @@ async def test_running_containers_move_to_an_equal_network(
         [] if obstacle else [("web", "shop")]
     )
     assert [record.network_id for record in engine.known.all()] == [own.id if obstacle else winner.id]
+
+
+async def test_a_merge_is_repeated_after_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    engine = new_engine()
+    engine.has_unique_names = True
+    here = cast(Here, engine.ours.networks)
+    await create(engine, "shop", "172.18.0.0/16")
+    (own,), (ident,) = here.all(), engine.there
+    use_elsewhere(engine, winner := here.create(preferred(own)))
+    here.in_use, engine.known.joined = {own.id}, {ident}
+    web = {"Id": "web", "State": "running", "NetworkSettings": {"Networks": {"shop": {}}}}
+    monkeypatch.setattr(engine, "containers", AsyncMock(return_value=[msgspec.convert(web, Summary)]))
+    engine.disconnect.side_effect, engine.busy = [StorageError("the disk is full"), None], 1
+    for _ in range(2):
+        await engine.synchronize()
+        engine.reconciler.status.retry_now()
+    assert [record.network_id for record in engine.known.all()] == [winner.id]
+
+
+async def test_containers_are_reconnected_even_if_docker_keeps_the_network() -> None:
+    """Docker sends no network event then."""
+    engine = AsyncMock(**{"get.return_value": {"NetworkSettings": {}}})
+    repair = ContainerRepair(engine, "tulle", Mock(), Mock(saved=AsyncMock()), ())
+    plugin = Mock(repair=repair, _changes=1, _changes_seen=1)
+    plugin._listen = plugin._reconciler = plugin._driver = AsyncMock()
+    await Plugin._reconcile(plugin)
+    plugin._rechecks.request.assert_not_called()
+    await repair.disconnect_for_replacement("web", "shop")
+    await Plugin._reconcile(plugin)
+    plugin._rechecks.request.assert_any_call(repair.survey)

@@ -184,3 +184,26 @@ async def test_a_compose_network_on_the_shared_network_is_noted(engine: FakeEngi
     await engine.synchronize()
     problems = shared_projects(engine.reconciler.listed, engine.known)
     assert "blog is not isolated" in provoked_alone(Code.NETWORK_NOT_ISOLATED, problems)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_a_part_is_no_copy_of_a_namesake_with_its_subnet(engine: FakeEngine, is_lost: bool) -> None:
+    """On another host, a user has repeated the command without ``--ipam-driver``."""
+    ident = engine.make("part", "10.40.0.0/24", IPAM=ipam("tulle", "10.40.0.0/24"))
+    here = await lose_state(engine) if is_lost else engine.ours.networks
+    here.create(Network(name="part", subnet="10.40.0.0/24").with_ipv6_default(False))
+    engine.reconciler.status.retry_now()
+    await engine.synchronize()
+    assert await engine.ours.of(engine.known.get(ident)) == SHARED
+
+
+async def test_a_single_host_recovers_the_network_of_its_running_containers(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Their MAC addresses have a number that is derived from the network's ID."""
+    original = await engine.ours.publish(engine.make("shop", SHOP.subnet))
+    here = await lose_state(engine)
+    here.creation_lock.is_held.return_value, here.creation_lock.others.return_value = False, []
+    let_time_pass(monkeypatch)
+    await engine.synchronize()
+    assert here.all() == [original]
