@@ -25,6 +25,8 @@ _PORTS = {"tulle": 8081, "bridge": 8082}
 _WAIT = 0.15
 """Seconds for each attempt. A late reply only repeats the comparison."""
 _OF_OUTCOME = {str(Code.PACKETS_LOST), str(Code.PACKETS_FILTERED)}
+_REPORTS = {*_OF_OUTCOME, str(Code.REPAIR_FAILED)}
+"""That error names a rule that drops frames on the bridge, before they reach the IP stack."""
 
 
 class _DockerContainer(Namespace):
@@ -108,7 +110,7 @@ class HardenedSite:
         if not (broken := self.working("bridge") - working):
             return "fails on the bridge too"
         assert may_break, f"{broken} should work"
-        assert any(each["Code"] in _OF_OUTCOME for each in problems), f"{broken} is not reported"
+        assert any(each["Code"] in _REPORTS for each in problems), f"{broken} is not reported"
         return "reported"
 
     def _resolves(self) -> bool:

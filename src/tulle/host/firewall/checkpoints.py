@@ -13,6 +13,7 @@ from typing import NamedTuple
 from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import HOST_SOURCES, ROUTED, UNROUTED, Gateway
 from tulle.host.firewall.expressions import (
+    HAS_SNAT,
     IS_FIRST,
     IS_LOCAL,
     NOT_TRANSLATED,
@@ -27,6 +28,7 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
     route,
+    span,
     tracked_destination,
 )
 from tulle.host.firewall.nft import Rule
@@ -82,12 +84,10 @@ PASSAGES = (
     Passage(*_HOST, ("output", "postrouting"), "host_sent", "host_left"),
     Passage(*_HOST, ("output", "postrouting"), "host_chosen", "host_marked", needs_mark=True),
     Passage(*_HOST_REPLY, ("input",), "host_reply_prerouted", "host_reply_delivered"),
-    Passage(*_HOST, ("prerouting", "input"), "host_reply_chosen", "host_reply_marked", needs_mark=True),
 )
 
 _SYN, _ACK = 0x02, 0x10
-_ASSURED, _SNAT = 1 << 2, 1 << 4
-_HAS_SNAT = match(bits(connection("status"), _SNAT), _SNAT)
+_ASSURED = 1 << 2
 _FLAGS = field("tcp", "flags")
 _IS_SYN, _IS_SYN_ACK = (match(bits(_FLAGS, _SYN | _ACK), flags) for flags in (_SYN, _SYN | _ACK))
 _IS_IPV4 = match(meta("nfproto"), "ipv4")
@@ -179,7 +179,7 @@ class Checkpoints:
             external,
             reply,
             NOT_TRANSLATED,
-            _HAS_SNAT,
+            HAS_SNAT,
             match(_DESTINATION, f"@{ROUTED}"),
         )
         is_egress, is_published = (
@@ -202,7 +202,7 @@ class Checkpoints:
         yield _count("leaving", "egress_needs_nat", *leaving)
         yield _count("leaving", "egress_has_nat", *leaving, is_egress)
         for subnet in self._exposed:
-            yield _count("leaving", "egress_has_nat", *leaving, match(_ORIGINAL_SOURCE, _span(subnet)))
+            yield _count("leaving", "egress_has_nat", *leaving, match(_ORIGINAL_SOURCE, span(subnet)))
 
     def _of_host(self) -> Iterator[Rule]:
         yield "count_leaving", "", [match(meta("iif"), 0), _IS_SYN, jump("count_host")]
@@ -212,24 +212,12 @@ class Checkpoints:
         yield _count("host", "host_marked", is_chosen, self._to_bridge)
         containers: list[object] = [f"@{ROUTED}"]
         if (inside := self._gateway.inside) is not None:
-            containers.append(_span(inside))
+            containers.append(span(inside))
         before_nat = tracked_destination("ip", "original")
         for addresses in containers:
             yield "count_untracked", "", [match(_DESTINATION, addresses), {"counter": "host_sent"}, RETURN]
             yield "count_host", "", [match(before_nat, addresses), {"counter": "host_left"}, RETURN]
-        to_source = (
-            _IS_SYN_ACK,
-            self._from_bridge,
-            match(tracked_destination("ip", "reply"), _span(HOST_SOURCES)),
-        )
-        yield _count("delivered", "host_reply_chosen", *to_source)
-        yield _count("delivered", "host_reply_marked", *to_source, is_chosen)
         yield _count("delivered", "host_reply_delivered", _IS_SYN_ACK, self._from_bridge)
-
-
-def _span(subnet: IPv4Network) -> Expression:
-    """For the addresses of a connection, of which the kernel cannot load a prefix."""
-    return {"range": [str(subnet[0]), str(subnet[-1])]}
 
 
 def _count(checkpoint: str, counter: str, *conditions: Expression) -> Rule:

@@ -59,6 +59,11 @@ def prefix(network: IPv4Network | IPv6Network) -> Expression:
     return {"prefix": {"addr": str(network.network_address), "len": network.prefixlen}}
 
 
+def span(subnet: IPv4Network) -> Expression:
+    """For the addresses of a connection, of which the kernel cannot load a prefix."""
+    return {"range": [str(subnet[0]), str(subnet[-1])]}
+
+
 def jump(chain: str) -> Expression:
     return {"jump": {"target": chain}}
 
@@ -94,6 +99,7 @@ TRACKED = match(bits(connection("state"), _UNTRACKED_STATE), 0)
 UNTRACKED = match(bits(connection("state"), _UNTRACKED_STATE), 0, "!=")
 IS_FIRST = match(bits(connection("status"), 1 << 3), 0)
 """Match the first packet of a connection: the kernel has not confirmed it yet."""
-_DESTINATION_REPLACED = 1 << 5
+_SOURCE_REPLACED, _DESTINATION_REPLACED = 1 << 4, 1 << 5
+HAS_SNAT = match(bits(connection("status"), _SOURCE_REPLACED), _SOURCE_REPLACED)
 TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
 NOT_TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), 0)

@@ -23,6 +23,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from tulle.host.firewall import marks, nft
 from tulle.host.firewall.default_gateway import HOST_SOURCES, Gateway
 from tulle.host.firewall.expressions import (
+    HAS_SNAT,
     IS_FIRST,
     IS_LOCAL,
     RETURN,
@@ -34,6 +35,8 @@ from tulle.host.firewall.expressions import (
     match,
     meta,
     prefix,
+    span,
+    tracked_destination,
 )
 from tulle.host.firewall.nfnetlink import key_of
 from tulle.host.firewall.owned_table import OwnedTable
@@ -58,7 +61,7 @@ _NAT = 0x30
 _CHAINS = (
     nft.Chain("first_packets"),
     nft.Chain("from_range"),
-    nft.Chain("chosen", "output", "route", -150),
+    nft.Chain("chosen", "output", "route", -149),  # after the mangle table, which may change marks
     nft.Chain("source", "postrouting", "nat", 98),
     nft.Chain("answers", "prerouting", "filter", -150),
 )
@@ -183,6 +186,8 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
         for source, only in ((own, [match(meta("l4proto"), "tcp")]), (shared, [])):
             replaced = {"snat": {"family": protocol, "addr": str(source)}}
             yield "source", "the address of this host", [ours, to_container, *only, replaced]
+    has_own_source = HAS_SNAT, match(tracked_destination("ip", "reply"), span(HOST_SOURCES))
+    yield "chosen", "lost marks", [*has_own_source, marks.give(marks.CONNECTION, marks.OF_HOST)]
     yield "chosen", "to the bridge", [*marks.SENT_BY_HOST, marks.give(marks.PACKET, marks.ROUTED)]
     arriving = match(meta("iifname"), gateway.bridge)
     yield "answers", "for reverse path filters", [ours, arriving, marks.give(marks.PACKET, marks.ROUTED)]
