@@ -13,7 +13,7 @@ DESTINATIONS = CLIENT, "192.0.2.80", "10.40.0.80", "2001:db8::80", "fd00:1::80",
 _NAMES = "localhost $(hostname) _gateway web web.tulle.internal missing.invalid"
 _UNITS = "systemctl list-units --all --plain --no-legend --type=service,socket,target | cut -d' ' -f1"
 _RELATIONS = "Wants,Requires,BindsTo,PartOf,Triggers,Upholds"
-_COUNTERS = re.compile(r"counter packets \d+ bytes \d+")
+_COUNTERS = re.compile(r"(counter )?packets \d+ bytes \d+")
 
 Fact = tuple[str, str]
 """The aspect, as the manual's table calls it, and one line about it."""
