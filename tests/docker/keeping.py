@@ -15,7 +15,7 @@ def held(engine: Engine, ident: str) -> list[str]:
 def attach(engine: Engine, name: str, *options: str) -> tuple[str, str]:
     """A new container's id, and the address that it got."""
     ident = engine.run(name, options=options)
-    return ident, engine.host.tulle("attach", name)
+    return ident, engine.host.tulle("container", "attach", name)
 
 
 def hear_out(engine: Engine) -> None:

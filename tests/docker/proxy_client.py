@@ -18,7 +18,7 @@ class Client:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        found = re.search(r"DOCKER_HOST=(\S+)", engine.host.tulle("env"))
+        found = re.search(r"DOCKER_HOST=(\S+)", engine.host.tulle("proxy", "env"))
         assert found is not None
         self.url = found[1]
         self._started: list[subprocess.Popen[str]] = []

@@ -172,7 +172,7 @@ def test_rules_last_until_the_container_is_removed(engine: Engine) -> None:
         host.attach(box, "--hostname", name)
     engine.run("db", "sh", "-c", SERVER, options=["--network", "tulle"])
     engine.run("attached", "sh", "-c", SERVER, options=["-l", f"{LABEL}=web"])
-    attached = host.tulle("attach", "attached")
+    attached = host.tulle("container", "attach", "attached")
     wait_until(lambda: host.tulle("allow", "db", "web:5432"), what="Docker has named it")
 
     def check() -> None:
@@ -216,7 +216,7 @@ def test_the_rules_of_attach_also_count_on_networks_of_docker(engine: Engine) ->
     engine.run("beside", options=["--network", "both", "--stop-timeout", "0"])
     ping = ("sh", "-c", f"ping -c 1 -W 1 {address_of(engine, 'twice')} >/dev/null && echo yes")
     wait_until(lambda: engine.inside("beside", *ping, check=False) == "yes")
-    engine.host.tulle("attach", "--allow", "web:80", "twice")
+    engine.host.tulle("container", "attach", "--allow", "web:80", "twice")
     assert engine.inside("beside", *ping, check=False) == ""
     engine.docker("rm", "--force", "twice", "beside")
     engine.docker("network", "rm", "both")

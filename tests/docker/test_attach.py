@@ -34,7 +34,7 @@ def held(engine: Engine) -> list[str]:
 
 def attached(engine: Engine, container: str) -> list[str]:
     """What `tulle attach` printed for a container, and the container has indeed."""
-    printed = engine.host.tulle("attach", container).split()
+    printed = engine.host.tulle("container", "attach", container).split()
     shown = engine.inside(container, "ip", "-4", "address", "show", "tulle0")
     assert all(f"inet {address}/" in shown for address in printed)
     return printed
@@ -42,11 +42,11 @@ def attached(engine: Engine, container: str) -> list[str]:
 
 def test_containers_of_two_hosts_meet_by_name(engine_pair: list[Engine], name: str) -> None:
     one, two = engine_pair
-    resolver = one.host.tulle("dns-args").split()
+    resolver = one.host.tulle("proxy", "dns-args").split()
     one.run(f"{name}-a", options=resolver)
     ident = two.run(f"{name}-b", options=[*resolver, "--hostname", "db"])
-    one.host.tulle("attach", f"{name}-a")
-    [address] = two.host.tulle("attach", ident[:8]).split()
+    one.host.tulle("container", "attach", f"{name}-a")
+    [address] = two.host.tulle("container", "attach", ident[:8]).split()
     wait_until(lambda: one.host.knows("db"), what="the name arrives")
     assert {str(ip) for ip in one.host.knows("db")} == {address}
     wait_until(lambda: one.inside(f"{name}-a", "ping", "-c", "1", "-W", "5", "db"), what="db answers")
@@ -63,7 +63,7 @@ def test_ps_shows_ids_as_docker_does(engine_pair: list[Engine], name: str) -> No
         wait_until(lambda: text in engine.host.view("status"), what=f"status says {text}")  # noqa: B023
     for word in (name, ident, ident[:5]):
         assert engine.host.tulle("ps", word) == row
-    assert engine.host.tulle("detach", ident[:10]) == address
+    assert engine.host.tulle("container", "detach", ident[:10]) == address
     assert engine.host.tulle("ps", name) == ""
     assert "tulle0" not in engine.inside(name, "ip", "link")
 
@@ -72,12 +72,12 @@ def test_names_are_added_and_removed_by_docker_name(engine_pair: list[Engine], n
     engine = engine_pair[0]
     engine.run(name)
     [address] = attached(engine, name)
-    engine.host.tulle("dns-add", name, "-h", "other")
-    assert engine.host.tulle("dns-lookup", "other") == address
-    engine.host.tulle("dns-remove", name)
+    engine.host.tulle("dns", "add", name, "-h", "other")
+    assert engine.host.tulle("dns", "lookup", "other") == address
+    engine.host.tulle("dns", "rm", name)
     assert not engine.host.knows("other")
-    engine.host.tulle("dns-add", name)
-    assert engine.host.tulle("dns-lookup", name) == address
+    engine.host.tulle("dns", "add", name)
+    assert engine.host.tulle("dns", "lookup", name) == address
 
 
 @pytest.mark.parametrize(
@@ -101,14 +101,14 @@ def test_the_host_name_counts_if_somebody_chose_it(
 
 def test_what_cannot_be_attached_is_said_in_one_line(engine_pair: list[Engine], name: str) -> None:
     host, engine = engine_pair[0].host, engine_pair[0]
-    assert "has no container 'nosuch'" in host.refuses("attach", "nosuch").stderr
+    assert "has no container 'nosuch'" in host.refuses("container", "attach", "nosuch").stderr
     engine.docker("create", "--name", f"{name}-created", engine.image, "true")
-    assert "does not run; start it first" in host.refuses("attach", f"{name}-created").stderr
+    assert "does not run; start it first" in host.refuses("container", "attach", f"{name}-created").stderr
     engine.run(f"{name}-host", options=["--net", "host"])
-    assert "this host's own network" in host.refuses("attach", f"{name}-host").stderr
+    assert "this host's own network" in host.refuses("container", "attach", f"{name}-host").stderr
     parent = engine.run(f"{name}-parent")
     engine.run(f"{name}-child", options=["--net", f"container:{name}-parent"])
-    assert f"attach that one: {parent[:12]}" in host.refuses("attach", f"{name}-child").stderr
+    assert f"attach that one: {parent[:12]}" in host.refuses("container", "attach", f"{name}-child").stderr
     for refused in ("detach nosuch", "ps nosuch", "dns-add nosuch", "dns-remove nosuch"):
         failed = host.refuses(*refused.split())
         assert (failed.returncode, len(failed.stderr.splitlines())) == (1, 1)
@@ -120,7 +120,7 @@ def test_ps_lists_who_shares_a_network_until_its_owner_has_a_new_one(
     engine = engine_pair[0]
     parent = engine.run(f"{name}-parent")
     child = engine.run(f"{name}-child", options=["--net", f"container:{name}-parent"])
-    engine.host.tulle("attach", parent)
+    engine.host.tulle("container", "attach", parent)
     wait_until(lambda: child[:12] in engine.host.view("ps"), what="both are listed")
     engine.docker("restart", "--time", "0", parent)
 
@@ -149,7 +149,7 @@ def test_what_scripts_hold_for_a_container_goes_with_it(engine_pair: list[Engine
     assert status == 200
     ip = address.partition("/")[0]
     engine.host.http("PUT", f"/name/{ident}/{ip}?fqdn=scripted.tulle.internal")
-    assert engine.host.tulle("dns-lookup", "scripted") == ip
+    assert engine.host.tulle("dns", "lookup", "scripted") == ip
     assert engine.host.http("POST", f"/ip/{'0' * 64}?check-alive=true") == (200, "cancelled")
     engine.docker("rm", "--force", name)
     wait_until(lambda: not held(engine) and not engine.host.knows("scripted"), what="both are gone")
@@ -158,7 +158,9 @@ def test_what_scripts_hold_for_a_container_goes_with_it(engine_pair: list[Engine
 def test_its_hosts_file_says_what_was_asked_for(engine_pair: list[Engine], name: str) -> None:
     engine = engine_pair[0]
     engine.run(name, options=["--hostname", "box"])
-    address = engine.host.tulle("attach", "--rewrite-hosts", "--add-host", "other:10.1.2.3", name)
+    address = engine.host.tulle(
+        "container", "attach", "--rewrite-hosts", "--add-host", "other:10.1.2.3", name
+    )
     for _ in range(2):
         rows = [line.split() for line in engine.inside(name, "cat", "/etc/hosts").splitlines()]
         assert [row[0] for row in rows if "box" in row] == [address]
@@ -170,7 +172,7 @@ def test_its_hosts_file_says_what_was_asked_for(engine_pair: list[Engine], name:
 def test_docker_can_be_left_alone(lab: Lab) -> None:
     host = lab.host()
     host.launch("--docker-api", "")
-    failed = host.refuses("attach", "web")
+    failed = host.refuses("container", "attach", "web")
     assert "web would be a Docker container" in failed.stderr
     assert len(failed.stderr.splitlines()) == 1
 
@@ -188,7 +190,7 @@ def test_attach_and_docker_connect_the_same_container(engine_pair: list[Engine],
     first, second = f"{name}-1", f"{name}-2"
     one.run(first)
     one.run(second, options=["--network", "tulle"])
-    addresses = {box: one.host.tulle("attach", box) for box in (first, second)}
+    addresses = {box: one.host.tulle("container", "attach", box) for box in (first, second)}
     one.docker("network", "connect", "tulle", first)
 
     def check(*boxes: str) -> None:
@@ -201,7 +203,7 @@ def test_attach_and_docker_connect_the_same_container(engine_pair: list[Engine],
     one.docker("restart", "--time", "0", first, second)
     check(first, second)
     one.docker("network", "disconnect", "tulle", first)
-    one.host.tulle("detach", second)
+    one.host.tulle("container", "detach", second)
     check(first)
     kept = one.inspect(second)["NetworkSettings"]["Networks"]["tulle"]["IPAddress"]
     wait_until(lambda: reaches(two, far, kept), what=f"{second} answers at the address that it keeps")

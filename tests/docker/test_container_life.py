@@ -43,7 +43,7 @@ def test_whatever_ends_containers_their_addresses_and_names_are_free(engine: Eng
 
 def test_a_container_that_is_started_again_has_its_address_and_names_again(engine: Engine, box: str) -> None:
     ident, address = attach(engine, box)
-    engine.host.tulle("dns-add", box, "-h", f"{box}-alias")
+    engine.host.tulle("dns", "add", box, "-h", f"{box}-alias")
     pid = engine.pid(box)
     engine.docker("restart", "--time", "0", box)
     wait_until(lambda: is_back(engine, box, address, pid), what="it is back after a restart")
@@ -65,12 +65,12 @@ def test_another_address_will_do_when_somebody_has_taken_the_old_one(engine: Eng
     [other] = held(engine, ident)
     assert other.split("/")[0] != address
     assert f"inet {other}" in on_interface(engine, box)
-    engine.host.tulle("detach", taker.reference)
+    engine.host.tulle("container", "detach", taker.reference)
 
 
 def test_a_chosen_address_and_name_come_back(engine: Engine, box: str) -> None:
     engine.run(box)
-    engine.host.tulle("attach", "--hostname", f"{box}-db", "10.9.1.5/24", "net:default", box)
+    engine.host.tulle("container", "attach", "--hostname", f"{box}-db", "10.9.1.5/24", "net:default", box)
     before = on_interface(engine, box)
     engine.docker("kill", box)
     wait_until(lambda: held(engine, "") == ["10.9.1.5/24"], what="only the chosen address is kept for it")
@@ -84,13 +84,13 @@ def test_a_chosen_address_and_name_come_back(engine: Engine, box: str) -> None:
 
 def test_what_was_detached_stays_away(engine: Engine, box: str) -> None:
     _, address = attach(engine, box)
-    engine.host.tulle("attach", "10.9.2.7/24", box)
-    assert engine.host.tulle("detach", box) == address
+    engine.host.tulle("container", "attach", "10.9.2.7/24", box)
+    assert engine.host.tulle("container", "detach", box) == address
     engine.docker("restart", "--time", "0", box)
     wait_until(lambda: "10.9.2.7/" in on_interface(engine, box), what="the other address is back")
     assert address not in on_interface(engine, box)
     engine.docker("stop", "--time", "0", box)
-    engine.host.tulle("detach", "10.9.2.7/24", box)
+    engine.host.tulle("container", "detach", "10.9.2.7/24", box)
     engine.docker("start", box)
     hear_out(engine)
     assert on_interface(engine, box) == ""
@@ -117,10 +117,10 @@ def test_a_paused_container_stays_attached(engine: Engine, box: str) -> None:
 
 def test_its_name_follows_a_rename(engine: Engine, box: str) -> None:
     ident, address = attach(engine, box)
-    engine.host.tulle("dns-add", box, "-h", f"{box}-alias")
+    engine.host.tulle("dns", "add", box, "-h", f"{box}-alias")
     engine.docker("rename", box, f"{box}-new")
     wait_until(lambda: engine.host.knows(f"{box}-new") and not engine.host.knows(box), what="renamed")
-    assert engine.host.tulle("dns-lookup", f"{box}-alias") == address
+    assert engine.host.tulle("dns", "lookup", f"{box}-alias") == address
     engine.docker("rename", f"{box}-new", box)
     wait_until(lambda: engine.host.knows(box), what="renamed back")
     assert held(engine, ident)

@@ -108,13 +108,13 @@ def test_attached_containers_get_out_over_ipv6(one: Engine) -> None:
     """Docker's own network leads them out over IPv4 only."""
     start(one, "guest", "bridge")
     assert not pings(one, "guest", OUTSIDE_6, wait=1)
-    one.host.tulle("attach", "guest")
+    one.host.tulle("container", "attach", "guest")
     assert pings(one, "guest", OUTSIDE_6)
     one.docker("network", "create", "--internal", "closed")
     start(one, "recluse", "closed")
-    address = one.host.tulle("attach", "recluse")
+    address = one.host.tulle("container", "attach", "recluse")
     one.run("hermit", options=["--network", "none"])
-    one.host.tulle("attach", "hermit")
+    one.host.tulle("container", "attach", "hermit")
     for name in ("recluse", "hermit"):
         assert pings(one, name, RESOLVER_6)
         assert not pings(one, name, OUTSIDE_6, wait=1)
@@ -139,9 +139,9 @@ def test_networks_stay_apart_exposed_or_not(one: Engine) -> None:
         assert not reads(one, "in-front", inner, wait=1)
         assert not reads(one, "in-back", front, wait=1)
         assert not reads(one, "in-front", others, wait=1)
-        one.host.tulle("expose", "net:10.40.1.0/24", "net:10.40.2.0/24")
+        one.host.tulle("daemon", "expose", "net:10.40.1.0/24", "net:10.40.2.0/24")
     assert pings(one, "in-front", OUTSIDE)
-    one.host.tulle("hide", "net:10.40.1.0/24", "net:10.40.2.0/24")
+    one.host.tulle("daemon", "hide", "net:10.40.1.0/24", "net:10.40.2.0/24")
 
 
 def test_published_ports(one: Engine) -> None:
@@ -216,6 +216,6 @@ def test_docker_still_closes_ports_that_are_not_published(lab: Lab) -> None:
     engine.host.nft("flush ruleset")
     engine.host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
     engine.host.launch()
-    engine.host.tulle("expose")  # it forwards from now on
+    engine.host.tulle("daemon", "expose")  # it forwards from now on
     engine.start()
     wait_until(lambda: "-P FORWARD DROP" in engine.host.run("iptables", "-S", "FORWARD").stdout)

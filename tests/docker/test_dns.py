@@ -114,7 +114,7 @@ def test_an_attached_container_with_a_file_of_its_own(
     file = tmp_path / "resolv.conf"
     file.write_text(f"nameserver {server}\n")
     one.run("own", options=["--volume", f"{file}:/etc/resolv.conf:ro"])
-    one.host.tulle("attach", "own")
+    one.host.tulle("container", "attach", "own")
     try:
         assert finds(one, "own", "far") == [str(far)]
         if ":" not in server:

@@ -54,7 +54,7 @@ def test_an_engine_that_spares_its_containers_may_come_and_go(
     pid = engine.pid(f"{box}-other")
     engine.kill()
     assert engine.host.tulle("ps", ident[:12]), "what is attached is known without an engine"
-    assert "is it running?" in engine.host.refuses("attach", box).stderr
+    assert "is it running?" in engine.host.refuses("container", "attach", box).stderr
     engine.host.run("kill", "-9", str(pid))
     engine.start()
     wait_until(lambda: nothing_left(engine, other, f"{box}-other"), what="its end is found out afterwards")
@@ -95,7 +95,7 @@ def clients(host: Host) -> int:
 def test_an_engine_that_dies_during_attach_leaves_nothing(engine: Engine, box: str) -> None:
     ident = engine.run(box)
     engine.freeze()
-    attaching = engine.host.start_tulle("attach", box)
+    attaching = engine.host.start_tulle("container", "attach", box)
     wait_until(lambda: clients(engine.host), what="the daemon was asked")
     engine.kill()
     said, _ = attaching.communicate(timeout=60)
@@ -112,14 +112,14 @@ def test_a_daemon_that_dies_during_attach_undoes_it(engine: Engine, box: str) ->
     host.forget_state()
     host.launch("--ipalloc-init", "consensus=3")
     ident = engine.run(box)
-    attaching = host.start_tulle("attach", box)
+    attaching = host.start_tulle("container", "attach", box)
     wait_until(lambda: "waiting for an address" in host.view("ipam"), what="it waits")
     host.kill()
     assert attaching.wait(timeout=60) == 1
     attaching.stdout.close()
     host.forget_state()
     host.launch()
-    assert engine.host.tulle("attach", box)
+    assert engine.host.tulle("container", "attach", box)
     assert held(engine, ident)
 
 
@@ -129,7 +129,7 @@ def test_a_container_that_dies_while_it_waits_is_not_waited_for(engine: Engine, 
     host.forget_state()
     host.launch("--ipalloc-init", "consensus=3")
     engine.run(box)
-    attaching = host.start_tulle("attach", box)
+    attaching = host.start_tulle("container", "attach", box)
     wait_until(lambda: "waiting for an address" in host.view("ipam"), what="it waits")
     engine.docker("kill", box)
     said, _ = attaching.communicate(timeout=60)
@@ -143,7 +143,7 @@ def test_a_container_that_dies_while_it_waits_is_not_waited_for(engine: Engine, 
 
 def test_after_a_reset_no_container_comes_back(engine: Engine, box: str) -> None:
     attach(engine, box, "--restart", "always")
-    engine.host.tulle("reset")
+    engine.host.tulle("cluster", "leave")
     assert engine.host.wait_for_exit()[0] == 0
     assert on_interface(engine, box) == ""
     engine.host.launch()

@@ -82,7 +82,7 @@ def test_docker_shows_the_addresses_on_networks_with_ipv6(engine_and_far: tuple[
         assert addresses(engine, name) == {with_prefix(ipv4)}
         assert far.pings(shown)
     engine.run("attached")  # Docker refuses an address whose subnet has a route already
-    engine.host.tulle("attach", "attached")
+    engine.host.tulle("container", "attach", "attached")
     engine.docker("network", "connect", "six", "attached")
     assert far.pings(place(engine, "attached", "six")[1])
     wrong = ("--network", "six", "--ip", "10.32.9.9", "--ip6", "fd74:756c:6c65::10.32.9.8")

@@ -51,7 +51,7 @@ def test_the_daemon_starts_on_a_full_disk_after_containers_have_stopped(lab: Lab
     engine.run("fixed", options=["--network", "tulle", "--ip", "10.32.5.5"])
     attached = host.container("attached")
     host.attach(attached)
-    host.tulle("expose")
+    host.tulle("daemon", "expose")
     wait_until(lambda: host.knows("fixed"))
 
     filler = fill_disk(host)

@@ -132,7 +132,7 @@ def test_options_and_addresses_as_docker_has_them(joined: list[Engine]) -> None:
         two, "run", "--rm", "--network", "web", "--mac-address", "00:00:5e:00:53:01", IMAGE, "true"
     )
     assert "--mac-address" in said
-    said = one.host.refuses("attach", "--network", "inner", "first").stderr
+    said = one.host.refuses("container", "attach", "--network", "inner", "first").stderr
     assert "docker network connect inner first" in said
 
     two.docker("network", "connect", "inner", "second")
@@ -327,7 +327,7 @@ def test_what_runs_keeps_its_name_and_address_when_the_state_was_lost(joined: li
         }
 
     wait_until(named, 90, "its name is announced again, on its network only")
-    one.host.tulle("rmpeer", "--force", former)
+    one.host.tulle("host", "rm", "--force", former)
     wait_until(lambda: not two.host.report()["IPAM"]["PendingClaims"], what="its address is held")
     wait_resolved(one, "asker", "db", there)
 

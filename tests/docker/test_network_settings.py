@@ -63,7 +63,9 @@ def test_the_gateway_address_is_the_host_of_each_container(cluster: tuple[Engine
     wait_until(lambda: other.json("network", "inspect", "shop"), what="the other host knows the network")
     assert (
         "the gateway address"
-        in other.refuses("attach", "--network", "shop", "172.28.0.1/24", f"netns:{box.name}").stderr
+        in other.refuses(
+            "container", "attach", "--network", "shop", "172.28.0.1/24", f"netns:{box.name}"
+        ).stderr
     )
     engine.docker("rm", "--force", "app")
     wait_until(lambda: "172.28.0.1" not in engine.host.run("ip", "route", "show", "table", "local").stdout)
@@ -144,7 +146,7 @@ def test_a_container_that_turns_ipv6_off_has_no_aaaa_record(
     network = "none" if attached else "tulle"
     engine.run(name, options=["--network", network, "--sysctl", "net.ipv6.conf.all.disable_ipv6=1"])
     if attached:
-        engine.host.tulle("attach", name)
+        engine.host.tulle("container", "attach", name)
     wait_until(lambda: engine.host.knows(name), what="it has its name")
     interface = "tulle0" if attached else "eth0"
     wait_until(lambda: "inet6" not in engine.inside(name, "ip", "address", "show", interface))

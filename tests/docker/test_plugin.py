@@ -319,7 +319,7 @@ def test_what_runs_keeps_its_address_when_the_state_was_lost(joined: list[Engine
     two.host.relaunch()
     two.host.lab.wait_connected([engine.host for engine in joined])
     wait_until(lambda: two.host.report()["IPAM"]["PendingClaims"], what="what runs is claimed")
-    one.host.tulle("rmpeer", "--force", before)
+    one.host.tulle("host", "rm", "--force", before)
     wait_until(lambda: not two.host.report()["IPAM"]["PendingClaims"], what="it is held")
     said = refusal(two, "run", "--network", "tulle", "--ip", kept, IMAGE, "true")
     assert f"{kept} belongs to" in said
@@ -369,7 +369,7 @@ def test_an_exposed_host_needs_the_subnet_of_a_new_network(joined: list[Engine])
     limit. Docker 28 accepts the pool.
     """
     engine = joined[0]
-    engine.host.tulle("expose")
+    engine.host.tulle("daemon", "expose")
     try:
         said = create(engine, "exposed", check=False)
         if engine.api("GET", "/networks/exposed")[0] == 404:
@@ -377,7 +377,7 @@ def test_an_exposed_host_needs_the_subnet_of_a_new_network(joined: list[Engine])
             create(engine, "exposed", "--subnet", RANGE)
         assert engine.api("GET", "/networks/exposed")[1]["IPAM"]["Config"][0]["Subnet"] == str(RANGE)
     finally:
-        engine.host.tulle("hide")
+        engine.host.tulle("daemon", "hide")
 
 
 def test_status_reports_that_docker_refuses_the_default_network(lab: Lab) -> None:

@@ -348,7 +348,7 @@ def test_the_default_gateway_offers_no_more_than_the_host(boxes: dict[str, Box])
     assert not exchange(Box(engine, "inner"), (gateway, 99), engine.host, ("", 99))
     assert not boxes["bridged"].sees(Box(engine, "inner"), at=gateway)
     engine.run("hermit", options=["--network", "none"])
-    engine.host.tulle("attach", "hermit")
+    engine.host.tulle("container", "attach", "hermit")
     assert not exchange(Box(engine, "hermit"), (gateway, 99), engine.host, ("", 99))
 
 

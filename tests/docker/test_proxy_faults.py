@@ -115,5 +115,5 @@ def test_without_the_daemon_the_socket_is_gone(client: Client) -> None:
     assert not path.exists()
     client.engine.host.relaunch()
     assert path.is_socket()
-    client.engine.host.tulle("reset")
+    client.engine.host.tulle("cluster", "leave")
     assert not (client.engine.host.state / "wait").exists()

@@ -40,7 +40,7 @@ def client(directory: Path) -> Generator[Client]:
 
 def test_the_environment_is_the_unix_socket(client: Client, directory: Path) -> None:
     assert client.url == f"unix://{directory}/proxy.sock"
-    assert client.engine.host.tulle("config") == f"-H=unix://{directory}/proxy.sock"
+    assert client.engine.host.tulle("proxy", "flag") == f"-H=unix://{directory}/proxy.sock"
 
 
 def test_only_who_asks_is_attached(client: Client) -> None:
@@ -53,7 +53,7 @@ def test_only_who_asks_is_attached(client: Client) -> None:
 def test_names_hosts_and_what_is_shown(client: Client) -> None:
     client.run("prod-web", "-e", "TULLE_CIDR=10.32.9.9/12")
     assert client("exec", "prod-web", "hostname", "-f") == "web.tulle.internal"
-    assert client.engine.host.tulle("dns-lookup", "web") == "10.32.9.9"
+    assert client.engine.host.tulle("dns", "lookup", "web") == "10.32.9.9"
     assert "10.32.9.9" not in client("exec", "prod-web", "cat", "/etc/hosts")
     form = "{{.NetworkSettings.IPAddress}}/{{.NetworkSettings.IPPrefixLen}}"
     assert client("inspect", "--format", form, "prod-web") == "10.32.9.9/12"

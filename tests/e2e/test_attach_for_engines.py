@@ -59,5 +59,5 @@ def test_without_allocation_containers_are_attached_and_detached(lab: Lab) -> No
     box = one.container("box")
     address = attach(one, box, addresses=["10.2.1.1/24"])
     assert box.addresses() == [address]
-    assert one.tulle("detach", "10.2.1.1/24", box.reference) == "10.2.1.1"
+    assert one.tulle("container", "detach", "10.2.1.1/24", box.reference) == "10.2.1.1"
     assert names(box) == {"lo"}

@@ -320,7 +320,7 @@ def test_reset_removes_what_was_installed(one: PluginHost) -> None:
     installed = [one.private("/etc/cni") / "net.d/99-tulle.conflist", one.private("/opt/cni") / "bin/tulle"]
     installed.append(one.private("/usr/lib/cni") / "tulle")
     assert all(path.exists() for path in installed)
-    one.tulle("reset", "--force")
+    one.tulle("cluster", "leave", "--force")
     wait_until(lambda: not any(path.exists() for path in installed), what="the files are gone")
 
 

@@ -55,7 +55,7 @@ def test_containers_find_and_reach_each_other(pair: list[Host]) -> None:
         host.stop()
         host.relaunch()
     wait_until(lambda: client.resolve_ipv6("six") == [ipv6(address)], what="the name has it again")
-    two.tulle("detach", server.reference)
+    two.tulle("container", "detach", server.reference)
     wait_until(lambda: client.resolve_ipv6("six") == [])
 
 
@@ -102,8 +102,8 @@ def test_others_are_told_of_an_address_that_moves(pair: list[Host]) -> None:
     one.attach(client)
     interface = two.attach(former)
     assert client.pings(ipv6(interface.ip))
-    two.tulle("detach", former.reference)
-    two.tulle("attach", interface, new.reference)
+    two.tulle("container", "detach", former.reference)
+    two.tulle("container", "attach", interface, new.reference)
     mac = new.run("cat", "/sys/class/net/tulle0/address").stdout.strip()
     told = ("ip", "neighbour", "show", str(ipv6(interface.ip)))
     wait_until(lambda: mac in client.run(*told).stdout, what="the client knows it without asking")
@@ -119,7 +119,7 @@ def test_isolated_networks_are_apart(pair: list[Host]) -> None:
         for host in pair:
             box = host.container(f"{network}{host.short}")
             arguments = ("--network", network, "--hostname", host.short, box.reference)
-            found[network, host] = box, ipv6(host.tulle("attach", *arguments).strip())
+            found[network, host] = box, ipv6(host.tulle("container", "attach", *arguments).strip())
     client, own = found["shop6", one]
     _, friend = found["shop6", two]
     for stranger in (found["blog6", one][1], found["blog6", two][1]):

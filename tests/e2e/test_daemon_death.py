@@ -107,7 +107,7 @@ def test_killed_in_the_middle_of_attaching(lab: Lab) -> None:
     one, two = lab.cluster(2)
     others = {two.attach(two.container(f"other{number}")).ip for number in range(3)}
     boxes = [one.container(f"box{number}") for number in range(8)]
-    under_way = [one.start_tulle("attach", box.reference) for box in boxes]
+    under_way = [one.start_tulle("container", "attach", box.reference) for box in boxes]
     wait_until(lambda: any(box.addresses() for box in boxes), what="the first one has an address")
     one.kill()
     for process in under_way:
@@ -140,7 +140,7 @@ def test_names_stay_known_when_several_daemons_are_away(lab: Lab) -> None:
     one.attach(client)
     address = three.attach(three.container("db")).ip
     name = f"{three.short}-db"
-    three.tulle("dns-add", address, "-h", f"{name}.tulle.internal")
+    three.tulle("dns", "add", address, "-h", f"{name}.tulle.internal")
     for host in (one, two):
         wait_until(lambda: host.knows(name) == {address}, what="the name is known")  # noqa: B023
     wait_until(lambda: saved_peers(one) == 2, what="it has saved where the others are")
@@ -158,7 +158,7 @@ def test_names_stay_known_when_several_daemons_are_away(lab: Lab) -> None:
     one.relaunch()
     assert client.resolve(name) == [address]
     three.relaunch()
-    three.tulle("dns-remove", address, "-h", f"{name}.tulle.internal")
+    three.tulle("dns", "rm", address, "-h", f"{name}.tulle.internal")
     wait_until(lambda: not client.resolve(name), what="the name is gone")
 
 

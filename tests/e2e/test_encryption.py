@@ -43,7 +43,7 @@ def test_nothing_readable_leaves_a_host(line: list[Host]) -> None:
         one.attach(here)
         inside = stack.enter_context(Wiretap(here, "tulle0"))
         theirs = three.attach(there).ip
-        two.tulle("dns-add", theirs, "-h", f"{marker}.tulle.internal")
+        two.tulle("dns", "add", theirs, "-h", f"{marker}.tulle.internal")
         wait_until(lambda: one.knows(f"{marker}.tulle.internal"), what="a name that only gossip can tell")
         wait_until(lambda: here.pings(theirs), what="a ping over the relay")
         receiver = stack.enter_context(there.socket())
@@ -150,7 +150,7 @@ def test_a_revoked_host_exchanges_nothing_more(lab: Lab) -> None:
     sent, answered = stream.stop()
     assert answered >= sent - 1, "a restart changes nothing"
     one.stop()
-    assert f"can be reached: {one.short}\n" in two.tulle("revoke", outcast.short)
+    assert f"can be reached: {one.short}\n" in two.tulle("host", "revoke", outcast.short)
     one.relaunch()
     lab.wait_connected([one, two])
     wait_until(lambda: boxes[0].pings(addresses[1]), what="a ping between the others")

@@ -158,7 +158,9 @@ def test_it_gets_addresses_on_all_networks_while_a_permanent_host_is_down(lab: L
     wait_until(lambda: worker.http("GET", f"/networks/{NETWORKS[-1]}")[0] == 200)
     wait_until(lambda: "host-fenced" not in worker.view("status"), 60, "it has a lease")
     left.stop()
-    with worker.start_tulle("attach", "--network", "shop", worker.container("early").reference) as attach:
+    with worker.start_tulle(
+        "container", "attach", "--network", "shop", worker.container("early").reference
+    ) as attach:
         try:
             wait_until(lambda: worker.report()["IPAM"]["PendingAllocates"], 60, "no host can lend")
             left.relaunch()

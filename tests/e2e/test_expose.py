@@ -8,7 +8,7 @@ from lab import Host, Lab, Mode, wait_until
 
 
 def exposed_address(host: Host, *arguments: str) -> str:
-    return host.tulle("expose", *arguments).split()[0].partition("/")[0]
+    return host.tulle("daemon", "expose", *arguments).split()[0].partition("/")[0]
 
 
 def test_an_exposed_host_is_reached_and_reaches(pair: list[Host]) -> None:
@@ -19,7 +19,7 @@ def test_an_exposed_host_is_reached_and_reaches(pair: list[Host]) -> None:
     wait_until(lambda: box.pings(address), what="the container reaches the host")
     assert one.run("ping", "-c", "1", "-W", "60", str(theirs), timeout=90).returncode == 0
     wait_until(lambda: two.knows("gate"), what="the host has a name")
-    one.tulle("hide")
+    one.tulle("daemon", "hide")
     assert not box.pings(address, wait=1)
     wait_until(lambda: not two.knows("gate"), what="the name is gone")
 
@@ -58,7 +58,7 @@ def test_addresses_that_cannot_be_exposed(pair: list[Host]) -> None:
         "10.2.1.1/0",
         taken,
     ):
-        assert str(address).partition("/")[0] in one.refuses("expose", address).stderr
+        assert str(address).partition("/")[0] in one.refuses("daemon", "expose", address).stderr
 
 
 def test_an_exposed_host_lets_containers_out(lab: Lab) -> None:
@@ -91,7 +91,7 @@ def test_answers_may_arrive_by_several_interfaces(pair: list[Host], lab: Lab) ->
     at_once = [box.start(*ping, output=subprocess.PIPE) for ping in pings]
     answers = [process.communicate(timeout=120)[0].count("bytes from") for process in at_once]
     assert min(answers) > 15
-    one.tulle("hide")
+    one.tulle("daemon", "hide")
 
 
 def test_an_address_that_somebody_gives_the_host_by_hand_works_like_an_exposed_one(lab: Lab) -> None:

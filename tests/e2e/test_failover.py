@@ -60,7 +60,7 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         for host, backend in backends.items():
             stack.callback(Answering(backend, host.short, 80).close)
         stack.enter_context(Echo(backends[first], 8081))
-        first.tulle("dns-add", backends[first].reference, "-h", "single.tulle.internal")
+        first.tulle("dns", "add", backends[first].reference, "-h", "single.tulle.internal")
         observer.tulle("publish", "8081", "single")
         stack.enter_context(Echo(sites[first], 8081))
         observer.tulle("publish", "80", "web")

@@ -15,15 +15,15 @@ def test_detach_takes_an_interface_that_the_container_has_changed(pair: list[Hos
     box = one.container("changed")
     address = one.attach(box).ip
     box.ip("address add 192.0.2.7/24 dev tulle0", "link set tulle0 name net7")
-    assert one.tulle("detach", box.reference) == str(address)
+    assert one.tulle("container", "detach", box.reference) == str(address)
     assert box.addresses() == []
 
 
 @also_over_ipv6
 def test_two_commands_bring_up_a_network(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
-    one.tulle("launch")
-    two.tulle("launch", one.address)
+    one.tulle("daemon", "run")
+    two.tulle("daemon", "run", one.address)
     here, there = one.container("a"), two.container("b")
     ours, theirs = one.attach(here), two.attach(there)
     assert ours.ip != theirs.ip
@@ -45,7 +45,7 @@ def test_attach_is_idempotent_and_detach_undoes_it(pair: list[Host]) -> None:
     box = one.container("again")
     first = one.attach(box)
     assert one.attach(box) == first
-    assert one.tulle("detach", box.reference).split()[0].startswith(str(first.ip))
+    assert one.tulle("container", "detach", box.reference).split()[0].startswith(str(first.ip))
     assert box.addresses() == []
     assert box.name not in one.tulle("ps")
 
@@ -74,7 +74,7 @@ def test_a_process_is_a_container_too(pair: list[Host]) -> None:
     box = one.container("by-pid")
     process = box.start("sleep", "1000")
     wait_until(lambda: process.pid in box.pids(), what="the process is inside")
-    printed = one.tulle("attach", f"pid:{process.pid}")
+    printed = one.tulle("container", "attach", f"pid:{process.pid}")
     assert IPv4Address(printed.split()[0].partition("/")[0]) in {found.ip for found in box.addresses()}
     process.kill()
     process.wait()
@@ -95,7 +95,7 @@ def test_the_control_socket_is_for_root_alone(pair: list[Host]) -> None:
 
 def test_a_second_launch_is_refused_and_harmless(pair: list[Host]) -> None:
     one, _ = pair
-    failed = one.refuses("launch")
+    failed = one.refuses("daemon", "run")
     assert "running" in failed.stderr
     assert one.tulle("status")
 
@@ -110,7 +110,7 @@ def test_bad_arguments_get_one_line_and_status_2(pair: list[Host]) -> None:
     ):
         failed = one.refuses(*command)
         assert failed.returncode == 2, failed
-    failed = one.refuses("attach", "netns:there-is-no-such-namespace")
+    failed = one.refuses("container", "attach", "netns:there-is-no-such-namespace")
     assert "there-is-no-such-namespace" in failed.stderr
     assert len(failed.stderr.strip().splitlines()) == 1
 
@@ -135,7 +135,7 @@ def test_leaving_gives_everything_back(lab: Lab) -> None:
     box = two.container("box")
     one.attach(one.container("first"))
     two.attach(box)
-    two.tulle("reset")
+    two.tulle("cluster", "leave")
     links = two.run("ip", "-o", "link").stdout
     assert "tulle" not in links
     assert "tulle" not in two.run("nft", "list", "ruleset").stdout

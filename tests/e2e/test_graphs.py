@@ -63,7 +63,7 @@ def take_shape(network: Network, shape: Shape) -> None:
     for number, host in zip(HOSTS, network.hosts, strict=True):
         others = [network.hosts[other - 1].address for one, other in links if one == number]
         if others:
-            host.tulle("connect", *others)
+            host.tulle("host", "connect", *others)
 
 
 def assert_each_hears_each_once(network: Network) -> None:

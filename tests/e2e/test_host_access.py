@@ -152,7 +152,7 @@ def test_without_a_daemon_after_damage_and_after_a_reset(lab: Lab) -> None:
         seen_as(host, address, "db")
     three.kill()
     for host in (one, three):
-        host.tulle("reset", "--force")
+        host.tulle("cluster", "leave", "--force")
         wait_until(lambda host=host: "tulle" not in host.run("nft", "list", "tables").stdout)
         wait_until(lambda host=host: len(host.run("ip", "rule").stdout.splitlines()) == 3)
     server.close()

@@ -82,7 +82,7 @@ def pair(lab: Lab) -> tuple[Host, Container, str]:
     here, there = one.container("here"), two.container("there")
     one.attach(here)
     far = str(two.attach(there).ip)
-    one.tulle("expose", "10.33.0.1/12")
+    one.tulle("daemon", "expose", "10.33.0.1/12")
     wait_until(lambda: here.pings(far), what="containers reach each other")
     return one, here, far
 

@@ -45,7 +45,7 @@ def test_a_new_route_does_not_stop_a_host_that_has_no_container_yet(lab: Lab) ->
 def test_a_route_prevents_a_new_network_but_not_that_a_host_joins_one(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     two.ip(f"route add 10.0.0.0/8 via {one.address}")
-    refused = str(two.refuses("launch"))
+    refused = str(two.refuses("daemon", "run"))
     assert "overlaps 10.0.0.0/8" in refused
     assert "--ipalloc-range" in refused
     one.launch()
@@ -81,7 +81,7 @@ def test_a_host_without_its_state_does_not_divide_the_range_again(lab: Lab) -> N
     wait_until(lambda: "shares" in one.run("ip", "link", "show", "tulle").stdout, what="the bridge is marked")
     one.kill()
     wait_until(lambda: len(two.report()["Router"]["Peers"]) == 1, what="the first host is lost")
-    two.tulle("forget", one.address)
+    two.tulle("host", "forget", one.address)
     one.forget_state()
     one.ip(f"route add 10.0.0.0/8 via {two.address}")
     one.relaunch()
@@ -89,7 +89,7 @@ def test_a_host_without_its_state_does_not_divide_the_range_again(lab: Lab) -> N
         lambda: "the state of this host is lost" in provoked(Code.IPAM_STATE_LOST, one.report()),
         what="the advice",
     )
-    waiting = one.start_tulle("attach", new.reference)
+    waiting = one.start_tulle("container", "attach", new.reference)
     one.stop()
     assert waiting.wait(60) == 1
     one.launch(two)

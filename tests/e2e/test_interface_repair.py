@@ -12,7 +12,7 @@ def two_boxes(lab: Lab) -> tuple[Host, Host]:
     here, there = one.container("here"), two.container("there")
     one.attach(here)
     two.attach(there)
-    one.tulle("expose", "10.33.0.1/12")
+    one.tulle("daemon", "expose", "10.33.0.1/12")
     wait_until(lambda: one.knows(there.name), what="the name arrives")
     return one, two
 
@@ -52,7 +52,7 @@ def test_interfaces_removed_while_no_daemon_runs(lab: Lab) -> None:
     wait_until(lambda: "shop" in two.tulle("network", "ls"), what="the network is on both hosts")
     for host, container in ((one, box), (one, replaced), (two, far)):
         host.attach(container)
-        host.tulle("attach", "--network", "shop", container.reference)
+        host.tulle("container", "attach", "--network", "shop", container.reference)
     rows, addresses = json.loads(one.tulle("ps", "--json")), box.addresses()
     one.kill()
     box.ip("link del tulle0", "link del tulle1")
@@ -99,9 +99,9 @@ def test_another_interface_name_is_for_new_containers_only(lab: Lab) -> None:
     one.launch("--interface", "eth9")
     one.attach(new)
     assert "eth9" in new.run("ip", "-o", "link").stdout
-    one.tulle("attach", "10.50.0.1/24", old.reference)
+    one.tulle("container", "attach", "10.50.0.1/24", old.reference)
     assert "eth9" not in old.run("ip", "-o", "link").stdout
-    one.tulle("detach", "net:default", "10.50.0.1/24", old.reference)
+    one.tulle("container", "detach", "net:default", "10.50.0.1/24", old.reference)
     assert "tulle0" not in old.run("ip", "-o", "link").stdout
     assert [row["Container"] for row in json.loads(one.tulle("ps", "--json"))] == [new.reference]
 

@@ -46,7 +46,7 @@ def test_containers_get_out_over_ipv6(lab: Lab) -> None:
     closed.ip(f"route add default via {one.tulle('expose').split()[0].partition('/')[0]}")
     one.attach(closed)
     assert source_seen(closed, world) == str(one.address)
-    one.tulle("hide")
+    one.tulle("daemon", "hide")
 
     one.tulle("network", "create", "shop")
     one.tulle("network", "create", "--internal", "quiet")

@@ -57,7 +57,7 @@ def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
     wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
     stranger.launch(one)
     wait_until(lambda: "the peer uses a password" in stranger.view("connections"), what="it is refused")
-    one.tulle("stop")
+    one.tulle("daemon", "stop")
     (one.state / "password").unlink()
     one.launch("--mtu", "1300")
     words = shlex.split(one.tulle("invite"))[2:]
@@ -70,7 +70,7 @@ def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch("--invitation", Invitation(PeerName(1), bytes(32), bytes(16)).token())
     assert "`tulle host connect ADDRESS` connects it" in provoked(Code.NOT_JOINED, one.report())
-    assert "`tulle host connect ADDRESS` connects it" in str(one.refuses("rotate"))
+    assert "`tulle host connect ADDRESS` connects it" in str(one.refuses("cluster", "rotate"))
     assert not one.report()["IPAM"]["Entries"], "a ring of its own would keep it out of the cluster"
 
 

@@ -31,7 +31,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
         one.attach(container, "--network", "shop", "--hostname", container.name.rpartition("-")[2])
     one.tulle("publish", "443", "web")
     two.tulle("publish", "443", "other")
-    one.tulle("expose")
+    one.tulle("daemon", "expose")
     pings = client.ping_stream(stays.ip, lab.directory / "pings")
     watcher = two.container("watcher")
     two.attach(watcher)
@@ -89,7 +89,7 @@ def test_a_kill_while_addresses_are_changed(lab: Lab) -> None:
     """Addresses that others use are also replaced after a restart."""
     one, two, three = lab.make_hosts(3)
     two.launch()
-    two.tulle("prime")
+    two.tulle("daemon", "wait")
     three.launch(two)
     lab.wait_connected([two, three])
     web, other, client = one.container("web"), three.container("other"), two.container("client")

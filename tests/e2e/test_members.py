@@ -21,8 +21,8 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -
         client = boxes[0].inside(lambda: socket.create_connection((str(addresses[1]), 7000), 60))
         session = server.accept()[0]
     wait_until(lambda: stream.replies > 5)
-    assert "/state/password" in one.tulle("rotate")
-    assert "receive it" not in two.tulle("rotate")
+    assert "/state/password" in one.tulle("cluster", "rotate")
+    assert "receive it" not in two.tulle("cluster", "rotate")
     answers = stream.replies
     wait_until(lambda: stream.replies > answers + 20)
     client.sendall(b"still here")
@@ -40,7 +40,7 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -
     lab.wait_connected([one, two, three, late])
 
     wait_until(lambda: boxes[0].pings(addresses[2]), what="a ping to the host that will be revoked")
-    two.tulle("revoke", three.short)
+    two.tulle("host", "revoke", three.short)
     wait_until(lambda: not boxes[0].pings(addresses[2], wait=1), what="the revoked host's traffic is dropped")
     wait_until(lambda: not boxes[2].pings(addresses[1], wait=1), what="the same on the other host")
     lab.wait_connected([one, two, late])
@@ -52,7 +52,7 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -
     three.stop()
     three.relaunch()
     assert three.short not in one.view("connections")
-    assert "revoked" in str(one.refuses("revoke", three.short))
+    assert "revoked" in str(one.refuses("host", "revoke", three.short))
     assert answered >= sent - 1, "only the last answer may be on its way: new passwords interrupt nothing"
 
 
@@ -69,7 +69,7 @@ def test_frames_of_a_revoked_host_are_refused_at_once_in_trusted_subnets(lab: La
     wait_until(lambda: thief.pings(address) and "fastdp" in one.view("connections"), what="unencrypted pings")
     os.kill(stolen.process.pid, signal.SIGSTOP)
     try:
-        two.tulle("revoke", stolen.short)
+        two.tulle("host", "revoke", stolen.short)
         wait_until(lambda: "revoked" in one.view("members"), what="the news on the other host")
         wait_until(lambda: not thief.pings(address, wait=1), 5, "the kernel knows it, too")
         assert not any(thief.pings(address, wait=1) for _ in range(3))

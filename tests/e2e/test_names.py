@@ -53,15 +53,15 @@ def test_detach_takes_the_name_away_everywhere(pair: list[Host]) -> None:
     box = one.container("short-lived")
     one.attach(box, "--hostname", "fleeting")
     wait_until(lambda: two.knows("fleeting"), what="the name arrives")
-    one.tulle("detach", box.reference)
+    one.tulle("container", "detach", box.reference)
     wait_until(lambda: not two.knows("fleeting"), what="the name goes")
 
 
 def test_records_by_command(pair: list[Host]) -> None:
     one, two = pair
-    one.tulle("dns-add", "192.0.2.80", "-h", "legacy.tulle.internal")
+    one.tulle("dns", "add", "192.0.2.80", "-h", "legacy.tulle.internal")
     wait_until(lambda: {str(ip) for ip in two.knows("legacy")} == {"192.0.2.80"}, what="the record arrives")
-    one.tulle("dns-remove", "192.0.2.80", "-h", "legacy.tulle.internal")
+    one.tulle("dns", "rm", "192.0.2.80", "-h", "legacy.tulle.internal")
     wait_until(lambda: not two.knows("legacy"), what="the record goes")
 
 
@@ -242,8 +242,8 @@ def test_names_on_an_internal_network_with_a_search_domain(lab: Lab) -> None:
     host.launch()
     host.tulle("network", "create", "attic", "--internal")
     box, db = host.container("box"), host.container("db")
-    host.tulle("attach", "--network", "attic", box.reference)
-    address = host.tulle("attach", "--network", "attic", "--hostname", "db", db.reference)
+    host.tulle("container", "attach", "--network", "attic", box.reference)
+    address = host.tulle("container", "attach", "--network", "attic", "--hostname", "db", db.reference)
     file = NETNS_CONFIGURATION / box.name / "resolv.conf"
     file.write_text(f"search corp.example\nnameserver {box.resolver()}\n")
     for way in ("+notcp", "+tcp"):

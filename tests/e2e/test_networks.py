@@ -25,19 +25,21 @@ def test_a_network_is_there_on_all_hosts_and_apart_from_the_others(lab: Lab) -> 
     assert subnet in two.tulle("network", "ls")
     db, app = one.container("db"), two.container("app")
     other, both = two.container("db2"), one.container("both")
-    in_shop = one.tulle("attach", "--network", "shop", "--hostname", "db", db.reference).strip()
-    asker = two.tulle("attach", "--network", "shop", app.reference).strip()
-    in_blog = two.tulle("attach", "--network", "blog", "--hostname", "db", other.reference).strip()
+    in_shop = one.tulle("container", "attach", "--network", "shop", "--hostname", "db", db.reference).strip()
+    asker = two.tulle("container", "attach", "--network", "shop", app.reference).strip()
+    in_blog = two.tulle(
+        "container", "attach", "--network", "blog", "--hostname", "db", other.reference
+    ).strip()
     assert len({in_shop, asker, in_blog}) == 3
     wait_until(lambda: [str(found) for found in app.resolve("db")] == [in_shop], what="app finds its db")
     assert [str(found) for found in app.resolve("db.shop.tulle.internal")] == [in_shop]
     assert app.resolve("db.blog.tulle.internal") == []
     assert app.pings(in_shop)
     assert not app.pings(in_blog, wait=1)
-    assert one.tulle("detach", db.reference) == ""  # it is not on the shared network
+    assert one.tulle("container", "detach", db.reference) == ""  # it is not on the shared network
     for network in ("shop", "blog"):
-        one.tulle("attach", "--network", network, both.reference)
-    shared = one.tulle("attach", both.reference).strip()
+        one.tulle("container", "attach", "--network", network, both.reference)
+    shared = one.tulle("container", "attach", both.reference).strip()
     assert both.pings(in_shop)
     assert both.pings(in_blog)
     assert not app.pings(shared, wait=1)
@@ -64,7 +66,7 @@ def test_a_network_is_there_on_all_hosts_and_apart_from_the_others(lab: Lab) -> 
         (two, other, "blog"),
         (one, both, "blog"),
     ):
-        assert host.tulle("detach", "--network", network, container.reference)
+        assert host.tulle("container", "detach", "--network", network, container.reference)
     for host in (one, two):
         wait_until(lambda: not any(each["hosts"] for each in host.json("network", "ls")["networks"]))  # noqa: B023
     one.tulle("network", "rm", "shop", "blog")
@@ -84,9 +86,9 @@ def test_a_network_has_addresses_on_each_side_of_a_partition(lab: Lab) -> None:
         member = host.container("member")
         for name in names:
             host.tulle("network", "create", name)
-            found.add(host.tulle("attach", "--network", name, member.reference).strip())
+            found.add(host.tulle("container", "attach", "--network", name, member.reference).strip())
         for name in names[1:]:
-            host.tulle("detach", "--network", name, member.reference)
+            host.tulle("container", "detach", "--network", name, member.reference)
         assert host.report()["IPAM"]["ActiveIPs"] == 2
     assert len(found) == 2 * len(names)
     lab.heal()
@@ -107,7 +109,7 @@ def test_networks_that_got_one_number_during_a_partition_are_apart_afterwards(la
     one.tulle("network", "create", "--subnet", renumbered.subnet, renumbered.name)
     server, client = one.container("server"), one.container("client")
     address, _ = (
-        one.tulle("attach", "--network", renumbered.name, member.reference).strip()
+        one.tulle("container", "attach", "--network", renumbered.name, member.reference).strip()
         for member in (server, client)
     )
     before = {member: _mac(member) for member in (server, client)}
@@ -129,7 +131,7 @@ def test_networks_that_got_one_number_during_a_partition_are_apart_afterwards(la
                 assert here.recv(100) == b"still here"
     wait_until(lambda: renumbered.name in two.tulle("network", "ls"), what="the network is on both hosts")
     late = two.container("late")
-    two.tulle("attach", "--network", renumbered.name, late.reference)
+    two.tulle("container", "attach", "--network", renumbered.name, late.reference)
     wait_until(lambda: late.pings(address), what="a ping on the network with another number")
     one.kill()
     one.relaunch()

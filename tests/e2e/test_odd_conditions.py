@@ -121,7 +121,7 @@ def test_a_clock_that_jumps_changes_nothing(lab: Lab, monkeypatch: pytest.Monkey
         other = two.attach(far, "--hostname", "there").ip
         wait_until(lambda other=other: one.knows("there") == {other}, what="and the other way")
         wait_until(lambda box=box, other=other: box.pings(other), what="a ping across")
-        one.tulle("detach", box.reference)
-        two.tulle("dns-remove", far.reference)
+        one.tulle("container", "detach", box.reference)
+        two.tulle("dns", "rm", far.reference)
         wait_until(lambda: not two.knows("here") and not one.knows("there"), what="both are gone")
     assert [host.report()["Router"]["TerminationCount"] for host in (one, two)] == ended

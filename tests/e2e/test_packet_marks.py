@@ -77,7 +77,7 @@ def test_a_routed_packet_keeps_its_source_address(
     box = two.container("box")
     address = two.attach(box)
     program(one, one.container("other"))
-    gateway = one.tulle("expose", "--without-masquerade").split()[0].partition("/")[0]
+    gateway = one.tulle("daemon", "expose", "--without-masquerade").split()[0].partition("/")[0]
     box.ip(f"route add default via {gateway}")
     outside.ip(f"route add {address.network} via {one.address}")
     with outside.socket() as listening, box.socket() as sending:

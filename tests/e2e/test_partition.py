@@ -12,7 +12,7 @@ def live(host: Host, tag: str) -> set[IPv4Address]:
     assert status == 200, text
     allocated = IPv4Address(text.strip().partition("/")[0])
     attached = host.attach(host.container(f"{tag}-box"), "--hostname", f"{tag}-{host.short}").ip
-    host.tulle("dns-add", "192.0.2.1", "-h", f"{tag}-extra-{host.short}.tulle.internal")
+    host.tulle("dns", "add", "192.0.2.1", "-h", f"{tag}-extra-{host.short}.tulle.internal")
     assert host.knows(f"{tag}-{host.short}") == {attached}
     assert host.knows(f"{tag}-extra-{host.short}") == {IPv4Address("192.0.2.1")}
     return {allocated, attached}
@@ -70,8 +70,8 @@ def test_an_address_that_changed_hands_behind_a_partition_is_told_after_the_heal
     old = believed()
     lab.partition([one], [two])
     wait_until(lambda: " established " not in two.view("connections"), 90, "the cut is noticed")
-    one.tulle("detach", before.reference)
-    one.tulle("attach", str(address), after.reference)
+    one.tulle("container", "detach", before.reference)
+    one.tulle("container", "attach", str(address), after.reference)
     lab.heal()
     mac = after.run("cat", "/sys/class/net/tulle0/address").stdout.strip()
     assert mac not in old

@@ -172,4 +172,4 @@ def test_init_says_which_mtu_fits_the_uplink(lab: Lab, options: tuple[str, ...],
     host = lab.host(mtu=1450)
     host.ip("route add default via 10.99.0.200")
     assert ("tulle set --mtu 1340" in host.tulle("init", *options)) == is_advised
-    host.tulle("stop")
+    host.tulle("daemon", "stop")

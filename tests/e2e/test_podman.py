@@ -136,9 +136,9 @@ def test_podman_with_netavark(lab: Lab) -> None:
     assert inspected["Id"][:12] in one.tulle("status", "dns")
     for known in ("web", inspected["Id"][:4], inspected["Id"]):
         assert one.tulle("ps", known).strip() == row
-    one.tulle("dns-add", "web", "-h", "site")
+    one.tulle("dns", "add", "web", "-h", "site")
     wait_until(lambda: two.knows("site") == two.knows("web"), what="the container has another name")
-    assert "podman network connect tulle other" in one.refuses("attach", "other").stderr
+    assert "podman network connect tulle other" in one.refuses("container", "attach", "other").stderr
     one.podman("exec", "-d", "web", "sh", "-c", SERVER)
     for host, address in ((two, one.address), (one, one.address), (one, "127.0.0.1")):
         wait_until(lambda host=host, address=address: port_answers(host, address, 8080), what=address)
@@ -221,7 +221,7 @@ def test_podman_with_netavark(lab: Lab) -> None:
     wait_until(lambda: "tulle-ports" not in one.run("nft", "list", "tables").stdout)
     one.start_container("last", "--network", "tulle", "-p", "8080:80")
     assert "tulle-ports" in one.run("nft", "list", "tables").stdout
-    one.tulle("reset", "--force")
+    one.tulle("cluster", "leave", "--force")
     wait_until(lambda: "tulle" not in one.run("nft", "list", "tables").stdout, what="nothing is left")
 
 
@@ -282,7 +282,7 @@ def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
         "db", "--network", "tulle", "--label", "tulle.allow=friend, outside:80", "-p", "8080:80"
     )
     one.podman("exec", "-d", "db", "sh", "-c", SERVER)
-    addresses = [*one.knows("db"), one.tulle("attach", "--network", "shop", "db").strip()]
+    addresses = [*one.knows("db"), one.tulle("container", "attach", "--network", "shop", "db").strip()]
 
     def accepts_only(allowed: Container, refused: Container) -> None:
         for address in addresses:
@@ -297,7 +297,7 @@ def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
         one.ip(f"link delete {port}")
     one.relaunch()
     accepts_only(friend, stranger)
-    one.tulle("attach", "--allow", "stranger, outside:80", "db")
+    one.tulle("container", "attach", "--allow", "stranger, outside:80", "db")
     accepts_only(stranger, friend)
 
 

@@ -221,7 +221,7 @@ def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
             assert is_allowed(host, address, 80), "its programs, without an address on the network"
             assert is_reset(host, address, 81)
             assert "`tulle policy add site outside:81`" in str(two.refuses("trace", host.short, "site:81"))
-            host.tulle("expose")
+            host.tulle("daemon", "expose")
             assert is_allowed(host, address, 80)
             assert is_reset(host, address, 81)
         assert is_reset(neighbour, address, 80)
@@ -229,7 +229,7 @@ def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
         assert is_allowed(client, two.address, 8081)
         assert is_reset(two, address, 81)
     for host in hosts:
-        host.tulle("hide")
+        host.tulle("daemon", "hide")
 
 
 def test_groups_follow_the_same_rules(hosts: list[Host]) -> None:
@@ -257,7 +257,7 @@ def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
     assert "bypasses the policy" not in one.view("status")
     box.ip("link add side type veth peer name beside", "address add 192.0.2.1/24 dev side")
     wait_until(lambda: "another network bypasses the policy of leaky (side)" in one.view("status"))
-    one.tulle("detach", "--network", place.network, box.reference)
+    one.tulle("container", "detach", "--network", place.network, box.reference)
 
 
 @pytest.mark.mode(Mode.KERNEL_PATH)
@@ -296,7 +296,7 @@ def test_rules_outlast_the_daemon_its_devices_and_its_state(lab: Lab) -> None:
         assert is_allowed(other, address, 5432)
         assert "were lost" not in one.view("status")
 
-        one.tulle("detach", db.reference)
+        one.tulle("container", "detach", db.reference)
         again = one.attach(db).ip
         assert is_allowed(web, again, 5432), "its rules have ended with it"
 

@@ -220,7 +220,7 @@ def test_neither_names_nor_addresses_of_others_help(hosts: list[Host]) -> None:
             flow.bind(("", 40000))
             flow.sendto(b"?", (str(address), PORT))
             assert flow.recv(1) == b"?"
-        two.tulle("detach", "--network", place.network, web.reference)
+        two.tulle("container", "detach", "--network", place.network, web.reference)
         prefix = two.json("network", "inspect", place.network)["subnet"].partition("/")[2]
         thief = two.container("thief")
         two.attach(thief, "--network", place.network, f"{former}/{prefix}")
@@ -260,7 +260,7 @@ def test_no_packet_arrives_while_a_container_is_connected(
         try:
             for _ in range(5):
                 one.attach(db, "--network", place.network, *(() if options else ("--allow", "web")))
-                one.tulle("detach", "--network", place.network, db.reference)
+                one.tulle("container", "detach", "--network", place.network, db.reference)
             assert receive_all([listening]) == [[]]
             one.attach(db, "--network", place.network, "--allow", "thief")
             assert listening.recv(10) == b"early"

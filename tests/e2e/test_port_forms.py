@@ -128,7 +128,7 @@ def test_a_client_that_a_stopping_backend_refuses_reaches_another(site: Site) ->
             end.bind(("", 20000 + number))  # not the port that was refused above
             end.setblocking(False)
             end.connect_ex((address, 8090))
-        host.tulle("detach", replicas[1].reference)
+        host.tulle("container", "detach", replicas[1].reference)
         for end in ends:
             end.settimeout(70)
             end.sendall(b"?")

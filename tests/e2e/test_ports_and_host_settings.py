@@ -23,7 +23,7 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
     firewalls.start_ufw(host, programs)
     host.launch()
     client, web = outside_client(lab), backend(host, "web")
-    host.tulle("expose")  # adds a rule that accepts other traffic to containers
+    host.tulle("daemon", "expose")  # adds a rule that accepts other traffic to containers
 
     def is_blocked() -> bool:
         return attempt(client, host.address, 443, wait=1) != ANSWERED
@@ -138,7 +138,7 @@ def test_source_routing_and_clients_in_the_container_range(lab: Lab) -> None:
             with inside:
                 assert (sender[0], passes(inside, end)) == (seen_as, True)
 
-    host.tulle("reset", "--force")
+    host.tulle("cluster", "leave", "--force")
     host.wait_for_exit()
     assert "fwmark" not in host.run("ip", "rule").stdout
     assert "from 192.168.2.2 lookup 2" in host.run("ip", "rule").stdout

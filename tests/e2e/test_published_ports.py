@@ -327,7 +327,7 @@ def test_reset_removes_the_ports(hosts: list[Host]) -> None:
         wait_until(lambda host=host: "tulle-published" in host.run("nft", "list", "tables").stdout)
     two.kill()
     for host in (one, two):
-        host.tulle("reset", "--force")
+        host.tulle("cluster", "leave", "--force")
         wait_until(lambda host=host: "tulle" not in host.run("nft", "list", "tables").stdout)
 
 
@@ -372,7 +372,7 @@ def test_a_host_does_not_become_a_router_between_its_networks(lab: Lab) -> None:
         host.nft("flush ruleset")
         wait_until(lambda: host.run("nft", "list", "tables").stdout.count("tulle-no-router") == 2)
         assert routes() == {False}
-        host.tulle("reset")
+        host.tulle("cluster", "leave")
         host.wait_for_exit()
         assert (host.run(*settings).stdout, host.run("nft", "list", "tables").stdout) == (before, "")
         publish()

@@ -97,7 +97,7 @@ def test_a_port_in_use(lab: Lab) -> None:
         "python3", "-c", "import socket,time; s=socket.create_server(('',6783)); time.sleep(1000)"
     )
     wait_until(lambda: "6783" in one.run("ss", "-lnt").stdout)
-    failed = one.refuses("launch")
+    failed = one.refuses("daemon", "run")
     assert "6783" in failed.stderr
     listener.kill()
     listener.wait()
@@ -155,7 +155,7 @@ def test_the_control_socket_comes_back(lab: Lab) -> None:
 def test_a_range_that_the_host_routes_elsewhere(lab: Lab) -> None:
     one = lab.host()
     one.ip("route add 10.40.0.0/16 via 10.99.0.200")
-    failed = one.refuses("launch")
+    failed = one.refuses("daemon", "run")
     assert "10.40.0.0/16" in failed.stderr
     one.tulle(*INIT, "--ipalloc-range", "10.200.0.0/16")
 
@@ -172,7 +172,7 @@ def test_containers_cannot_reach_the_mesh_port(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     box = one.container("curious")
     one.attach(box)
-    exposed = one.tulle("expose").split()[0].partition("/")[0]
+    exposed = one.tulle("daemon", "expose").split()[0].partition("/")[0]
     assert box.pings(exposed)
     done = box.run("timeout", "2", "bash", "-c", f"</dev/tcp/{exposed}/6783", check=False)
     assert done.returncode != 0

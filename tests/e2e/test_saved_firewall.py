@@ -26,7 +26,7 @@ def test_a_saved_ruleset_loads_and_is_replaced(lab: Lab) -> None:
     host.ip("route add default via 10.99.0.254 table 100", f"rule add from {host.address} table 100")
     for name in ("web1", "web2"):
         host.attach(host.container(name), "--hostname", "web")
-    host.tulle("expose")
+    host.tulle("daemon", "expose")
     host.tulle("port", "add", "443", "web")
     host.tulle("client", "add", "anna")
     wait_until(lambda: tables(host) >= FEATURES, 120, "the tables of all features")

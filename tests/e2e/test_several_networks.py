@@ -28,7 +28,7 @@ def test_the_network_that_is_named_is_used_and_another_one_while_it_fails(lab: L
     here, there = one.container("a"), two.container("b")
     one.attach(here)
     address = two.attach(there).ip
-    two.tulle("connect", "10.77.0.1")
+    two.tulle("host", "connect", "10.77.0.1")
     for host in hosts:
         wait_until(lambda: uses(host, "10.77."), what="the connection uses the address that was named")  # noqa: B023
     private.rules("drop")
@@ -45,7 +45,7 @@ def test_a_vpn_through_the_container_network_is_no_path(lab: Lab) -> None:
     here, there = one.container("a"), two.container("b")
     one.attach(here)
     address = two.attach(there).ip
-    ends = [host.tulle("expose").split()[0].partition("/")[0] for host in (one, two)]
+    ends = [host.tulle("daemon", "expose").split()[0].partition("/")[0] for host in (one, two)]
     for number, host in enumerate((one, two)):
         host.ip(
             f"link add vpn0 type vxlan id 9 remote {ends[1 - number]} dstport 4790 dev tulle",

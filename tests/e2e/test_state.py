@@ -43,7 +43,7 @@ def test_a_full_disk(lab: Lab) -> None:
         what="it is reported before a write fails",
     )
     late = one.container("late")
-    failed = one.refuses("attach", late.reference)
+    failed = one.refuses("container", "attach", late.reference)
     assert "written" in failed.stderr or "full" in failed.stderr, failed
     assert late.addresses() == []
     for command in (
@@ -111,7 +111,7 @@ def test_few_files_and_many_idle_clients(lab: Lab) -> None:
         lowest = max(map(int, os.listdir(f"/proc/{daemon}/fd")))
         resource.prlimit(daemon, resource.RLIMIT_NOFILE, (lowest, limits[1]))
         late = one.container("late")
-        one.start_tulle("attach", late.reference).wait(60)
+        one.start_tulle("container", "attach", late.reference).wait(60)
         resource.prlimit(daemon, resource.RLIMIT_NOFILE, limits)
     assert kept.addresses() == [address]
     assert one.attach(late) != address
@@ -128,14 +128,14 @@ def test_with_a_full_disk_no_share_changes_hands(lab: Lab) -> None:
     two.kill()
     wait_until(lambda: "unreachable" in one.view("ipam"), 90, "the loss is noticed")
     filler = fill(one)
-    assert "nothing was changed" in one.refuses("rmpeer", "--force", two.short).stderr
+    assert "nothing was changed" in one.refuses("host", "rm", "--force", two.short).stderr
     assert two.short in one.view("ipam")
     two.relaunch()
     lab.wait_connected([one, two])
-    assert "nothing was changed" in one.refuses("reset").stderr
+    assert "nothing was changed" in one.refuses("cluster", "leave").stderr
     assert box.addresses() == [address]
     filler.unlink()
-    one.tulle("reset")
+    one.tulle("cluster", "leave")
     wait_until(lambda: one.short not in two.view("ipam"), what="the other one has it all")
 
 
@@ -155,7 +155,7 @@ def test_leaving_lists_the_containers_even_if_the_list_cannot_be_saved(lab: Lab,
 
 def test_a_host_that_has_given_its_addresses_away_says_so(lab: Lab) -> None:
     one, _ = lab.cluster(2, "--ipalloc-init", "consensus=2")
-    one.tulle("prime")
+    one.tulle("daemon", "wait")
     assert one.http("DELETE", "/peer")[0] < 300
     assert "allocates no addresses; `tulle cluster leave` finishes that" in provoked(
         Code.HOST_LEAVING, one.report()
@@ -173,7 +173,7 @@ def test_a_read_only_disk(lab: Lab) -> None:
     one.attach(one.container("kept"))
     one.kill()
     run(["mount", "-o", "remount,ro", one.state])
-    failed = one.refuses("launch")
+    failed = one.refuses("daemon", "run")
     assert str(one.state) in failed.stderr
     run(["mount", "-o", "remount,rw", one.state])
     one.relaunch()
@@ -195,7 +195,7 @@ def test_the_host_keeps_its_name_without_its_database(lab: Lab, damaged: bytes, 
     database(one).write_bytes(damaged)
     one.relaunch()
     assert one.report()["Router"]["Name"] == name
-    assert str(address) in one.tulle("dns-lookup", box.name)
+    assert str(address) in one.tulle("dns", "lookup", box.name)
     assert said in one.view("status")
     wait_until(lambda: str(address) in one.view("ps"), what="the running container was found")
     assert one.attach(one.container("new")).ip != address
@@ -226,9 +226,12 @@ def test_a_host_with_addresses_keeps_its_name_range_and_bridge(lab: Lab) -> None
     address = one.attach(box)
     name = one.report()["Router"]["Name"]
     one.stop()
-    assert name in one.refuses("launch", "--name", "::9").stderr
-    assert "--ipalloc-range 10.32.0.0/12" in one.refuses("launch", "--ipalloc-range", "10.64.0.0/16").stderr
-    assert "--bridge tulle" in one.refuses("launch", "--bridge", "other").stderr
+    assert name in one.refuses("daemon", "run", "--name", "::9").stderr
+    assert (
+        "--ipalloc-range 10.32.0.0/12"
+        in one.refuses("daemon", "run", "--ipalloc-range", "10.64.0.0/16").stderr
+    )
+    assert "--bridge tulle" in one.refuses("daemon", "run", "--bridge", "other").stderr
     one.relaunch()
     assert box.addresses() == [address]
 
@@ -237,5 +240,5 @@ def test_two_daemons_cannot_share_a_state_directory(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch()
     two.state = one.state
-    failed = two.refuses("launch")
+    failed = two.refuses("daemon", "run")
     assert str(one.state) in failed.stderr

@@ -344,7 +344,7 @@ def test_the_address_of_a_removed_host_in_the_printed_command_is_no_problem(lab:
         return new.tulle("status", "--check", "--ignore", "host-overloaded")
 
     wait_until(is_healthy_without_the_seed, 60)
-    new.tulle("stop")
+    new.tulle("daemon", "stop")
     new.launch(one, two)
     wait_until(is_healthy_without_the_seed, 60)
     new.try_tulle("host", "connect", two.address)

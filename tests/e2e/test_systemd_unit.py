@@ -39,11 +39,11 @@ def test_the_unit_allows_enough_and_is_notified(lab: Lab) -> None:
         process = there.start("sleep", "1000")
         wait_until(lambda: process.pid in there.pids(), what="the process is inside")
         one.attach(here)
-        one.tulle("attach", f"pid:{process.pid}")
+        one.tulle("container", "attach", f"pid:{process.pid}")
         (address,) = there.addresses()
         assert here.pings(address.ip)
-        assert here.pings(one.tulle("expose").split()[0])
-        one.tulle("stop")
+        assert here.pings(one.tulle("daemon", "expose").split()[0])
+        one.tulle("daemon", "stop")
         assert systemd.recv(100) == b"STOPPING=1"
         assert one.process.wait(60) == 0
 

@@ -95,9 +95,9 @@ def test_a_full_range_and_a_revoked_host(lab: Lab) -> None:
     for number in range(4):
         one.attach(one.container(f"more{number}"))
     last = two.container("last")
-    assert "no address is free" in two.refuses("attach", last.reference).stderr
+    assert "no address is free" in two.refuses("container", "attach", last.reference).stderr
     says(two, "all addresses of the network are in use", "db", last.reference)
-    one.tulle("revoke", "h2")
+    one.tulle("host", "revoke", "h2")
     says(one, "h2 was expelled from the cluster", "web", "db")
     says(two, "h2 was expelled from the cluster", "db", "web")
 
@@ -125,13 +125,13 @@ Fault = Callable[[Net], Iterator[None]]
 def interface_down(net: Net) -> Iterator[None]:
     net.db.ip("link set tulle0 down")
     yield
-    net.hosts[2].tulle("attach", net.db.reference)
+    net.hosts[2].tulle("container", "attach", net.db.reference)
 
 
 def address_changed(net: Net) -> Iterator[None]:
     net.db.ip("address add 10.32.9.9/12 dev tulle0", f"address delete {net.db_address} dev tulle0")
     yield
-    net.hosts[2].tulle("attach", net.db.reference)
+    net.hosts[2].tulle("container", "attach", net.db.reference)
     net.db.ip("address delete 10.32.9.9/12 dev tulle0")
 
 

@@ -24,7 +24,7 @@ def is_waiting(host: Host) -> bool:
 def test_a_container_dies_while_attach_waits(lab: Lab) -> None:
     one = observer(lab)
     box = one.container("doomed")
-    attach = one.start_tulle("attach", box.reference)
+    attach = one.start_tulle("container", "attach", box.reference)
     wait_until(lambda: is_waiting(one), what="attach waits for an address")
     box.delete()
     said, _ = attach.communicate(timeout=60)
@@ -36,7 +36,7 @@ def test_a_container_dies_while_attach_waits(lab: Lab) -> None:
 def test_attach_is_interrupted(lab: Lab) -> None:
     one = observer(lab)
     box = one.container("patient")
-    attach = one.start_tulle("attach", box.reference)
+    attach = one.start_tulle("container", "attach", box.reference)
     wait_until(lambda: is_waiting(one), what="attach waits for an address")
     attach.terminate()
     attach.communicate(timeout=90)
@@ -76,7 +76,7 @@ def test_a_container_moves_with_its_address(lab: Lab) -> None:
     first = one.container("first")
     one.attach(first, "10.9.8.7/24")
     wait_until(lambda: client.pings("10.9.8.7"))
-    one.tulle("detach", "10.9.8.7/24", first.reference)
+    one.tulle("container", "detach", "10.9.8.7/24", first.reference)
     second = two.container("second")
     two.attach(second, "10.9.8.7/24")
     wait_until(lambda: client.pings("10.9.8.7"), 30, "the address is found at its new place")
@@ -89,7 +89,7 @@ def test_a_virtual_address_moves_between_hosts(lab: Lab) -> None:
     for host, box in ((one, client), (one, first), (two, second)):
         host.attach(box)
     assert two.http("PUT", "/ip/keepalived/10.32.0.200/12")[0] == 204
-    assert "10.32.0.200" in two.refuses("attach", "10.32.0.200/12", second.reference).stderr
+    assert "10.32.0.200" in two.refuses("container", "attach", "10.32.0.200/12", second.reference).stderr
     take_over(first, "10.32.0.200")
     wait_until(lambda: client.pings("10.32.0.200"), what="the first one answers")
     one.stop()
@@ -118,17 +118,17 @@ def test_whoever_may_still_have_containers_is_removed_only_by_force(lab: Lab) ->
     lab.partition([one, two], [three])
     for host in (one, two):
         wait_until(lambda: "unreachable" in host.view("ipam"), 90, "the loss is noticed")  # noqa: B023
-    assert "Nothing answers" in str(one.refuses("rmpeer", three.short))
-    assert "cannot be reached" in str(two.refuses("rmpeer", three.short))
+    assert "Nothing answers" in str(one.refuses("host", "rm", three.short))
+    assert "cannot be reached" in str(two.refuses("host", "rm", three.short))
     three.nft("add table ip wall")
     for hook, verdict in (("input", "reject with tcp reset"), ("output", "drop")):
         three.nft(f"add chain ip wall {hook} {{ type filter hook {hook} priority 0; }}")
         three.nft(f"add rule ip wall {hook} tcp dport 6783 {verdict}")
     lab.heal()
-    wait_until(lambda: "A machine answers at" in str(one.refuses("rmpeer", three.short)))
+    wait_until(lambda: "A machine answers at" in str(one.refuses("host", "rm", three.short)))
     three.stop()
     three.nft("delete table ip wall")
-    assert "containers may run" in str(one.refuses("rmpeer", three.short))
+    assert "containers may run" in str(one.refuses("host", "rm", three.short))
     assert three.short in one.owners()
 
 
@@ -138,7 +138,7 @@ def test_removing_a_dead_peer_frees_its_share(lab: Lab) -> None:
     two.attach(two.container("b"))
     two.kill()
     wait_until(lambda: "unreachable" in one.view("ipam"), 90, "the loss is noticed")
-    one.tulle("rmpeer", "--force", two.short)
+    one.tulle("host", "rm", "--force", two.short)
     assert one.owners() == {one.short}
 
 
@@ -165,7 +165,7 @@ def test_hosts_that_vanish_leave_addresses_for_others_and_are_removed_together(l
         late.attach(late.container(name), "--network", name)
 
     def remove(*words: str) -> list[str]:
-        return [host["nickname"] for host in first.json("rmpeer", "--unreachable-for", *words)["hosts"]]
+        return [host["nickname"] for host in first.json("host", "rm", "--unreachable-for", *words)["hosts"]]
 
     assert remove("1h", "--force") == []
     wait_until(lambda: remove("1s") == [lost.short], 90, "it is listed")
@@ -198,7 +198,7 @@ def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> 
     two.relaunch()
     lab.wait_connected([one, two])
     assert all(box.pings(addresses[2]) for box in boxes[:2]), "it may come back"
-    one.tulle("rmpeer", "--force", three.short)
+    one.tulle("host", "rm", "--force", three.short)
     for box in boxes[:2]:
         wait_until(lambda box=box: not box.pings(addresses[2], wait=1), what="nothing goes there any more")
     assert boxes[0].pings(addresses[1])
@@ -213,8 +213,8 @@ def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab, options: tuple
     one.attach(here)
     theirs = two.attach(there).ip
     wait_until(lambda: here.pings(theirs), what="a ping across")
-    one.tulle("forget", two.address)
-    two.tulle("forget", one.address)
+    one.tulle("host", "forget", two.address)
+    two.tulle("host", "forget", one.address)
     assert here.pings(theirs), "an open connection stays"
     one.stop()
     one.launch(*options)
@@ -230,7 +230,7 @@ def test_another_port_keeps_the_containers_connected_and_a_reset_does_not(lab: L
     two.stop()
     two.launch("--port", 7000, f"{one.address}:6783")
     wait_until(lambda: here.pings(theirs), what="a ping by way of the daemons")
-    two.tulle("reset")
+    two.tulle("cluster", "leave")
     lab.partition([one], [two])  # as if the machine were off
     wait_until(lambda: not here.pings(theirs, wait=1), what="nothing passes any more")
     wait_until(lambda: two.short not in one.view("peers"), what="it is gone")

@@ -204,8 +204,8 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_key_leaves_every_kernel
 
     stream = boxes[0].ping_stream(addresses[1], lab.directory / "ping.log")
     wait_until(lambda: stream.replies > 5)
-    one.tulle("rotate")
-    two.tulle("revoke", three.short)
+    one.tulle("cluster", "rotate")
+    two.tulle("host", "revoke", three.short)
     wait_until(lambda: gone not in known_keys(one) | known_keys(two), what="kernels without the revoked key")
     assert not boxes[2].pings(addresses[1], wait=1)
     answers = stream.replies

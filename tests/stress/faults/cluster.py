@@ -170,7 +170,7 @@ class Cluster:
         self.removed.append(box.full_name)
         options = ["--network", box.network] if box.network else []
         try:
-            box.host.tulle("detach", *options, box.container.reference, timeout=TIMEOUT)
+            box.host.tulle("container", "detach", *options, box.container.reference, timeout=TIMEOUT)
         finally:
             box.container.delete()
 

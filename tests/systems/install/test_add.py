@@ -72,7 +72,7 @@ def test_one_command_adds_and_upgrades_hosts(
     hosts = f"root@{second.address} alice@{third.address}"
     watch = "while sleep 0.05; do cat /proc/[0-9]*/cmdline; done >/run/seen 2>/dev/null"
     third.sh(f"systemd-run --quiet --unit=watch sh -c '{watch}'")
-    added = first.sh(f"tulle add {hosts}", timeout=900)
+    added = first.sh(f"tulle host add {hosts}", timeout=900)
     assert (f"root@{second.address}: note: WireGuard is missing" in added.stderr) != has_wireguard()
     said = added.stdout
     assert sorted(said.splitlines()) == sorted(
@@ -85,26 +85,26 @@ def test_one_command_adds_and_upgrades_hosts(
         assert "TULLE_INVITATION" not in machine.sh("cat /etc/default/tulle; ls /tmp").stdout
         machine.sh("systemctl restart tulle")
         wait_until(lambda: machine.sh(ALL_CONNECTED.format(3)), 60, "it finds the others again")  # noqa: B023
-    again = first.sh(f"tulle add {hosts}").stdout
+    again = first.sh(f"tulle host add {hosts}").stdout
     assert again.count("connected already\n") == 2
 
     pings = Pings(third, tmp_path / "upgrade")
     later = first.put(debian_packages[1])
-    said = first.sh(f"tulle upgrade {later} {hosts}", timeout=900).stdout.splitlines()
+    said = first.sh(f"tulle host upgrade {later} {hosts}", timeout=900).stdout.splitlines()
     former, new = __version__, f"{__version__}+later"
     assert said == [f"{host}: {new} instead of {former}" for host in ("this host", *hosts.split())]
     assert pings.lost() == 0
 
     only_later = "ExecStartPre=grep -qF +later /usr/lib/tulle/package/control"
     second.sh(f"mkdir -p {BROKEN}; printf '[Service]\\n{only_later}\\n' >{BROKEN}/broken.conf")
-    stopped = first.sh(f"tulle upgrade {KEPT.format(former)} {hosts}", check=False, timeout=900)
+    stopped = first.sh(f"tulle host upgrade {KEPT.format(former)} {hosts}", check=False, timeout=900)
     assert (stopped.returncode, stopped.stdout) == (1, f"this host: {former} instead of {new}\n")
     assert f"Not upgraded: alice@{third.address}" in stopped.stderr
     assert f"`tulle host upgrade {KEPT.format(new)}`" in stopped.stderr
     second.sh(f"tulle host upgrade {KEPT.format(new)}")
     wait_until(lambda: third.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
 
-    third.sh("tulle detach netns:client; sh /usr/lib/tulle/package/uninstall --purge")
+    third.sh("tulle container detach netns:client; sh /usr/lib/tulle/package/uninstall --purge")
     assert third.sh(LEFT).stdout == ""
 
 
@@ -128,7 +128,7 @@ def test_what_cannot_be_added_stays_as_it_was(
 
     lab.switch.rules(f"ether type ip ip saddr {closed.address} tcp dport 6783 drop")
     hosts = [f"root@{machine.address}" for machine in (good, closed, old)]
-    done = first.sh(f"tulle add {' '.join(hosts)} bob@{other.address} eve@{other.address}", False, 900)
+    done = first.sh(f"tulle host add {' '.join(hosts)} bob@{other.address} eve@{other.address}", False, 900)
     assert done.returncode == 1
     assert done.stdout == f"root@{good.address}: connected, as h2\n"
     reasons = dict(line.split(": ", 1) for line in done.stderr.splitlines() if "@" in line)
@@ -146,8 +146,8 @@ def test_what_cannot_be_added_stays_as_it_was(
     assert f"bob@{other.address}: connected, as " in asked[1]
 
     closed.sh(f"apt-get install -y {closed.put(debian_packages[0])}; tulle enable; ip netns add web")
-    closed.sh("tulle attach netns:web")
-    refused = first.sh(f"tulle add root@{closed.address}", check=False)
+    closed.sh("tulle container attach netns:web")
+    refused = first.sh(f"tulle host add root@{closed.address}", check=False)
     assert f"run `tulle join --invitation TOKEN {first.address}`" in refused.stderr
     lab.switch.rules()
     closed.sh(f"echo '{PASSWORD}' | tulle join --password-file - {first.address}")

@@ -25,7 +25,7 @@ def test_three_fresh_machines_and_a_stranger(lab: Lab, debian_packages: tuple[Pa
         machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
     can_log_in(one, two, three)
     assert "tulle host add root@HOST" in one.sh("tulle init").stdout
-    one.sh(f"tulle add root@{two.address} root@{three.address}", timeout=900)
+    one.sh(f"tulle host add root@{two.address} root@{three.address}", timeout=900)
     stranger.sh(f"tulle enable {one.address}")
     refused = "tulle status connections | grep 'the peer uses a password'"
     wait_until(lambda: stranger.sh(refused, check=False).stdout, 60, "the stranger is refused")
@@ -39,12 +39,12 @@ def test_three_fresh_machines_and_a_stranger(lab: Lab, debian_packages: tuple[Pa
     line = one.sh("tulle invite").stdout
     assert shlex.split(line)[:2] == ["tulle", "enable"]
     assert "`tulle join --invitation" in stranger.sh(line, check=False).stderr
-    stranger.sh(f"tulle reset; {line}")
+    stranger.sh(f"tulle cluster leave; {line}")
     assert "tulle1" not in stranger.sh("cat /etc/default/tulle").stdout
     stranger.sh("systemctl restart tulle")
     wait_until(lambda: stranger.sh(ALL_CONNECTED), 60, "it is in the network")
 
-    stranger.sh("tulle reset")
+    stranger.sh("tulle cluster leave")
     assert stranger.sh("systemctl is-enabled tulle", check=False).stdout == "disabled\n"
     assert "is in a cluster already" in one.sh("tulle init", check=False).stderr
 

@@ -42,7 +42,7 @@ def test_without_systemd(debian_packages: tuple[Path, Path]) -> None:
         first, second = (machine.put(package) for package in debian_packages)
         machine.sh(f"apt-get install -y {first}")
         assert "use `tulle daemon run`" in refused(machine, "tulle enable")
-        machine.sh("tulle launch")
+        machine.sh("tulle daemon run")
         ping = attach_two(machine)
         assert (
             "run `tulle daemon stop`, then start it again"

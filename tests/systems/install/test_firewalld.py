@@ -84,8 +84,8 @@ def test_it_works_as_installed_and_respects_restrictions(
         all_works()
         machine.sh(STRICT.format("no"))
 
-        machine.sh("tulle expose")
-        box = machine.sh("tulle dns-lookup box").stdout.split()[0]
+        machine.sh("tulle daemon expose")
+        box = machine.sh("tulle dns lookup box").stdout.split()[0]
         client.ip(f"route add {box} via {machine.address}")
         remedy = re.findall("`(.+?)`", wait_until(lambda: provoked(Code.FORWARDING_BLOCKED, report())))
         assert not client.pings(box)
@@ -100,5 +100,5 @@ def test_it_works_as_installed_and_respects_restrictions(
 
     machine.sh("firewall-cmd --reload")
     wait_until(lambda: is_open(6783), 120, "the port is open again")
-    machine.sh("tulle reset --force")
+    machine.sh("tulle cluster leave --force")
     assert machine.sh("firewall-cmd --list-all-zones").stdout == before

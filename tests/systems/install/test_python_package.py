@@ -125,9 +125,9 @@ def test_from_the_package_to_a_ping_by_name(
         assert pings.lost() == 0
 
         pings = Pings(two, tmp_path / "removal")
-        assert "1 containers stay connected" in one.sh("tulle disable").stdout
+        assert "1 containers stay connected" in one.sh("tulle down").stdout
         assert pings.lost() == 0
-        two.sh("tulle disable")
+        two.sh("tulle down")
         for machine, way in zip(machines, ways, strict=True):
             machine.sh(REMOVE[way[0]])
             assert not machine.sh("find /etc/systemd /opt /usr/local -name 'tulle*'").stdout

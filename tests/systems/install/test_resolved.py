@@ -85,7 +85,7 @@ def test_curl_on_the_host(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     )
     one.sh("systemctl stop tulle; resolvectl flush-caches")
     assert one.sh(others).stdout == before, "without the daemon"
-    one.sh("tulle reset --force")
+    one.sh("tulle cluster leave --force")
     assert "tulle" not in one.sh("resolvectl status").stdout
 
 

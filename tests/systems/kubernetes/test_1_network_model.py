@@ -156,10 +156,10 @@ def test_commands_show_pods_or_say_that_they_do_not_apply(scene: Scene) -> None:
     wait_until(lambda: '"default/c"' in node.http("GET", "/map/data")[1])
     assert "write a NetworkPolicy" in node.refuses("allow", "default/a", "default/b").stderr
     assert "NodePort" in node.refuses("publish", "8000", "web").stderr
-    assert "does not apply" in node.refuses("detach", "default/a").stderr
+    assert "does not apply" in node.refuses("container", "detach", "default/a").stderr
     assert "kubectl drain" in node.refuses("drain").stderr
     assert "kubectl delete node" in node.refuses("cluster", "leave", "--force").stderr
-    assert "create a pod" in node.refuses("attach", "netns:web").stderr
+    assert "create a pod" in node.refuses("container", "attach", "netns:web").stderr
 
 
 def test_kube_proxy_with_nftables(scene: Scene) -> None:

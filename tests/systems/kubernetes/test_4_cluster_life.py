@@ -123,7 +123,7 @@ def test_a_daemon_starts_without_the_api_server(scene: Scene) -> None:
 @core
 def test_a_host_outside_joins_with_the_rotated_password(scene: Scene) -> None:
     before = password(scene)
-    scene.c.node.tulle("rotate")
+    scene.c.node.tulle("cluster", "rotate")
     wait_until(lambda: password(scene) != before, interval=0.5)
     host = outside_host(scene, "docker")
     container = host.container("web")
@@ -134,11 +134,11 @@ def test_a_host_outside_joins_with_the_rotated_password(scene: Scene) -> None:
     with scene.only_a_reaches_c():
         assert not is_open(container, scene.c.addresses[4], PORT)
     before = password(scene)
-    scene.a.node.tulle("revoke", "docker", "--force")
+    scene.a.node.tulle("host", "revoke", "docker", "--force")
     wait_until(lambda: password(scene) != before, interval=0.5)
     host.kill()
     wait_until(
-        lambda: scene.a.node.tulle("rmpeer", "docker", "--force") is not None
+        lambda: scene.a.node.tulle("host", "rm", "docker", "--force") is not None
     )  # once it is unreachable
 
 

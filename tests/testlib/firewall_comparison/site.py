@@ -105,7 +105,7 @@ class Site:
     def purge(self) -> Iterator[str]:
         host = self._tulle.host
         self._engine.docker("rm", "--force", "server")
-        host.tulle("reset", "--force")
+        host.tulle("cluster", "leave", "--force")
         host.wait_for_exit()
         with Echo(host, MESH_PORT):
             yield from self._differences("after a purge", host, _HOST_PORTS)
