@@ -98,6 +98,13 @@ def test_the_path_returns_after_reboots_and_new_addresses() -> None:
     assert kernel_relay(cluster) == 1
 
 
+def test_hosts_behind_nat_return_soon_after_their_relay_has_booted() -> None:
+    """While it boots, its kernel refuses their connections, and it cannot dial them."""
+    cluster = relayed_cluster()
+    cluster.play(Crash(1), 90, Start(1), 4)
+    assert len(cluster.node(1).mesh.neighbours) == 2
+
+
 def test_a_direct_path_takes_over() -> None:
     cluster = Cluster(3, **WIREGUARD)
     cluster.play(CutLinks((2,), (3,)), Traffic(2, 3), 100)

@@ -51,6 +51,8 @@ class PathSizeSearch:
     def __init__(self, now: float) -> None:
         self.unanswered_searches = 0
         """Unanswered probes of sizes that may be too large; they do not count as packet loss."""
+        self.extra_timeout = 0.0
+        """Further seconds before a probe of the size in use counts as lost."""
         self._busy = False
         self._number = 0
         self._waiting: dict[int, _Probe] = {}
@@ -104,7 +106,7 @@ class PathSizeSearch:
         probes = [self._probe(size, False, ends) for size in self._next_sizes(now)]
         if self.size > SAFE and now + TIMER_SLACK >= self._confirm_at:
             self._confirm_at = now + (CONFIRM if self._busy or self._consecutive_losses else CONFIRM_IDLE)
-            probes.append(self._probe(self.size, True, ends))
+            probes.append(self._probe(self.size, True, ends + self.extra_timeout))
         self._schedule()
         return probes
 

@@ -190,9 +190,10 @@ class NativePathMonitor:
         self._probe_if_due(now.mono)
         self._review(now.mono)
         if self._measures and self._addresses.current is not None:
-            alive = not (
-                self._echoes.unanswered or self._echoes.replies_late or self._schedule.load.extra_timeout
-            )
+            # An overload may never end, so it only delays the verdict.
+            is_slow = self._echoes.replies_late or self._schedule.load.extra_timeout
+            self._size.extra_timeout = 2 * self._echoes.timeout() if is_slow else 0.0
+            alive = not self._echoes.unanswered
             for number, size in self._size.due_probes(self._echoes.rtt, alive, now.mono):
                 self._ask(_Asked(self._addresses.current, size=number), now.mono, size)
 

@@ -22,6 +22,7 @@ from tulle.host.netlink.own_interfaces import is_container_veth
 
 _PROGRAM = "tulle_relay_out"
 _HANDLE = 0x6671
+_NO_EBPF = errno.EPERM, errno.EACCES, errno.ENOSYS, errno.EOPNOTSUPP
 _GET_QDISC, _KIND = 38, 1
 _QDISC = struct.Struct("=4xi12x")
 _FQ, _INGRESS = b"fq\0", b"ingress\0"
@@ -54,8 +55,11 @@ def remove_programs() -> None:
                 hook_order.detach(link, Direction.EGRESS, program_id)
             if _has_filter(link):
                 filters.detach(link, Direction.EGRESS, _HANDLE)
-    except (BpfUnavailable, PermissionError):
+    except BpfUnavailable:
         return  # a host without eBPF has never been a relay
+    except OSError as error:
+        if error.errno not in _NO_EBPF:
+            raise
 
 
 def _links_with(kind: bytes) -> set[int]:

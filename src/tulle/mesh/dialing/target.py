@@ -41,8 +41,8 @@ class DialTarget:
         self.link: Link | None = None
         self.last_attempt = -math.inf
         self.eager_until = -math.inf
-        """Until then, attempts that get no response have no backoff. A router may be restarting, and only
-        the host behind it can reconnect."""
+        """Until then, attempts that reach no daemon have no backoff. A router or the peer may be
+        restarting, and only the host behind the router can reconnect."""
         self._dialled_at: float | None = None
         self._backoff = Backoff()
 
@@ -70,7 +70,8 @@ class DialTarget:
     ) -> None:
         """The attempt failed: retry after the backoff interval."""
         fast = self._dialled_at is not None and mono - self._dialled_at < FAST_FAILURE_SECONDS
-        is_eager = mono < self.eager_until and failure is DialFailure.SILENT and self.link is None
+        found_no_daemon = failure in (DialFailure.SILENT, DialFailure.CLOSED) and self.link is None
+        is_eager = mono < self.eager_until and found_no_daemon
         self.release()
         self.error, self.failure = reason, failure
         if is_eager:

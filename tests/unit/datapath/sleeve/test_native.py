@@ -377,3 +377,12 @@ def test_only_a_reply_confirms_the_address(blocked: set[int]) -> None:
     wire.run(0.2)
     confirmed = [event.endpoint for event in end.news if isinstance(event, AddressConfirmed)]
     assert confirmed == ([] if blocked else [other.at])
+
+
+def test_a_host_that_stays_busy_notices_a_smaller_mtu() -> None:
+    wire = linked()
+    end = wire.ends[0]
+    wire.run(3, flow=5)
+    end.transport.schedule.load.extra_timeout = 0.2
+    wire.most[0] = 1372
+    until(wire, lambda: end.target.size == 1372, 10)
