@@ -120,9 +120,7 @@ def _guarded(personality: Personality) -> Callable[..., None]:
             note_unused_variables()
         add_password(ctx, flags, password_file, foreground)
         if "proxy_listen" in flags and not no_detect_tls:
-            from tulle.cli.proxy_tls import detected_tls
-
-            flags |= detected_tls(flags, session.state_dir)
+            flags |= _detected_tls(flags)
         if docker := _docker_of_this_shell():
             flags = {"docker_api": docker, **flags}
         is_weave_command = personality is WEAVE or (ctx.info_name == "launch" and not foreground)
@@ -198,6 +196,20 @@ def _docker_of_this_shell() -> str | None:
     """The engine of this user's docker commands, without the proxy; None unless it is a unix socket."""
     host = os.environ.get("ORIG_DOCKER_HOST", os.environ.get("DOCKER_HOST", ""))
     return host if host.startswith("unix:///") else None
+
+
+def _detected_tls(flags: dict[str, Any]) -> dict[str, Any]:
+    """The engine's TLS options, for a proxy that listens on TCP and has no TLS options."""
+    from tulle.config.lists import split_list
+    from tulle.host.system.engine_tls import TLS_FLAGS, as_proxy_options, engine_tls_flags
+
+    addresses = split_list(flags["proxy_listen"])
+    by_tcp = any("/" not in address.removeprefix("=").removeprefix("tcp://") for address in addresses)
+    if not by_tcp or any(flags.get(name) for name in TLS_FLAGS):
+        return {}
+    if options := as_proxy_options(engine_tls_flags() or ()):
+        note("note: the proxy uses TLS as the Docker engine does; --no-detect-tls turns that off")
+    return options or {"detect_tls": True}
 
 
 def _origin(ctx: click.Context, flag: str, personality: Personality) -> str:

@@ -16,6 +16,7 @@ class ProxyOptions:
 
     ``proxy_listen`` empty: the default socket. ``without_dns``: containers keep their DNS server and host
     name. ``tls``: clients on TCP must use TLS; ``tlsverify``: with a certificate signed by ``tlscacert``.
+    ``detect_tls``: the TLS options are the engine's, which had none or was not running at the launch.
     """
 
     no_proxy: bool = False
@@ -33,6 +34,7 @@ class ProxyOptions:
     tlscacert: str = ""
     tlscert: str = ""
     tlskey: str = ""
+    detect_tls: bool = False
 
 
 def hostname_match(pattern: str) -> str:

@@ -8,9 +8,9 @@ import pytest
 
 from cli.conftest import Run
 from tulle.api.client import Client, Refused
-from tulle.cli import docker_env
-from tulle.cli.docker_env import client_address, restore_engine, select_proxy, tls_flags
+from tulle.cli.docker_env import client_address, restore_engine, select_proxy
 from tulle.cli.program_name import WEAVE
+from tulle.host.system import engine_tls
 
 PROXY = "unix:///run/tulle/docker.sock"
 
@@ -103,7 +103,7 @@ def test_tls_flags_of_an_engine(
     path = tmp_path / "daemon.json"
     if configured is not None:
         path.write_text(json.dumps(configured))
-    assert tls_flags(words, path) == flags
+    assert engine_tls.tls_flags(words, path) == flags
 
 
 def test_an_engine_is_found_by_its_process(
@@ -116,8 +116,8 @@ def test_an_engine_is_found_by_its_process(
     (tmp_path / "8").mkdir()
     (tmp_path / "8" / "comm").write_bytes("\u0436".encode() * 7 + b"\xd0\n")  # the kernel cuts long names
     (tmp_path / "9").mkdir()  # a process that has just ended
-    engines = docker_env._engines
-    monkeypatch.setattr(docker_env, "_engines", lambda proc: engines(tmp_path))
+    engines = engine_tls._engines
+    monkeypatch.setattr(engine_tls, "_engines", lambda proc: engines(tmp_path))
     assert tulle("docker-tls-args").out == "'--tlscert=/c d'\n"
     (tmp_path / "12" / "comm").write_text("bash\n")
     got = tulle("docker-tls-args")

@@ -16,10 +16,10 @@ import pytest
 from cli.conftest import Run
 from tulle.api.client import Client
 from tulle.cli import daemon_process as background
-from tulle.cli import docker_env
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE, WEAVE, Personality
 from tulle.config.options import LaunchOptions, parse_options
+from tulle.host.system import engine_tls
 
 FAKE = Path(__file__).with_name("fake_process.py")
 
@@ -301,29 +301,28 @@ def test_the_proxy_speaks_tls_as_the_engine_does(
 ) -> None:
     seen = flags_of(monkeypatch)
     engine = ["--tlsverify", "--tlscert=/c", "--tlskey=/k"]
-    monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: engine)
+    monkeypatch.setattr(engine_tls, "engine_tls_flags", lambda: engine)
     got = tulle("launch", *words)
     assert got.status == 0
     assert [(one.tlsverify, one.tlscert, one.tlskey) for one in seen] == [expected]
     assert ("note: the proxy uses TLS" in got.err) == (expected[1] == "/c")
 
 
-def test_the_proxy_keeps_tls_at_boot_before_the_engine_runs(
+def test_the_daemon_detects_tls_if_the_engine_is_not_running_yet(
     tulle: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen = flags_of(monkeypatch)
-    engines = iter([["--tlsverify", "--tlscert=/c", "--tlskey=/k"], None, []])
-    monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: next(engines))
-    for _ in range(3):
-        assert tulle("daemon", "run", "-H", "tcp://127.0.0.1:2376").status == 0
-    assert [options.tlsverify for options in seen] == [True, True, False]
+    monkeypatch.setattr(engine_tls, "engine_tls_flags", lambda: None)
+    for words in ([], ["--no-detect-tls"]):
+        assert tulle("daemon", "run", "-H", "tcp://127.0.0.1:2376", *words).status == 0
+    assert [options.detect_tls for options in seen] == [True, False]
 
 
 def test_the_proxy_has_tls_if_the_engine_uses_its_default_files(
     tulle: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen = flags_of(monkeypatch)
-    monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: ["--tlsverify"])
+    monkeypatch.setattr(engine_tls, "engine_tls_flags", lambda: ["--tlsverify"])
     assert tulle("daemon", "run", "-H", "tcp://127.0.0.1:2376").status == 0
     assert (seen[0].tlsverify, seen[0].tlskey) == (True, str(Path("~root/.docker/key.pem").expanduser()))
 

@@ -13,10 +13,11 @@ from hypothesis import strategies as st
 
 from cli.conftest import Run
 from tulle.api.listen import TcpAddress
-from tulle.cli import docker_env, launch, launch_password
+from tulle.cli import launch, launch_password
 from tulle.cli.command_line import MISUSED
 from tulle.cli.flags import FLAGS
 from tulle.config.options import LISTS, PARSERS, SWITCHES, FlagError, LaunchOptions, parse_options
+from tulle.host.system import engine_tls
 
 pytestmark = [  # Python accepts these regular expressions, and announces that it may change their meaning
     pytest.mark.filterwarnings("ignore:Possible (nested )?set:FutureWarning"),
@@ -103,7 +104,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> Mock:
     start = Mock()
     monkeypatch.setattr(launch, "_launch", start)
     monkeypatch.setattr(launch_password, "SETTINGS", os.devnull)
-    monkeypatch.setattr(docker_env, "engine_tls_flags", lambda: None)
+    monkeypatch.setattr(engine_tls, "engine_tls_flags", lambda: None)
     monkeypatch.setattr(grp, "getgrnam", {"debug": Mock(gr_gid=7)}.__getitem__)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: pytest.fail("a name was resolved"))
     return start

@@ -6,18 +6,20 @@ import shutil
 import socket
 import ssl
 from collections.abc import AsyncGenerator
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from lab.certificates import make_certificates
-from runtimes.docker.raw_engine import Exchange, Proxied, proxied
+from runtimes.docker.raw_engine import Exchange, Proxied, ok, proxied
 from testlib.free_port import free_port
 from tulle.api.listen import TcpAddress
 from tulle.config.proxy_options import ProxyOptions
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.sockets.streams import PlainStream, Stream, TlsStream, copy
+from tulle.host.system import engine_tls
 from tulle.runtimes.docker.proxy.tls import server_context
 
 LOCAL = ipaddress.IPv4Address("127.0.0.1")
@@ -181,3 +183,33 @@ async def test_renewed_certificates_apply_without_a_restart(tmp_path: Path, cert
             (await dialled(port, client_context(authority, None))).close()
             is_reported = any("former certificate" in problem.facts for problem in failures.problems())
             assert is_reported == (authority == live)
+
+
+async def serves_plaintext(port: int) -> bool:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with closing(writer), suppress(ConnectionResetError):
+        writer.write(b"GET /info HTTP/1.1\r\nHost: docker\r\n\r\n")
+        return b"HTTP" in await reader.read()
+    return False
+
+
+async def test_tls_of_an_engine_that_starts_after_the_proxy(
+    tmp_path: Path, certificates: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    port, live, command_line = free_port(), tmp_path / "live", ["--debug"]
+    monkeypatch.setattr(engine_tls, "_engines", lambda _: [command_line])
+    monkeypatch.setattr(engine_tls, "ENGINE_CONFIGURATION", tmp_path / "daemon.json")
+    async with proxied(tmp_path, proxy_listen=(TcpAddress(LOCAL, port),), detect_tls=True) as made:
+        made.engine.answers["_ping"] = ok("OK")
+        hidden = (tmp_path / "engine.sock").rename(tmp_path / "hidden")
+        assert not await serves_plaintext(port)
+        hidden.rename(tmp_path / "engine.sock")
+        assert await serves_plaintext(port)
+
+        command_line += ["--tls", f"--tlscert={live}/server.pem", f"--tlskey={live}/server-key.pem"]
+        assert not await serves_plaintext(port)
+        assert "refuses TCP clients" in str(failures.problems())
+        shutil.copytree(certificates, live)
+        assert not await serves_plaintext(port)
+        (await dialled(port, client_context(certificates, None))).close()
+        assert "refuses TCP clients" not in str(failures.problems())

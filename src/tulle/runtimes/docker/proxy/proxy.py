@@ -152,6 +152,8 @@ class Proxy:
             await self._handler.serve(client, lambda: self._limit.busy(task))
         except OSError as error:
             log.debug("a client of the Docker API proxy is gone: %s", error)
+        except UserError as error:
+            log.info("a client of the Docker API proxy is refused: %s", error)
         except Exception:
             log.exception("internal error in the Docker API proxy")
         finally:
@@ -162,7 +164,9 @@ class Proxy:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         plain = PlainStream(connection)
-        if self._tls is None or (context := self._tls.current()) is None:
+        assert self._tls is not None
+        await self._tls.follow_engine(self._engine)
+        if (context := self._tls.current()) is None:
             return plain
         stream = TlsStream(plain, context)
         await stream.handshake()

@@ -1,12 +1,15 @@
 """TLS for Docker clients that use TCP."""
 
+import asyncio
 import os
 import ssl
 
 from tulle.config.proxy_options import ProxyOptions
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
+from tulle.host.system.engine_tls import as_proxy_options, engine_tls_flags
 from tulle.problems import Code
+from tulle.runtimes.docker.client import DockerClient
 
 _WORK = "proxy certificate"
 
@@ -19,6 +22,25 @@ class ServerTls:
         self._context = server_context(options)
         self._loaded: list[int] = []
         """The change times of the files at the last reload."""
+
+    async def follow_engine(self, engine: DockerClient) -> None:
+        """Copy the engine's TLS options if that is still due. Raises UserError while they are unknown.
+
+        At boot, the daemon starts before the engine. An engine that responds without a dockerd is Podman.
+        """
+        if not self._options.detect_tls:
+            return
+        await engine.request("GET", "/_ping")
+        try:
+            if detected := as_proxy_options(await asyncio.to_thread(engine_tls_flags) or ()):
+                options = ProxyOptions(**detected)
+                self._context, self._options = server_context(options), options
+        except UserError as error:
+            effect = "the Docker API proxy refuses TCP clients, because it cannot copy the engine's TLS"
+            remedy = "give it --tlsverify, --tlscacert, --tlscert and --tlskey"
+            failures.report(_WORK, Code.DOCKER_SERVICE_FAILED, effect, error, remedy)
+            raise
+        failures.cured(_WORK)
 
     def current(self) -> ssl.SSLContext | None:
         if self._context is None:
