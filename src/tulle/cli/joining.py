@@ -196,6 +196,8 @@ def _move(
             ) from None
         raise
     move = _wait(session.client)
+    if move["state"] == "unsaved":
+        raise UserError(f"the daemon finishes the move as soon as it can write its state: {move['reason']}")
     if move["state"] != "done":
         reason = move["reason"] or "see `tulle logs`"
         raise UserError(f"the other cluster cannot be reached, and nothing has changed: {reason}")
