@@ -279,3 +279,18 @@ def test_a_laptop_is_outside_for_the_rules_of_containers(lab: Lab) -> None:
             assert is_allowed(laptop, address, 80)
             wait_until(lambda address=address: attempt(laptop, address, 81) == RESET)
             assert is_allowed(box, clients(host)["anna"]["address"], 82, udp=True), "its answers pass"
+
+
+def test_a_client_without_a_network_gets_a_note_about_the_others(lab: Lab) -> None:
+    (host,) = closed_network(lab, GatewayHost)
+
+    def notes(*words: str) -> str:
+        done = host.try_tulle("client", "add", *words)
+        assert done.returncode == 0, done
+        return done.stderr
+
+    host.tulle("network", "create", "shop")
+    assert "shared network" not in notes("early")
+    host.attach(host.container("db"), "--network", "shop")
+    assert "add it with --network shop" in notes("late")
+    assert "shared network" not in notes("chosen", "--network", "shop")

@@ -3,6 +3,7 @@
 import json
 import signal
 import time
+from contextlib import suppress
 from http.client import HTTPException
 
 import pytest
@@ -208,9 +209,36 @@ def test_an_empty_option_ends_the_trusted_subnets_of_the_command(lab: Lab) -> No
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGKILL], ids=["SIGHUP", "SIGKILL"])
-def test_the_daemons_finish_without_the_command(lab: Lab, number: signal.Signals) -> None:
+@pytest.mark.parametrize("step", [": stopping", "is ready on port"], ids=["stopping", "restarted"])
+def test_the_daemons_finish_without_the_command(lab: Lab, number: signal.Signals, step: str) -> None:
     hosts = one, _ = lab.cluster(2)
+    before = one.log.read_text().count(step)
     command = one.start_tulle("cluster", "encrypt", "--yes")
-    wait_until(lambda: "stopping" in one.log.read_text(), 60, "the daemon restarts")
+    wait_until(lambda: one.log.read_text().count(step) > before, 60, "the daemon restarts")
     command.send_signal(number)
     wait_closed(hosts)
+
+
+def test_a_request_that_is_abandoned_before_all_hosts_agree_can_be_repeated(lab: Lab) -> None:
+    hosts = one, two = lab.cluster(2)
+    two.freeze()
+    with pytest.raises(TimeoutError):
+        one.http("POST", "/lock", {}, timeout=1)
+    assert not one.report()["Router"]["Encryption"]
+    two.thaw()
+    wait_until(lambda: one.tulle("cluster", "encrypt", "--yes"), 90, "the repeated command")
+    wait_closed(hosts)
+
+
+def test_a_host_that_leaves_before_its_restart_stays_gone(lab: Lab) -> None:
+    def leaves_in_time() -> Host | None:
+        (host,) = lab.cluster(1)
+        assert host.http("POST", "/lock", {})[0] == 200
+        with suppress(OSError, HTTPException):
+            if host.http("POST", "/reset")[0] < 300:
+                return host
+        return None
+
+    host = wait_until(leaves_in_time, 120, "a request arrives before the restart")
+    assert host.process.wait(60) == 0
+    assert not (host.state / "tulle.db").exists()

@@ -46,3 +46,15 @@ def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peer
     host.tulle("host", "connect", other.address)
     assert reaches(other, PUBLIC)
     assert "not set up" not in host.view("status")
+
+
+def test_a_public_peer_of_a_private_host_fails_the_check(lab: Lab) -> None:
+    host, other = lab.host(), lab.host()
+    other.ip(
+        f"address add {OTHER_PUBLIC}/32 dev eth0", f"route add {host.address} dev eth0 src {OTHER_PUBLIC}"
+    )
+    host.ip(f"route add {OTHER_PUBLIC} dev eth0")
+    host.tulle("daemon", "run")
+    other.launch(host)
+    wait_until(lambda: f"{OTHER_PUBLIC} has joined" in provoked(Code.OPEN_TO_ANYBODY, host.report()))
+    assert host.try_tulle("status", "--check").returncode == 1
