@@ -44,11 +44,9 @@ def start(
     uses_service = service.manages(session)
     if uses_service:
         _check_state_dir(session)
-    _note_missing_features()
-    if not_set_up.is_disposable(session):
         service.check_options(peers, invitation, shared)
-        not_set_up.discard(session)
-    with interruptible(), _undone_on_failure(session):
+    _note_missing_features()
+    with interruptible(), not_set_up.discarded(session), _undone_on_failure(session):
         if password is not None:
             _write_password(Path(session.state_dir, "password"), password)
         if uses_service:

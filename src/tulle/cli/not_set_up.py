@@ -4,20 +4,22 @@ State that nobody has used is discarded, so the host is new and takes any option
 daemon is encrypted or moved, and keeps its containers.
 """
 
-import sqlite3
-from contextlib import closing
+from collections.abc import Generator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from tulle.cli import service, systemctl
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.lifecycle import remove_leftovers
 from tulle.cli.session import Session, note
-from tulle.host.state.store import STATE_FILE, Record, connect_existing, read_records
+from tulle.cli.stored_state import stored_records
+from tulle.errors import StorageError, UserError
+from tulle.host.state.store import STATE_FILE, Store
 
 
 def awaits_setup(session: Session) -> bool:
     """Whether nobody has set this host up, and no other host has joined it."""
-    if not (records := _records(session)):
+    if not (records := stored_records(session)):
         return False
     from tulle.features.membership.peer_keys import KEYS
     from tulle.features.membership.setup import NOT_SET_UP
@@ -37,25 +39,43 @@ def is_disposable(session: Session) -> bool:
     from tulle.resources import channel as settings
 
     of_users = {HELD, "attachment", stored_names.KIND, stored_networks.KIND, settings.KIND}
-    return not any(record.kind in of_users for record in _records(session))
+    kinds = {record.kind for record in stored_records(session)}
+    return bool(kinds) and kinds.isdisjoint(of_users)
 
 
-def discard(session: Session) -> None:
-    """Make a disposable host new. Raises UserError."""
-    if service.manages(session) and systemctl.is_enabled():
-        systemctl.set_enabled(False)
-    if (pid := session.client.pid()) is None:
-        remove_leftovers(session)
+@contextmanager
+def discarded(session: Session) -> Generator[None]:
+    """Make a disposable host new, and restore its service if the block fails. Raises UserError."""
+    if not is_disposable(session):
+        yield
         return
-    session.client.post("reset", wait=True)
-    wait_until_exited(session.client, pid)
-    note("note: the unauthenticated service was not in use, and has been stopped")
-
-
-def _records(session: Session) -> list[Record]:
-    """None if the state is missing or cannot be read, so that such state is never discarded."""
+    was_enabled, pid = service.manages(session) and systemctl.is_enabled(), session.client.pid()
     try:
-        with closing(connect_existing(Path(session.state_dir, STATE_FILE))) as connection:
-            return read_records(connection)
-    except sqlite3.Error:
-        return []
+        if was_enabled:
+            systemctl.set_enabled(False)
+        if pid is None:
+            remove_leftovers(session)
+        else:
+            session.client.post("reset", wait=True)
+            wait_until_exited(session.client, pid)
+        yield
+    except BaseException:
+        try:
+            _restore(session, was_enabled, was_running=pid is not None)
+        except (UserError, StorageError) as error:
+            note(f"note: the unused, unauthenticated service could not be restored: {error}")
+        raise
+
+
+def _restore(session: Session, was_enabled: bool, was_running: bool) -> None:
+    from tulle.features.membership.setup import NOT_SET_UP
+
+    if was_running:
+        systemctl.stop()  # it may still be removing its state
+    if not (file := Path(session.state_dir, STATE_FILE)).exists():
+        with closing(Store(file)) as store:  # first: a new daemon with options would open the firewall
+            store.commit([NOT_SET_UP])
+    if was_enabled:
+        systemctl.set_enabled(True)
+    if was_running:
+        systemctl.restart()

@@ -10,6 +10,7 @@ from tulle.api.unix_http import DEFAULT_SOCKET, send_request
 
 TIMEOUT = 10.0
 """Timeout in seconds. After that, the full CLI repeats the request and waits longer."""
+_SETTINGS = "/etc/default/tulle"
 
 
 def plain_status(program: str, arguments: list[str]) -> int | None:
@@ -22,6 +23,8 @@ def plain_status(program: str, arguments: list[str]) -> int | None:
     request = f"GET /{'/'.join(arguments)}{query} HTTP/1.0\r\nHost: tulle\r\n\r\n"
     try:
         path = os.environ.get("TULLE_SOCKET") or DEFAULT_SOCKET
+        if len(arguments) == 1 and may_have_pending_options(path):
+            return None
         status, text = send_request(path, request.encode(), TIMEOUT)
     except OSError:
         return None
@@ -35,3 +38,12 @@ def plain_status(program: str, arguments: list[str]) -> int | None:
 
         return failed("tulle", error)
     return 0
+
+
+def may_have_pending_options(socket: str) -> bool:
+    """Whether the settings file has changed since the service's daemon started. Only root can read it."""
+    try:
+        is_newer = os.path.getctime(_SETTINGS) > os.path.getmtime(socket)
+    except OSError:  # no service, or no daemon
+        return False
+    return is_newer and socket == DEFAULT_SOCKET and not os.geteuid()

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from tulle.cli import systemctl
-from tulle.cli.service_options import configured_path, current_options
+from tulle.cli.service_options import Value, configured_path, current_options
 from tulle.cli.session import (
     Session,
 )
@@ -48,6 +48,27 @@ def variables_in_use(session: Session) -> dict[str, str] | None:
         return None
     environment = dict(entry.partition("=")[::2] for entry in entries)
     return environment if "TULLE_SETTINGS" in environment else None
+
+
+def pending_options(session: Session) -> list[str]:
+    """The fields that the service's next start will change, after an edit or a killed ``set``."""
+    if (in_use := variables_in_use(session)) is None:
+        return []
+    running = _without_credentials(in_use)
+    if running == _without_credentials(variables()):
+        return []
+    if not systemctl.properties("EnvironmentFiles").get("EnvironmentFiles", "").startswith(f"{SETTINGS} "):
+        return []  # a drop-in's file has the last word
+    from tulle.config.options import is_same
+
+    stored = _without_credentials(effective_variables())
+    return [field for field in running | stored if not is_same(field, running.get(field), stored.get(field))]
+
+
+def _without_credentials(environment: Mapping[str, str]) -> dict[str, Value]:
+    """``join`` removes them from the file without a restart."""
+    options = current_options(environment)
+    return {field: value for field, value in options.items() if field not in ("password", "invitation")}
 
 
 def content() -> bytes:

@@ -177,15 +177,23 @@ def _is_run_by_hand(session: Session) -> bool:
 
 def apply_changes(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     """Raises UserError. A killed command is finished by repeating it."""
+    ends_trust = "trusted_subnets" in changes and not changes["trusted_subnets"]
+    if ends_trust and _has_saved_subnets(session):
+        changes = {**changes, "trusted_subnets": ""}
     with despite_hangup(), interruptible():  # the restart may end the user's own connection
         outcome = _apply(session, changes)
-        if "trusted_subnets" in changes and not changes["trusted_subnets"] and _trusts_subnets(session):
-            # They are from `cluster encrypt`, and only an empty option overrides these.
-            empty = changed_variables(service_settings.variables(), {"trusted_subnets": ""})
-            service_settings.change_settings(empty)
+        if ends_trust and _trusts_subnets(session):  # the empty option has passed for the default
             systemctl.restart()
             return _Outcome.RESTARTED
         return outcome
+
+
+def _has_saved_subnets(session: Session) -> bool:
+    """Whether ``cluster encrypt`` has stored trusted subnets, which only an empty option overrides."""
+    from tulle.cli.stored_state import stored_records
+    from tulle.features.membership.joining import SETTINGS, TRUSTED
+
+    return any((record.kind, record.key) == (SETTINGS, TRUSTED) for record in stored_records(session))
 
 
 def _trusts_subnets(session: Session) -> bool:

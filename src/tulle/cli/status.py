@@ -11,6 +11,7 @@ from tulle import __version__
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.cli.completion import complete_containers
 from tulle.cli.health_check import health_check
+from tulle.cli.plain_status import may_have_pending_options
 from tulle.cli.program_name import WEAVE
 from tulle.cli.session import (
     Session,
@@ -70,7 +71,21 @@ def status(
         _show_status(session, view, as_json, verbose)
     except NotRunning as error:
         raise NotRunning(_explained(session, error)) from None
+    if not (view or as_json) and may_have_pending_options(session.socket):
+        _note_pending_options(session)
     return None
+
+
+def _note_pending_options(session: Session) -> None:
+    from tulle.cli.service_settings import pending_options
+
+    try:
+        names = ", ".join(f"--{field.replace('_', '-')}" for field in pending_options(session))
+    except UserError as error:
+        note(f"note: {error}")
+        return
+    if names:
+        note(f"note: a saved change of {names} is not in effect yet; run `systemctl restart tulle`")
 
 
 def _explained(session: Session, error: UserError) -> str:

@@ -95,6 +95,23 @@ def test_init_and_join_work_after_a_start_by_systemctl(lab: Lab, machine: Debian
     assert "not set up" not in machine.sh("tulle status").stdout
 
 
+def test_a_failed_init_restores_the_service_that_is_not_set_up(machine: Debian) -> None:
+    machine.sh("systemctl enable --now tulle; tulle set --nickname early")
+    assert not succeeds(machine, "tulle init --ipalloc-range 10.99.0.0/24")  # the underlay
+    machine.sh("systemctl is-enabled tulle; systemctl is-active tulle")
+    assert "not set up" in machine.sh("tulle status").stdout
+    machine.sh("tulle init")
+    assert runs_after_boot(machine)
+
+
+def test_status_notes_the_change_of_a_killed_set(machine: Debian) -> None:
+    machine.sh("tulle init; tulle set --port 6783")
+    assert not machine.sh("tulle status").stderr
+    next(interrupted(machine, "tulle set --mtu 1300", "KILL"))
+    assert "--mtu is not in effect" in machine.sh("tulle status").stderr
+    assert not machine.sh("systemctl restart tulle; tulle status").stderr
+
+
 def test_set_ends_the_trusted_subnets_of_cluster_encrypt(machine: Debian) -> None:
     machine.sh("tulle enable; tulle cluster encrypt --yes --trusted-subnets 10.99.0.0/16")
     machine.sh("tulle set --unset trusted-subnets")
@@ -155,13 +172,16 @@ def test_an_interrupted_set_is_undone_or_can_be_repeated(machine: Debian) -> Non
 
 
 @SIGNALS
-def test_an_interrupted_move_ends_in_the_other_cluster(lab: Lab, machine: Debian, signal: str) -> None:
+@pytest.mark.parametrize("step", [": stopping", "is in the cluster of"], ids=["departure", "arrival"])
+def test_an_interrupted_move_ends_in_the_other_cluster(
+    lab: Lab, machine: Debian, signal: str, step: str
+) -> None:
     (other,) = lab.cluster(1)
     machine.sh("echo TULLE_PASSWORD=former >/etc/default/tulle; tulle enable --container-ipv6 on-request")
     machine.sh(
         f"{other.tulle('host', 'invite')} &"
-        "until journalctl -u tulle | grep -q ': stopping'; do sleep 0.1; done;"
-        f"kill -{signal} $!; wait"
+        f"until journalctl -u tulle | grep -q '{step}'; do sleep 0.1; done;"
+        f"kill -{signal} $! || true; wait"
     )
     wait_until(lambda: succeeds(machine, "tulle logs | grep 'is in the cluster of'"), 90, "the move ends")
     assert runs_after_boot(machine)

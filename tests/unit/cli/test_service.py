@@ -3,18 +3,22 @@
 import errno
 import json
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from cli.conftest import Run
 from tulle.cli import service, service_commands, service_settings, systemctl
 from tulle.cli.command_line import run
 from tulle.cli.program_name import TULLE
 from tulle.cli.settings_file import read_settings
 from tulle.errors import UserError
+from tulle.features.membership.joining import trusted_subnets_record
 from tulle.host import kernel_features
 from tulle.host.state import safeguards
+from tulle.host.state.store import Store
 from tulle.host_keys.invitation import Invitation
 from tulle.mesh.peername import PeerName
 from tulle.runtimes.installed_files import InstalledFiles
@@ -656,3 +660,14 @@ def test_ctrl_c_during_the_restart_restores_the_options(
     monkeypatch.setattr(systemctl, "restart", Mock(side_effect=[KeyboardInterrupt, None]))
     assert run(TULLE, ["set", "--mtu", "9000"]) == 130
     assert systemd.read_text() == ""
+
+
+def test_a_stopped_service_loses_the_trusted_subnets_of_cluster_encrypt(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, tulle: Run
+) -> None:
+    monkeypatch.setattr(systemctl, "run", answering("", failing=("is-active",)))
+    with closing(Store(systemd.parent / "state/tulle.db")) as store:
+        store.commit([trusted_subnets_record("10.1.0.0/16")])
+    for modified in (True, False):
+        assert json.loads(tulle("set", "--json", "--unset", "trusted-subnets").out)["modified"] == modified
+        assert service_settings.variables() == {"TULLE_OPTIONS": "--trusted-subnets ''"}
