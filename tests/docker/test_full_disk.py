@@ -68,3 +68,19 @@ def test_the_daemon_starts_on_a_full_disk_after_containers_have_stopped(lab: Lab
     host.run("rm", filler)
     wait_until(lambda: engine.docker("start", "fixed", "job"))
     wait_until(lambda: host.knows("fixed"))
+
+
+def test_a_container_that_could_not_restart_on_a_full_disk_starts_afterwards(lab: Lab) -> None:
+    (engine,) = engines(lab, 1)
+    mount_small_disk(engine.host)
+    engine.host.launch()
+    engine.wait_network()
+    engine.run("web", options=["--network", "tulle", "--restart", "always"])
+
+    filler = fill_disk(engine.host)
+    engine.stop()
+    engine.start()
+    wait_until(lambda: "web cannot be started" in str(engine.host.report()["Problems"]))
+
+    engine.host.run("rm", filler)
+    wait_until(lambda: engine.pid("web"), 90, "web runs again")

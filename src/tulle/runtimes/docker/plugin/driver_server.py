@@ -22,6 +22,9 @@ Handler = Callable[[Any], Awaitable[Response]]
 Call = tuple[type[msgspec.Struct], Handler]
 
 CONTENT_TYPE = "application/vnd.docker.plugins.v1.1+json"
+_TEMPORARY = HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.INSUFFICIENT_STORAGE
+"""After these errors, ``container_repair`` starts a container that has a restart policy."""
+
 MAX_BODY_SIZE = 1 << 20
 
 
@@ -93,11 +96,12 @@ def make_app(table: Mapping[str, Call]) -> web.Application:
             return _json_response(await call[1](plugin_messages.decode(body, call[0])))
         except UserError as error:
             log.info("Docker's %s is refused: %s", name, error)
-            code = f" {NOT_READY}" if error.status == HTTPStatus.SERVICE_UNAVAILABLE else ""
+            code = f" {NOT_READY}" if error.status in _TEMPORARY else ""
             return _json_response({"Err": f"{error}{code}"}, 400)
         except (StorageError, OSError) as error:  # a full disk, or too few resources
             log.error("Docker's %s failed: %s", name, error)
-            return _json_response({"Err": str(error)}, 500)
+            code = f" {NOT_READY}" if isinstance(error, StorageError) else ""
+            return _json_response({"Err": f"{error}{code}"}, 500)
         except Exception:
             log.exception("internal error in Docker's %s", name)
             return _json_response({"Err": "internal error of tulle; its log says more"}, 500)
