@@ -220,7 +220,9 @@ class Forwarding:
             # What it announced just before it left is only in the new view.
             announced = view.connections.get(name, last.connections.get(name, frozenset()))
             connections = announced | self.outages.still_connected(name)
-            if name in view.recent:  # it may have closed the link to this hung daemon, but keeps the hop
+            # It may have closed the link to this hung daemon, but keeps the hop. Gossip can tell that first.
+            hop = view.recent.get(name) or view.hops.get(name)
+            if hop is not None and hop.transport is TransportKind.VXLAN:
                 connections |= {view.me}
             self.outages.add(
                 Outage(
