@@ -6,12 +6,15 @@ import secrets
 import pytest
 from test_wireguard import FULL_SIZE, transports
 
+from e2e.test_released_version import released_host
 from lab import Host, Lab, probe, wait_until
 from lab.nat import Kind, Nat
 from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available
 
 pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+
+VERSION_0_12 = "e9421b3d"
 
 
 def uses_kernel_relay(host: Host) -> bool:
@@ -48,7 +51,11 @@ def test_a_relay_between_symmetric_nats_needs_no_daemon(lab: Lab) -> None:
     assert "relay hub" in left.tulle("host", "ls")
     assert re.search(r"wireguard, .*; relayed by hub", left.tulle("trace", own_address, address))
 
-    for host in (hub, left, right):
+    hub.kill()
+    wait_until(
+        lambda: "(right) cannot be reached" in left.view("status"), what="no claim that it has stopped"
+    )
+    for host in (left, right):
         host.kill()
     marker = secrets.token_bytes(16)
     with Wiretap(hub, "eth0") as wire, Wiretap(hub, "tulle-wg") as decrypted:
@@ -86,3 +93,26 @@ def test_a_direct_path_replaces_the_relay(lab: Lab) -> None:
         wait_until(lambda host=host: transports(host) == {"wireguard"}, 60)  # type: ignore[misc]
     lab.partition([hub], [left, right])
     wait_until(lambda: here.pings(address), what="a ping without the relay")
+
+
+def test_an_upgrade_and_a_downgrade_lose_no_direct_or_relayed_packet(lab: Lab) -> None:
+    hub, left, right = hosts = [released_host(lab, VERSION_0_12) for _ in range(3)]
+    lab.cut(left, right)
+    launch(hub, left, right)
+    here = left.container("box")
+    left.attach(here)
+    addresses = [host.attach(host.container("box")).ip for host in (hub, right)]
+
+    def needs_no_daemon() -> bool:
+        is_relayed = all(map(here.pings, addresses)) and uses_kernel_relay(left) and uses_kernel_relay(right)
+        return is_relayed and all(transports(host) == {"wireguard"} for host in hosts)
+
+    wait_until(needs_no_daemon, 90)
+    streams = [here.ping_stream(address, lab.directory / f"{address}.log") for address in addresses]
+    for upgraded in (True, False):
+        for host in (left, hub):
+            host.stop()
+            host.upgraded = upgraded
+            host.relaunch()
+            wait_until(needs_no_daemon, 90)
+    assert [sent - answered for sent, answered in (stream.stop() for stream in streams)] == [0, 0]

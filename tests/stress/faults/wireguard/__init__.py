@@ -1,0 +1,1 @@
+"""Random faults of the underlay, under steady traffic over kernel WireGuard."""
