@@ -21,6 +21,7 @@ from tulle.host_keys.sponsor import Sponsor
 from tulle.host_keys.statement import (
     ADMISSION,
     REVOCATION,
+    Statement,
     decode,
     encode,
 )
@@ -276,7 +277,7 @@ class Gatekeeper:
             if statement.kind == ADMISSION and statement.signer in self.view.present:
                 self._store.receive([statement])
         if sender not in self.view.present:
-            revocations = [statement for statement in received if statement.kind == REVOCATION]
+            revocations = self._revocations_by_known_keys(received)
             members = self._store.members_with(revocations)
             if sender in members and (self.own.public in members or self._asks_to_join):
                 self._store.receive(revocations)
@@ -293,12 +294,14 @@ class Gatekeeper:
 
     def receive_refusal(self, revocation: bytes) -> None:
         """Store the ``revocation`` of this host; may be empty. Raises BadMessage."""
-        received = decode(revocation) if revocation else []
-        self._store.receive(
-            statement
-            for statement in received
-            if (statement.kind, statement.slot) == (REVOCATION, self.own.public)
-        )
+        received = self._revocations_by_known_keys(decode(revocation) if revocation else [])
+        self._store.receive(statement for statement in received if statement.slot == self.own.public)
+
+    def _revocations_by_known_keys(self, received: list[Statement]) -> list[Statement]:
+        """The store would keep the others until their signer is admitted, so any sender could fill it."""
+        signers = {self._store.seniority.owner, *self.view.sets.known}
+        revocations = (statement for statement in received if statement.kind == REVOCATION)
+        return [revocation for revocation in revocations if revocation.signer in signers]
 
     @property
     def _asks_to_join(self) -> bool:
