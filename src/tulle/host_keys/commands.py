@@ -70,6 +70,12 @@ class MemberCommands(Gatekeeper):
         if seniority.owner:
             raise UserError("this cluster has an owner key already, which cannot be replaced", 409)
         first = seniority.first(view.descriptions)
+        if first not in view.present:
+            raise UserError(
+                f"only {self._store.label(first)}, which joined first, can create the owner key, and it is no"
+                " longer a member; to have an owner key, start a new cluster",
+                409,
+            )
         if first != self.own.public:
             raise UserError(
                 f"run this on {self._store.label(first)}, which joined first: the others believe only that"

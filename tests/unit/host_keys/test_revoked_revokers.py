@@ -123,6 +123,15 @@ def test_a_host_that_accomplices_have_locked_out_learns_whom_to_revoke() -> None
     assert _agreed(lab) == {1, 2, 3}
 
 
+def test_removing_the_first_host_does_not_yield_the_owner_key() -> None:
+    """Any member can remove a host, so a compromised member could make itself the owner."""
+    lab = Lab(2)
+    lab.introduce()
+    lab.hosts[2].remove(PeerName(1))
+    with pytest.raises(UserError, match="is no longer a member"):
+        lab.hosts[2].set_owner(b"o" * 32)
+
+
 def test_the_owner_key_decides_about_the_first_host() -> None:
     lab = Lab(4)
     lab.introduce()
