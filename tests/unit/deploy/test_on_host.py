@@ -48,6 +48,23 @@ def test_rpm_accepts_the_packages_that_dnf_accepts(
     assert is_installed or "signature" in done.stderr
 
 
+@pytest.mark.skipif(shutil.which("rpmbuild") is None, reason="needs rpm")
+@pytest.mark.slow
+def test_rpm_is_retried_only_while_it_is_locked(tmp_path: Path) -> None:
+    """rpm has no exit code for a busy lock, so this checks the wording of its error."""
+    (tmp_path / "unsigned.spec").write_text(SPEC)
+    host = f"""
+        cd {tmp_path}
+        rpm() {{ command rpm --dbpath "$PWD/database" --define "_rpmlock_path $PWD/lock" "$@"; }}
+        sleep() {{ echo waited; rm -f lock; }}
+    """
+    Shell().run(f'{host} rpmbuild --quiet -bb --define "_topdir $PWD" --dbpath "$PWD/database" unsigned.spec')
+    with (tmp_path / "lock").open("w") as lock:
+        fcntl.lockf(lock, fcntl.LOCK_EX)
+        assert Shell().run(f"{host} rpm_install RPMS/noarch/*.rpm").split() == ["waited"]
+    assert Shell().run(f"{host} rpm_install missing.rpm || echo failed").split() == ["failed"]
+
+
 def test_a_kept_package_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
     (tmp_path / "files").touch()
     (tmp_path / "control").write_text("Architecture: amd64\n")
