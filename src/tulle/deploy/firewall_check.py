@@ -1,15 +1,15 @@
 """Prints the firewall rule that would cut this host off after an upgrade from version 0.11 or earlier.
 
 Those versions accept other hosts before the administrator's explicit rules, such as `ufw deny from any`.
-Their own ``host upgrade`` runs the upgrade, so the package checks before it restarts the service: it gives
-the running daemon's report to this module.
+Their own ``host upgrade`` runs the upgrade, so the package's ``preinst`` gives the running daemon's
+report to this module. It has only the modules that are imported at the start, and no data files.
 """
 
 import json
+import re
 import sys
 from typing import Any
 
-from tulle.deploy.survey import version_numbers
 from tulle.host.firewall.blocked_traffic import Obstacles
 from tulle.host.firewall.other_firewalls import OtherFirewalls
 from tulle.mesh.peer_addresses import split_port
@@ -23,7 +23,8 @@ def obstacle(report: dict[str, Any]) -> str:
     peers = [
         split_port(link["Address"])[0] for link in router["Connections"] if link["State"] == "established"
     ]
-    if not peers or version_numbers(report["Version"]) >= _RESPECTS_EXPLICIT_RULES:
+    version = [int(number) for number in re.findall(r"\d+", report["Version"])]
+    if not peers or version >= _RESPECTS_EXPLICIT_RULES:
         return ""
     firewalls = OtherFirewalls("tulle")
     firewalls.read()

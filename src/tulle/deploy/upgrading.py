@@ -60,9 +60,8 @@ def upgrade(
         report_step(f"receives version {package.version}")
         shell.put(package.file(), f"{place}/new.{package.format}")
         # A version that does not start must not replace the package of the last version that did.
-        # A package that has refused to restart the daemon (``firewall_check``) has no version yet.
         keep = f"keep_package {KEPT} {shlex.quote(package.path.name)}"
-        kept = shell.run(keep).strip() if host.report and host.version else ""
+        kept = shell.run(keep).strip() if host.report else ""
         report_step("installs it, and connects again")
         try:
             shell.run(f"install_package {place}/new.{package.format}")
@@ -75,8 +74,7 @@ def upgrade(
     if problem := _wait(shell, host.report):
         back = f"`tulle host upgrade {kept}`" if kept else "install its package again"
         raise UserError(f"{problem}. To return to {host.version} there: {back}")
-    former = host.version or "an unfinished installation"
-    return Outcome(f"{package.version} instead of {former}", modified=True)
+    return Outcome(f"{package.version} instead of {host.version}", modified=True)
 
 
 def _wait(shell: Shell, before: dict[str, Any] | None) -> str:

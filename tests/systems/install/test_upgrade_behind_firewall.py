@@ -52,6 +52,8 @@ def test_the_package_checks_first(lab: Lab, debian_packages: tuple[Path, Path], 
     assert refused.returncode
     assert re.search(f"ufw-user-input.*{peer.address}", refused.stderr), refused.stderr
     assert machine.sh(process).stdout == before
+    state = machine.sh("dpkg-query --show --showformat='${Status} ${Version}' tulle").stdout
+    assert state == "install ok installed 0.11.0", "apt must still work, and a reboot must start 0.11"
 
     firewalls.ufw(machine.host, "insert", "1", "allow", "from", str(peer.address))
     machine.sh(upgrade)
