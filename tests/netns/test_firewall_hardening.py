@@ -93,3 +93,13 @@ def test_drops_after_a_reverse_path_rule_apply(
     assert "iprange" in match or is_allowed(boxes["front"], OUTSIDE, 80)
     serve(run, during=Firewall.remove)
     assert host.run(program, "-t", "raw", "-S").stdout == before
+
+
+@pytest.mark.usefixtures("servers")
+def test_a_later_drop_keeps_its_port(host: Namespace, run: Run, boxes: Boxes) -> None:
+    """This check finds the route to a container by its mark, so egress needs no exemption."""
+    rules = f"fib saddr . mark . iif oif missing drop; ip daddr {OUTSIDE} udp dport 80 drop"
+    host.run("sh", "-ec", nftables("prerouting priority filter", rules))
+    serve(run)
+    assert is_allowed(boxes["front"], OUTSIDE, 80)
+    assert attempt(boxes["front"], OUTSIDE, 80, udp=True) != ANSWERED

@@ -90,8 +90,8 @@ def _results(rule: ForeignRule, source: Source) -> set[bool | None]:
 
 
 def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[ForeignRule]:
-    """Later drops for a destination, as Docker 28 has for each container, are repeated for all its ports.
-    That drops nothing new if the check drops all packets anyway."""
+    """Later drops for a whole destination are repeated. Docker 28 keeps other interfaces from some ports of
+    an address (`! -i docker0`): such a drop is repeated for all ports."""
     rest, packet = table.rules(check.chain)[check.position :], source.packet(passes=True)
     drops_all = any(
         _results(rule, source) == {True, False} and rule.verdict is not Verdict.LOG for rule in rest
@@ -109,6 +109,9 @@ def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[Foreig
             continue
         destination = _destination(rule, source.subnet.version)
         if destination is None or rule.verdict is not Verdict.DROP or not drops_all:
+            return []
+        is_exact = rule.matches({**packet, Field.DESTINATION: destination.values[0]})
+        if not (is_exact or any(each.field is Field.INCOMING and each.negated for each in rule.conditions)):
             return []
         rules.append(
             ForeignRule((*scope, destination), Verdict.DROP, comment=f"{COMMENT_PREFIX}a later drop")
