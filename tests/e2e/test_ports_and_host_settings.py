@@ -1,5 +1,6 @@
 """Published ports respect the firewall, the routing rules and the address ranges of their hosts."""
 
+import shlex
 import socket
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 from e2e.test_connection_tracking import CLIENT, CLIENT_6, backend, listening, outside_client, passes, publish
 from lab import Lab, Mode, firewalls, wait_until
 from lab.engines import EngineHost
+from lab.namespace import Namespace
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -67,6 +69,35 @@ def test_an_allow_rule_of_ufw_for_the_mesh_port_needs_a_deny_rule(lab: Lab, prog
     with client.socket(socket.AF_INET, socket.SOCK_STREAM) as connection:
         connection.settimeout(0.5)
         assert connection.connect_ex((str(host.address), 6783))
+
+
+@pytest.mark.parametrize("by_zone", [False, True], ids=["rich_rule", "zone"])
+def test_an_allowlist_of_firewalld_needs_a_drop_rule(lab: Lab, programs: Path, by_zone: bool) -> None:
+    host, peer, client = lab.host(kind=EngineHost), lab.host(), outside_client(lab)
+
+    def firewall_cmd(arguments: str) -> None:
+        firewalls.firewall_cmd(host, programs, *shlex.split(arguments))
+
+    def connects(source: Namespace, wait: float) -> bool:
+        with source.socket(socket.AF_INET, socket.SOCK_STREAM) as connection:
+            connection.settimeout(wait)
+            return connection.connect_ex((str(host.address), 6783)) == 0
+
+    firewalls.start_firewalld(host, programs)
+    if by_zone:
+        firewall_cmd(f"--zone=internal --add-source={peer.address}")
+        firewall_cmd("--zone=internal --add-port=6783/tcp")
+    else:
+        rule = f"rule family=ipv4 source address={peer.address} port port=6783 protocol=tcp accept"
+        firewall_cmd(f"--add-rich-rule='{rule}'")
+    host.launch()
+    assert connects(client, 10)
+    line = wait_until(lambda: provoked(Code.MESH_PORT_UNRESTRICTED, host.report()))
+    for command in line.split("`")[1].split(" && "):
+        firewall_cmd(command.removeprefix("firewall-cmd"))
+    wait_until(lambda: host.report()["Problems"] == [])
+    assert connects(peer, 10)
+    assert not connects(client, 0.5)
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)

@@ -23,7 +23,7 @@ from netns.test_gateway import OUTSIDE, Boxes, boxes, serve
 from testlib.problem_codes import provoked, provoked_alone
 from tulle.host.firewall import lost_marks, reverse_path
 from tulle.host.firewall.checkpoints import Traffic
-from tulle.host.firewall.outcome import MIN_LOST
+from tulle.host.firewall.outcome import MIN_LOST, losses_between
 from tulle.host.firewall.table import Firewall
 from tulle.problems import Code, Problem
 
@@ -87,6 +87,24 @@ def test_no_false_alarms(problems: Problems) -> None:
     assert problems(iptables(f"-A DOCKER-USER -d {BANNED} -j DROP"), EGRESS, ("front", BANNED, 80)) == []
 
 
+@pytest.mark.parametrize(("port", "arrived"), [(53, 20), (80, 0)])
+def test_udp_streams_skip_the_counters_unless_they_are_dns(
+    host: Namespace, run: Run, boxes: Boxes, port: int, arrived: int
+) -> None:
+    async def send(firewall: Firewall) -> None:
+        with boxes["front"].socket() as client:
+            client.settimeout(30)
+            for _ in range(20):
+                client.sendto(b"?", (OUTSIDE, port))
+                client.recv(1)
+        counts = await firewall.count()
+        assert (counts["request_arrived"], counts["egress_left"]) == (arrived, int(port == 80))
+        assert losses_between({}, counts) == []
+
+    host.run("sh", "-ec", iptables(f"-t nat -A PREROUTING -p udp --dport 53 -j DNAT --to {OUTSIDE}:80"))
+    serve(run, during=send)
+
+
 def remedy(line: str) -> str:
     return line.split("`")[1]
 
@@ -99,8 +117,9 @@ def remedy(line: str) -> str:
             "-P INPUT DROP", "-A INPUT -i eth1 -p tcp --dport 6783 -j ACCEPT", program="iptables-legacy"
         ),
         nftables("input priority 0", f"ip saddr {BANNED} tcp dport {{ 22, 6783 }} accept; drop"),
+        iptables("-P INPUT DROP", "-N c", "-A INPUT -p tcp --dport 6783 -j c", f"-A c -s {BANNED} -j ACCEPT"),
     ],
-    ids=["iptables", "legacy", "nft"],
+    ids=["iptables", "legacy", "nft", "called_chain"],
 )
 def test_an_allowlist_for_the_mesh_port(
     host: Namespace, boxes: Boxes, problems: Problems, script: str
@@ -110,6 +129,11 @@ def test_an_allowlist_for_the_mesh_port(
         assert is_allowed(boxes["outside"], HERE, 6783)
         assert problems(remedy(line)) == []
         assert attempt(boxes["outside"], HERE, 6783) != ANSWERED
+
+
+def test_a_rate_limit_on_the_uplink_is_no_allowlist(problems: Problems) -> None:
+    rules = "policy drop; iifname wire tcp dport 6783 limit rate 10/second accept"
+    assert problems(nftables("input priority 0", rules)) == []
 
 
 def test_an_allowlist_for_egress(boxes: Boxes, problems: Problems) -> None:

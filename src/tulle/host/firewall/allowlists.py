@@ -82,16 +82,25 @@ class Allowlists:
         return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, remedy)]
 
     def _lists_for(self, protocol: str) -> Iterator[tuple[ForeignTable, Place]]:
-        """The rules that accept the mesh port for some addresses or interfaces."""
-        packet: Packet = {Field.PROTOCOL: protocol, Field.PORT: single(self._config.port)}
+        """The rules that accept the mesh port for some addresses or interfaces.
+
+        The port and the sources can be in different chains, as with firewalld's zones.
+        """
+        port = self._config.port
+        packet: Packet = {Field.PROTOCOL: protocol, Field.PORT: single(port)}
+        unlisted: Packet = {Field.SOURCE: _address(_UNLISTED[4]), Field.INCOMING: self._uplink}
         for table in self._tables:
-            for base in (base for base in table.base_chains if base.hook == "input"):
-                for place, rule in table.reachable(base.name):
-                    is_selective = rule.verdict is Verdict.ACCEPT and _selects(
-                        rule, Field.SOURCE, Field.INCOMING
-                    )
-                    if is_selective and _lists_port(rule, self._config.port) and rule.matches(packet) is None:
-                        yield table, place
+            paths = [(base.name, False, False) for base in table.base_chains if base.hook == "input"]
+            for chain, had_port, had_sources in paths:  # which grow with each jump
+                for position, rule in enumerate(table.rules(chain)):
+                    if rule.matches(packet) is False:
+                        continue
+                    has_port = had_port or _lists_port(rule, port)
+                    has_sources = had_sources or rule.matches(unlisted) is False
+                    if rule.verdict is Verdict.ACCEPT and has_port and has_sources:
+                        yield table, Place(chain, position)
+                    elif rule.target and (rule.target, has_port, has_sources) not in paths:
+                        paths.append((rule.target, has_port, has_sources))
 
     def for_egress(self) -> list[Problem]:
         """A forward chain that lets the containers of a bridge reach only some ports or addresses."""

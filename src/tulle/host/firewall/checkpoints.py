@@ -87,12 +87,20 @@ PASSAGES = (
 )
 
 _SYN, _ACK = 0x02, 0x10
-_ASSURED = 1 << 2
+_ASSURED, _CONFIRMED = 1 << 2, 1 << 3
 _FLAGS = field("tcp", "flags")
 _IS_SYN, _IS_SYN_ACK = (match(bits(_FLAGS, _SYN | _ACK), flags) for flags in (_SYN, _SYN | _ACK))
 _IS_IPV4 = match(meta("nfproto"), "ipv4")
 _IS_OPENING = match(bits(connection("status"), _ASSURED), 0), _IS_IPV4
 """Match until the handshake is complete."""
+_IS_UDP = match(meta("l4proto"), "udp")
+_IS_LATER_DATAGRAM = _IS_UDP, match(bits(connection("status"), _CONFIRMED), _CONFIRMED)
+"""A UDP stream without replies is never assured."""
+_LIKELY_FIRST = {
+    "handshakes": match(bits(_FLAGS, _SYN), _SYN),
+    "DNS queries": match(field("udp", "dport"), 53),
+    "pings": match(meta("l4proto"), "icmp"),
+}
 _SOURCE, _DESTINATION = field("ip", "saddr"), field("ip", "daddr")
 _ORIGINAL_SOURCE = {"ct": {"key": "ip saddr", "dir": "original"}}
 _HAS_EGRESS = match(_SOURCE, f"@{ROUTED}"), match(_SOURCE, f"@{UNROUTED}", "!=")
@@ -115,6 +123,7 @@ class Checkpoints:
         forwarding = ("translated", "before_routing", "after_routing") if self._forwards else ()
         for chain in ("leaving", "delivered", *forwarding):
             yield chain, "count first packets", [*_IS_OPENING, jump(f"count_{chain}")]
+            yield f"count_{chain}", "", [*_IS_LATER_DATAGRAM, RETURN]
         yield "untracked", "count first packets", [_IS_SYN, jump("count_untracked")]
         yield from self._of_host()
         if self._forwards:
@@ -141,11 +150,11 @@ class Checkpoints:
             )
 
     def _arriving(self) -> Iterator[Rule]:
-        """The raw table comes before conntrack, so every packet that is not TCP may be a first packet.
+        """The raw table comes before conntrack, so headers must tell. Counting all UDP would slow it.
 
         Packets to the gateway's own address have a reverse path, and would hide the loss of all others.
         """
-        own, is_not_tcp = str(self._gateway.address), match(meta("l4proto"), "tcp", "!=")
+        own = str(self._gateway.address)
         yield "count_arrived", "", [match(_DESTINATION, own), RETURN]
         for direction in ("original", "reply"):
             before_nat = (
@@ -154,11 +163,11 @@ class Checkpoints:
             )
             yield "count_prerouted", "", [*before_nat, RETURN]
         for chain, stage in (("spoofed", "arrived"), ("before_routing", "prerouted")):
-            for name, kind in (("handshakes", match(bits(_FLAGS, _SYN), _SYN)), ("datagrams", is_not_tcp)):
+            for name, kind in _LIKELY_FIRST.items():
                 yield (
                     chain,
                     f"count {name}",
-                    [self._from_bridge, kind, _IS_IPV4, self._to_gateway, jump(f"count_{stage}")],
+                    [kind, self._from_bridge, _IS_IPV4, self._to_gateway, jump(f"count_{stage}")],
                 )
             for to_host in (match(_DESTINATION, prefix(HOST_SOURCES)), IS_LOCAL):
                 yield f"count_{stage}", "", [_IS_SYN_ACK, to_host, {"counter": f"host_reply_{stage}"}, RETURN]
@@ -174,6 +183,8 @@ class Checkpoints:
         has_route = match(_DESTINATION, f"@{ROUTED}", "!="), match(route("oif"), 0, "!=")
         routable = IS_FIRST, self._from_bridge, NOT_TRANSLATED, *_HAS_EGRESS, self._to_gateway, *has_route
         yield _count("before_routing", "egress_prerouted", *routable)
+        redirected = _IS_UDP, self._from_bridge, TRANSLATED  # a DNS query may have another port by now
+        yield "count_before_routing", "", [*redirected, jump("count_prerouted")]
         egress_reply = (
             _IS_SYN_ACK,
             external,
