@@ -178,7 +178,8 @@ test-faults: ## random faults on a partial mesh of seven daemons for an hour, MI
 
 test-firewalls: ## which ports respond with and without tulle, under each firewall tool and random rulesets; RULESETS=200 SEED=1 (as root)
 	@scripts/setup test
-	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/test_firewall_comparison.py
+	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/test_firewall_comparison.py \
+	  tests/docker/test_hardened_firewalls.py
 
 test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
 	@scripts/setup systems
