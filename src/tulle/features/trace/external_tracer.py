@@ -3,7 +3,7 @@ conclusions.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 import msgspec
@@ -71,7 +71,7 @@ class ExternalTracer:
                 *(self._served(Search(self._rpc, report), client, target, udp) for target in targets)
             ),
         )
-        at = {known[peer] or peer: ingress for peer, ingress in zip(peers, said, strict=False)}
+        at = {_unique_name(peer, known): ingress for peer, ingress in zip(peers, said, strict=False)}
         return through_port(client, str(port), at, [backend for some in served for backend in some])
 
     async def _ingress(self, peer: str, client: str, port: Port) -> IngressState | str:
@@ -117,10 +117,17 @@ class ExternalTracer:
         return found and msgspec.structs.replace(found, host=nicknames(report).get(found.peer) or found.peer)
 
 
+def _unique_name(peer: str, names: Mapping[str, str]) -> str:
+    name = names[peer] or peer
+    return f"{name} ({peer})" if list(names.values()).count(name) > 1 else name
+
+
 def _forwards_to(status: PortStatus, end: Location) -> bool:
     """Even if the container is unhealthy."""
-    is_target = any(str(target.address) == end.address for target in status.service.targets)
-    return is_target or begins_name(end.names, status.service.name)
+    if any(str(target.address) == end.address for target in status.service.targets):
+        return True
+    is_for_other_network = bool(end.network) and "." not in status.service.name  # "web" is not "web.shop"
+    return not is_for_other_network and begins_name(end.names, status.service.name)
 
 
 def _offset(status: PortStatus, number: int | None) -> int:
