@@ -174,7 +174,8 @@ def visible_namespace(environment: Mapping[str, str]) -> str:
 def connect_request(environment: Mapping[str, str], asked: Configuration) -> ConnectRequest:
     """The container that ADD describes."""
     pairs = [argument.partition("=") for argument in environment.get("CNI_ARGS", "").split(";")]
-    given = {key: value for key, _, value in pairs if value}
+    # Empty rules, as from an unset variable, deny everything.
+    given = {key: value for key, _, value in pairs if value or key == "TULLE_ALLOW"}
     ident = environment.get("CNI_CONTAINERID", "")
     name = given.get("K8S_POD_NAME") or given.get("NOMAD_GROUP_NAME") or ident
     aliases = [alias for names in asked.runtime.aliases.values() for alias in names]

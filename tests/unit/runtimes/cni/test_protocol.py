@@ -57,3 +57,8 @@ def test_what_the_runtime_passes() -> None:
     made = connect_request(environment, msgspec.json.decode(text, type=Configuration))
     assert made.names == ("web", "www", "0123456789ab")
     assert (made.addresses, made.mac, made.publishes) == (("10.32.0.9",), "02:00:00:00:00:01", True)
+
+
+@pytest.mark.parametrize(("arguments", "rules"), [("TULLE_ALLOW=;IP=", ""), ("IP=", None)])
+def test_empty_rules_deny_everything_like_an_empty_label(arguments: str, rules: str | None) -> None:
+    assert connect_request({**PLACE, "CNI_ARGS": arguments}, Configuration()).allow == rules
