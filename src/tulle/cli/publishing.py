@@ -20,6 +20,7 @@ from tulle.cli.session import (
     say_table,
 )
 from tulle.resources.policy import LABEL, OUTSIDE, format_rules, parse_rules
+from tulle.resources.published_ports import LABEL as PUBLISH_LABEL
 from tulle.resources.published_ports import Port, parse_ports
 
 
@@ -100,8 +101,24 @@ def _remove(session: Session, port: Port, as_json: bool) -> None:
     numbers = f"{port.number}-{port.numbers[-1]}" if port.size > 1 else str(port.number)
     query = {"address": port.address} if port.address else {}
     session.client.request("DELETE", ["published-ports", port.protocol, numbers], query)
+    _note_labels(session, port)
     if as_json:
         say_result(True, {"removed": str(port)})
+
+
+def _note_labels(session: Session, port: Port) -> None:
+    """A label can publish the same port as the removed setting."""
+    try:
+        published = session.client.get_json("published-ports")["ports"]
+    except Refused as error:  # the setting is removed, so the command must succeed
+        note(f"note: cannot check whether a label still publishes the port: {error}")
+        return
+    for other in published:
+        if any(port.overlaps(remaining) for remaining, _ in parse_ports(other["port"])):
+            note(
+                f"note: port {other['port']} is still published for {other['name']}; to close it, recreate"
+                f" its containers without the label {PUBLISH_LABEL}"
+            )
 
 
 def _containers_called(session: Session, name: str, network: str) -> list[Any]:
