@@ -256,3 +256,12 @@ def test_the_split_default_route_of_a_vpn_overlaps_no_range(host: Namespace, run
     run(route_conflicts.check_subnet(IPv4Network("172.20.0.0/16"), "tulle"))
     with pytest.raises(UserError, match="through vpn"):
         run(route_conflicts.check_range(IPv4Network("192.168.0.0/16"), "tulle"))
+
+
+def test_foreign_routing_rules_with_similar_marks_stay(host: Namespace, run: Run) -> None:
+    """In tulle's bits, these marks equal its own. Without the first rule, traffic would bypass a VPN."""
+    host.ip("rule add pref 200 not fwmark 0x1234 table 77", "rule add pref 100 fwmark 0x3214 table 78")
+    before = host.run("ip", "rule").stdout
+    run(ensure_bridge(CONFIG))
+    run(remove_bridge("tulle"))
+    assert host.run("ip", "rule").stdout == before

@@ -24,6 +24,8 @@ _LOWEST = 10
 """Rules with a lower priority stay before ours, which would not fit before them."""
 OWN_TABLES = range(6783, 6790)
 """All tulle routing tables."""
+_FORMER_MARKS = range(0x74756D, 0x747571)
+"""Early versions compared these as a whole; see ``host.firewall.marks``."""
 _OTHER_PACKETS = ("FRA_FWMARK", "FRA_OIFNAME", "FRA_L3MDEV")
 """Selectors of rules that are not for packets from or to containers."""
 _SELECTORS = (
@@ -65,8 +67,10 @@ class Rule(msgspec.Struct, frozen=True):
 
     def has_same_mark(self, found: Any) -> bool:
         """Whether it selects the same packets by mark and link, perhaps for another table."""
-        mark = (found.get_attr("FRA_FWMARK") or 0) & self.mask
-        return mark == self.mark and found.get_attr("FRA_IIFNAME") == self.incoming
+        mark = found.get_attr("FRA_FWMARK") or 0
+        if found.get_attr("FRA_FWMASK") != self.mask and mark not in _FORMER_MARKS:
+            return False  # another process's mark can equal ours in these bits
+        return mark & self.mask == self.mark and found.get_attr("FRA_IIFNAME") == self.incoming
 
     def addition(self, priority: int, last: int, family: int) -> Request:
         """The request that adds it. ``last``: the priority of the last one of our rules."""
