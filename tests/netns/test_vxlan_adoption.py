@@ -1,6 +1,7 @@
 """Daemons come and go, the data path stays: nothing is lost, and what was there is found again."""
 
 import asyncio
+import errno
 import os
 import signal
 import socket
@@ -11,6 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -266,3 +268,17 @@ def test_removed_programs_of_a_veth_are_restored(lab: Lab, cause: str) -> None:
                 restore(path.describe())
 
     node.host.inside(lambda: asyncio.run(scenario()))
+
+
+def test_tables_that_were_written_in_part_are_replaced_completely(lab: Lab) -> None:
+    nodes = one, two = make_nodes(lab, 2)
+    full_mesh(nodes)
+    before = one.path.tables
+    other = Tables(one.id, routes={two.id: two.path.tables.routes[one.id]}, trees={ShortId(9): Tree(None)})
+    refusing = patch.object(one.path._maps.trees, "set", side_effect=OSError(errno.ENOMEM, "no memory"))
+    with refusing, pytest.raises(OSError, match="no memory"):
+        one.path.apply(other)
+    one.path.apply(before)
+    one.path.close()
+    one.reopen()
+    assert one.path.tables == before
