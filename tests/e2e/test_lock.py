@@ -197,7 +197,7 @@ def test_a_host_that_was_off_admits_no_host_that_was_left_out(lab: Lab) -> None:
     wait_closed([one, off])
     time.sleep(3)  # the guest tries its key twice a second
     assert not guest.report()["Router"]["Encryption"]
-    assert guest.short not in one.view("members")
+    assert guest.short not in one.view("members").split()
 
 
 def test_an_empty_option_ends_the_trusted_subnets_of_the_command(lab: Lab) -> None:
