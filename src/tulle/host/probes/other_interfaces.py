@@ -11,8 +11,8 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.networks.endpoints import Container
 
-_ALL, _LOOPBACK = 0, 1
-"""Indexes of interfaces."""
+_LOOPBACK = 1
+"""Its interface index."""
 
 
 def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Container, list[str]]:
@@ -24,9 +24,11 @@ def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Contain
             netns_lookup.inside(container),
             Rtnl() as inside,
         ):  # it may have exited
+            # The hidden address on docker_gwbridge has only its local route.
             there = [
-                (message["index"], netlink.address_of(message).ip)
-                for message in inside.dump(netlink.list_addresses(_ALL))
+                (route.get_attr("RTA_OIF"), IPv4Address(route.get_attr("RTA_DST") or 0))
+                for route in inside.dump(netlink.list_routes(netlink.LOCAL_TABLE))
+                if route["type"] == netlink.LOCAL
             ]
             known = {_LOOPBACK, *(index for index, address in there if address in addresses)}
             found[container] = sorted(map(socket.if_indextoname, {index for index, _ in there} - known))
