@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli.admission import UNAUTHENTICATED
+from tulle.cli.admission import LEFT_ENCRYPTED, UNAUTHENTICATED
 from tulle.cli.flags import TOPICS, launch_options
 from tulle.cli.launch_password import add_password, variable_of
 from tulle.cli.program_name import WEAVE, Personality
@@ -124,7 +124,8 @@ def _guarded(personality: Personality) -> Callable[..., None]:
         if docker := _docker_of_this_shell():
             flags = {"docker_api": docker, **flags}
         is_weave_command = personality is WEAVE or (ctx.info_name == "launch" and not foreground)
-        if flags.keys() <= _NOT_ABOUT_CLUSTER and not is_weave_command:
+        has_left = "TULLE_SETTINGS" in os.environ and os.path.exists(f"{session.state_dir}/{LEFT_ENCRYPTED}")
+        if (has_left or flags.keys() <= _NOT_ABOUT_CLUSTER) and not is_weave_command:
             flags["unconfigured"] = True
         flags = {**session.launch_flags, **flags}
         try:

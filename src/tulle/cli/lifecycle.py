@@ -1,12 +1,14 @@
 """The commands ``daemon stop`` and ``cluster leave``."""
 
 import os
+from pathlib import Path
 
 import click
 
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import service, service_settings, systemctl
+from tulle.cli.admission import LEFT_ENCRYPTED
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.interruptions import despite_hangup
 from tulle.cli.session import (
@@ -70,9 +72,12 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
     password = os.path.join(session.state_dir, "password")
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
     is_enabled = is_service and os.path.lexists(systemctl.AT_BOOT)
-    would_be_open = (
-        is_enabled and _is_encrypted(session) and not service_settings.has_password(except_file=password)
+    loses_password = (
+        (is_enabled or session.service_flags is not None)
+        and _is_encrypted(session)
+        and not service_settings.has_password(except_file=password)
     )
+    would_be_open = is_enabled and loses_password
     with despite_hangup(), text_output(as_json):
         if would_be_open:  # first, because the daemon deletes the password
             systemctl.set_enabled(False)
@@ -84,6 +89,8 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
             raise
         if is_service and service_settings.variables().get("TULLE_PASSWORD_FILE") == password:
             service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
+        if loses_password and os.path.isdir(session.state_dir):
+            Path(session.state_dir, LEFT_ENCRYPTED).touch()
     if would_be_open:
         note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
     elif is_enabled:

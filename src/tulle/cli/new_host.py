@@ -7,6 +7,7 @@ undoes nothing, so the order is: the credentials, the settings, the start at boo
 
 import contextlib
 import io
+import os
 import shlex
 from collections.abc import Generator, Mapping
 from pathlib import Path
@@ -28,6 +29,8 @@ STOPPED = (
     " cluster leave` then leaves that cluster"
 )
 _STATE_FILES = ("tulle.db", "tulle.db-wal", "tulle.db-shm", "host-key", "password")
+_MIN_FREE = 1 << 20
+"""Bytes for a first start."""
 
 
 def start(
@@ -45,6 +48,7 @@ def start(
     if uses_service:
         _check_state_dir(session)
         service.check_options(peers, invitation, shared)
+    _require_room(Path(session.state_dir))
     _note_missing_features()
     with interruptible(), not_set_up.discarded(session), _undone_on_failure(session):
         if password is not None:
@@ -83,6 +87,14 @@ def _check_state_dir(session: Session) -> None:
             f"the state directory of the service is {state_dir}, not {session.state_dir}: use --state-dir"
             f" {state_dir}, or set TULLE_STATE_DIR in {SETTINGS}"
         )
+
+
+def _require_room(state_dir: Path) -> None:
+    """The daemon starts even on a full disk. It would use up the join token, and not store its admission."""
+    directory = next(filter(os.path.exists, (state_dir, *state_dir.parents)))
+    disk = os.statvfs(directory)
+    if disk.f_blocks and disk.f_bfree * disk.f_frsize < _MIN_FREE:  # ramfs has no size
+        raise UserError(f"nothing was changed, because the disk is full; free some space (df {directory})")
 
 
 def _write_password(file: Path, password: str) -> None:

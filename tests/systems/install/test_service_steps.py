@@ -104,6 +104,19 @@ def test_a_failed_init_restores_the_service_that_is_not_set_up(machine: Debian) 
     assert runs_after_boot(machine)
 
 
+def test_the_options_of_a_cluster_that_was_left_set_no_host_up(machine: Debian) -> None:
+    machine.sh("tulle init --container-ipv6 on-request; tulle cluster leave; systemctl enable --now tulle")
+    assert "not set up" in machine.sh("tulle status").stdout
+
+
+def test_a_full_disk_uses_up_no_join_token(lab: Lab, machine: Debian) -> None:
+    join = lab.cluster(1)[0].tulle("host", "invite")
+    machine.sh("mkdir /var/lib/tulle; mount -t tmpfs -o size=128k full /var/lib/tulle")
+    assert "nothing was changed, because the disk is full" in machine.sh(join, check=False).stderr
+    machine.sh(f"mount -o remount,size=8m /var/lib/tulle; {join}")
+    assert runs_after_boot(machine)
+
+
 def test_status_notes_the_change_of_a_killed_set(machine: Debian) -> None:
     machine.sh("tulle init; tulle set --port 6783")
     assert not machine.sh("tulle status").stderr
