@@ -32,7 +32,8 @@ class ServerTls:
             return
         await engine.request("GET", "/_ping")
         try:
-            if detected := as_proxy_options(await asyncio.to_thread(engine_tls_flags) or ()):
+            flags = await asyncio.to_thread(engine_tls_flags)
+            if detected := as_proxy_options(flags or ()):
                 options = ProxyOptions(**detected)
                 self._context, self._options = server_context(options), options
         except UserError as error:
