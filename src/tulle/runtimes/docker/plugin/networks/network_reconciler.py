@@ -41,11 +41,12 @@ class NetworkReconciler:
         self._unconfirmed = records.idents()
         """The networks that the engine may have removed without telling the driver."""
         self._listed_ids: set[str] = set()
+        self._ever_listed: set[str] = set()
         self._unlisted = GracePeriod(UNLISTED_TIMEOUT)
 
     def engine_reconnected(self) -> None:
         """A network that the engine has never listed is not affected: it may be in its creation."""
-        self._unconfirmed |= self._listed_ids
+        self._unconfirmed |= self._ever_listed
 
     async def reconcile(self, default_subnet: IPv4Network | None) -> float | None:
         """One pass. Returns the seconds until the next. Raises UserError if the engine fails as a whole."""
@@ -63,6 +64,7 @@ class NetworkReconciler:
         return RETRY_DELAY if is_unfinished else next_retry
 
     async def _update_records(self) -> None:
+        self._ever_listed = (self._ever_listed & self._records.idents()) | self._listed_ids
         unlisted = self._records.idents() - self._listed_ids
         for ident in (unlisted & self._unconfirmed) | self._unlisted.expired(unlisted):
             self._records.remove(ident)

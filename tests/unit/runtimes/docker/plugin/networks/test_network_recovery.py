@@ -207,3 +207,13 @@ async def test_a_single_host_recovers_the_network_of_its_running_containers(
     let_time_pass(monkeypatch)
     await engine.synchronize()
     assert here.all() == [original]
+
+
+async def test_a_lost_network_is_dropped_even_if_a_pass_precedes_the_reconnection(engine: FakeEngine) -> None:
+    ident = engine.make("part", "10.40.0.0/24", IPAM=ipam("tulle", "10.40.0.0/24"))
+    await engine.synchronize()
+    engine.there.clear()
+    await engine.synchronize()
+    engine.reconciler.engine_reconnected()
+    await engine.synchronize()
+    assert engine.known.find(ident) is None
