@@ -70,7 +70,7 @@ test-slow: ## all other end-to-end and Docker tests, the property tests, and the
 	@scripts/setup test
 	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "slow and not long$(if $(MARKS), and ($(MARKS)))" $(TESTS)
 
-WIREGUARD_TESTS := tests/netns/test_wireguard*.py tests/e2e/test_wireguard*.py \
+WIREGUARD_TESTS := tests/netns/test_{wireguard*,relay_rules}.py tests/e2e/test_wireguard*.py \
   tests/e2e/test_{clients,egress,failover,nat,path_mtu,published_ports,relay_repair,rolling_upgrade}.py
 
 test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those about paths, or any TESTS= (as root)
