@@ -40,7 +40,7 @@ def test_the_page_follows_the_network(lab: Lab) -> None:
         two.attach(two.container("db"))
         browser.wait(f"{SUMMARY} === '2 hosts connected, 2 containers, no problems'", RECOVERY)
         browser.wait("document.querySelector('.label').textContent.includes(' ms')")
-        for name in ("web", "db"):
+        for name in ("h1-web", "h2-db"):  # the lab's random prefix can contain "db"
             choose = f"[...document.querySelectorAll('.chip')].find(one => one.innerText.includes('{name}'))"
             browser.wait(choose)
             browser.run(f"{choose}.click()")
