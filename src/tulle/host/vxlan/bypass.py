@@ -240,7 +240,7 @@ def _text(name: bytes) -> str:
 
 
 def _has_programs(veth: int) -> bool:
-    """False also if that is unknown, for example because the veth was just removed."""
+    """False if that is unknown, for example because the veth was just removed."""
     try:
         return all(veth_programs.attached(veth, direction) is not None for direction in Direction)
     except OSError:
