@@ -47,6 +47,8 @@ def test_what_the_kernel_refuses_is_tried_again() -> None:
     one, tables = path(), Tables(ShortId(1), routes={ShortId(2): Hop("10.0.0.2", "10.0.0.1")})
     maps = cast(Mock, one._maps)
     maps.config.get.return_value = Config()
+    for read in (maps.direct.used_items, maps.routes.used_items, maps.trees.items):
+        read.return_value = []
     maps.routes.set.side_effect = OSError("no memory")
     for refused in (lambda: one.apply(tables), one.refresh):
         with pytest.raises(OSError, match="no memory"):
