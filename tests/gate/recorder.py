@@ -2,11 +2,12 @@
 
 import base64
 import json
+import mmap
 import os
+import re
 import time
 import zlib
 from collections.abc import Generator
-from pathlib import Path
 
 import pytest
 
@@ -21,11 +22,15 @@ _HITS.write_bytes(_NO_HITS)
 os.environ["COVERAGE_HITS"] = str(_HITS)
 
 
-def _take_hits(file: Path) -> bytes:
-    with file.open("r+b") as mapped:  # never truncated, since running processes have mapped it
+def _take_hits() -> bytes:
+    """Move this worker's hits to the total, which ``scripts/coverage`` reports."""
+    with _HITS.open("r+b") as mapped:  # never truncated, since running processes have mapped it
         hits = mapped.read()
         mapped.seek(0)
         mapped.write(_NO_HITS)
+    with TOTAL_HITS.open("r+b") as file, mmap.mmap(file.fileno(), 0) as total:
+        for run in re.finditer(b"\x01+", hits):  # no zeros, which would erase other workers' hits
+            total[run.start() : run.end()] = run[0]
     return hits
 
 
@@ -37,7 +42,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         "node_id": item.nodeid,
         "is_slow": item.get_closest_marker("slow") is not None,
         "seconds": time.monotonic() - began,
-        "hits": base64.b64encode(zlib.compress(_take_hits(_HITS), 1)).decode(),
+        "hits": base64.b64encode(zlib.compress(_take_hits(), 1)).decode(),
     }
     with _HITS.with_suffix(".jsonl").open("a") as records:
         print(json.dumps(record), file=records)
