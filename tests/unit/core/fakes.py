@@ -127,9 +127,6 @@ class FakeNames:
     def records_of(self, container: str) -> list[tuple[str, IPv4Address]]:
         return list(self.known[container])
 
-    def remove_derived(self, container: str, hostname: str) -> None:
-        self.known[container] = {one for one in self.known[container] if one[0] != hostname}
-
     def address_gone(self, container: str, address: IPv4Address) -> None:
         self.known[container] = {one for one in self.known[container] if one[1] != address}
 

@@ -187,20 +187,15 @@ class Names:
                 effect = f"{short_id(container)} gets no name in DNS"
                 failures.report(_NAME, Code.SETTING_UNAPPLIED, effect, error, _GIVE_NAME, of=container)
 
-    def remove_derived(self, container: str, hostname: str) -> None:
-        """Remove the default name of a container."""
-        if self._runner.node.names is not None:
-            self._remove(container, hostname, None)
-            self._runner.pump()
-
     def rename(self, container: str, former: str, hostname: str) -> None:
         """Give a container another default name at each address where it has the former name."""
         known = f"{former.rstrip('.')}.".lower()
         full = known if known.endswith(f".{self.domain.lower()}") else f"{known}{self.domain}".lower()
         there = [address for name, address in self.records_of(container) if name.lower() == full]
         if there:
-            self.remove_derived(container, former)
+            self._remove(container, former, None)
             self.add_derived(container, hostname, there)
+            self._runner.pump_soon()  # one write, so that a crash cannot leave it without a name
 
     def keep_only(self, container: str, records: Collection[tuple[str, IPv4Address]]) -> None:
         """Remove the names of a container, except these at these addresses."""

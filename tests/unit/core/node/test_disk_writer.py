@@ -29,6 +29,7 @@ class SlowStore:
     def __init__(self) -> None:
         self.go = threading.Event()
         self.written: list[Change] = []
+        self.commits = 0
         self.problem: Exception | None = None
 
     def commit(self, changes: Sequence[Change]) -> None:
@@ -36,6 +37,7 @@ class SlowStore:
         if self.problem is not None:
             raise self.problem
         self.written += changes
+        self.commits += 1
 
 
 class Rig:
@@ -75,6 +77,17 @@ async def test_nothing_is_promised_before_it_is_on_disk(rig: Rig) -> None:
         address, _ = await asyncio.gather(*asked)
     assert {change.key for change in rig.store.written if change.kind == "ipam-held"} == {str(address.ip)}
     assert b"web" in b"".join(rig.node.names.encode_all("weave", now()))
+
+
+async def test_a_rename_is_one_write(rig: Rig) -> None:
+    """A crash between two writes would leave the container without a name."""
+    rig.store.go.set()
+    await rig.names.add("c1", "web", [IP])
+    commits_before = rig.store.commits
+    rig.names.rename("c1", "web", "shop")
+    await rig.names.saved()
+    assert (rig.names.lookup("web"), rig.names.lookup("shop")) == ([], [IP])
+    assert rig.store.commits == commits_before + 1
 
 
 async def test_what_a_slow_disk_refuses_in_the_end_stays_with_nobody(rig: Rig) -> None:
