@@ -42,26 +42,38 @@ jobs:
       fail-fast: false
       matrix:
         step: ${{ fromJSON(needs.plan.outputs.steps) }}
-    container:
-      # The scripts fetch from Debian's mirrors, and the lab needs namespaces, cgroups and eBPF.
-      image: debian:12
-      options: --privileged --init --cgroupns=host --tmpfs /dev/shm:exec
-      volumes:
-        - /tmp # the lab's engines cannot put their overlays on the container's overlay
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 ca-certificates git make
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # tests run released versions from the history
+          persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:
-          micromamba-binary-path: /usr/local/bin/micromamba
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           init-shell: none
-      - run: git config --system safe.directory "$GITHUB_WORKSPACE" && .ci/run "$STEP"
+      - name: Prepare the disposable runner's kernel
+        run: |
+          # The kernel does not load this module on demand.
+          sudo modprobe br_netfilter
+          # Even in a privileged container, AppArmor restricts user namespaces, and confines tcpdump by its path.
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+          sudo aa-teardown || echo "::warning::some AppArmor profiles are still loaded"
+      # The scripts fetch from Debian's mirrors, and the lab needs namespaces, cgroups and eBPF. A job's `container:`
+      # would start before the step above, and get the runner's Docker socket. /tmp is a volume, because the lab's
+      # engines cannot put their overlays on the container's overlay.
+      - name: Run the step in Debian
         env:
           STEP: ${{ matrix.step }}
+        run: |
+          docker run --privileged --init --cgroupns=host --tmpfs /dev/shm:exec --volume /tmp \
+            --volume /lib/modules:/lib/modules:ro --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            --volume "$PWD:/tulle" --workdir /tulle debian:12 sh -ec "
+              apt-get update
+              apt-get install --yes --no-install-recommends bzip2 ca-certificates git make
+              git config --system safe.directory '*'
+              exec .ci/run $STEP"
       - uses: actions/upload-artifact@v4
-        if: failure()
+        if: failure() || cancelled() # a timeout cancels the job
         with:
           name: ${{ matrix.step }}
           path: build/ci/*.log
