@@ -56,7 +56,7 @@ class LaunchOptions(ProxyOptions):
     ``settings_problems``: the lines of the service's settings file that do not have their intended effect.
     ``ip_families`` None: as in the Kubernetes cluster. ``chosen_range``, ``chosen_bootstrap``: what the
     user has set, if anything; a Kubernetes node replaces the defaults. ``unconfigured``: ``daemon run`` got
-    no peers, and no options except paths or those of an encrypted cluster that the host has left.
+    no peers, and no options except paths and leftovers from an encrypted cluster that the host has left.
     ``trusts_no_subnet``: ``trusted_subnets`` was given, and is empty.
     """
 
