@@ -15,6 +15,7 @@ from tulle.cli.command_line import CANNOT, INTERRUPTED, MISUSED
 from tulle.cli.command_tree import ALIASES, SECTIONS, SUPERSEDED, Entry, Noun
 from tulle.cli.commands import Cli
 from tulle.cli.containers import WORDS_HELP
+from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.session import DEFAULT_STATE_DIR
 
@@ -54,6 +55,8 @@ Weave Net: bridge `{WEAVE.bridge}`, interface `{WEAVE.interface}`, domain `{WEAV
 
 _EVERYWHERE = {"--help", "--json", "--socket", "--state-dir"}
 """Options that the introduction explains."""
+_DAEMON_OPTIONS = {f"--{flag.field.replace('_', '-')}" for flag in FLAGS} - {"--invitation"}
+"""Options that `daemon run` explains. `join` has its own text for the join token."""
 
 
 _RELEASED = """\
@@ -110,12 +113,17 @@ def _described(name: str, entry: Entry, heading: str) -> Iterator[str]:
     yield from _paragraphs(command.help)
     if name == "set":  # its options would be a copy
         yield from ("It takes `--unset NAME`, `--no-cni` and the options of [`daemon run`](#daemon-run).", "")
+    elif name in ("init", "join"):
+        shared = [f"`{param.opts[0]}`" for param in command.params if param.opts[0] in _DAEMON_OPTIONS]
+        yield from _options(command, context, _EVERYWHERE | _DAEMON_OPTIONS)
+        yield from _paragraphs(f"It also takes {', '.join(shared)}; see [`daemon run`](#daemon-run).")
     else:
-        yield from _options(command, context)
+        yield from _options(command, context, _EVERYWHERE)
     explanation = (command.epilog or "").partition("\b")[0]
     if " ".join(explanation.split()) not in " ".join(_INTRODUCTION.split()):
         yield from _paragraphs(explanation)
-    yield from (f"Example: `{f'{context.command_path} {entry.example}'.rstrip()}`", "")
+    if entry.example not in ("", "--json"):  # the usage shows these
+        yield from (f"Example: `{context.command_path} {entry.example}`", "")
 
 
 def _paragraphs(text: str | None) -> Iterator[str]:
@@ -125,12 +133,12 @@ def _paragraphs(text: str | None) -> Iterator[str]:
             yield ""
 
 
-def _options(command: click.Command, context: click.Context) -> Iterator[str]:
+def _options(command: click.Command, context: click.Context, omitted: set[str]) -> Iterator[str]:
     records = [
         record
         for param in command.get_params(context)
         if isinstance(param, click.Option)
-        and not _EVERYWHERE & set(param.opts)
+        and not omitted & set(param.opts)
         and (record := param.get_help_record(context)) is not None
     ]
     if not records:
