@@ -1,5 +1,6 @@
 """The promises hold in chosen histories and in some random histories, and their checks notice bugs."""
 
+import json
 import os
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from stress.histories import ci_histories
+from stress.histories import ci_histories, mutants
 from stress.histories.monitor import Monitor
 from stress.histories.random_histories import SEEDS_PER_CLUSTER, form_cluster, random_history
 from tulle.datapath.tables import Tables
@@ -102,6 +103,11 @@ def test_the_random_histories_cover_all_faults_and_sizes() -> None:
 )
 def test_random_histories(cluster: int) -> None:
     _play_histories([seed for seed in ci_histories.SEEDS if seed // SEEDS_PER_CLUSTER == cluster])
+
+
+def test_the_histories_that_catch_the_mutants() -> None:
+    """The gate's sample of the histories above."""
+    _play_histories(sorted(set(json.loads(mutants.CAUGHT_BY.read_text()).values())))
 
 
 def test_random_histories_on_a_wan() -> None:
