@@ -165,12 +165,12 @@ test-lifetimes: ## four daemons whose hours last seconds, under traffic and faul
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.lifetimes $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED)) \
 	  $(if $(OLD_SOURCE),--old-source $(abspath $(OLD_SOURCE)))
 
-# Without PASSWORD, half of the runs are encrypted; with an empty one, none is.
 test-faults-wireguard: ## faults of the underlay, under full-size traffic over kernel WireGuard, FAULTS=100 SEED=1 (as root)
 	@scripts/setup systems
 	@TIMEOUT=$(or $(TIMEOUT),14400) scripts/wireguard-kernel env PYTHONPATH=tests $(VENV_PYTHON) -m stress.faults.wireguard \
 	  --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED))
 
+# Without PASSWORD, half of the runs are encrypted; with an empty one, none is.
 test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full (as root)
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
