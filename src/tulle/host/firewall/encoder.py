@@ -138,6 +138,7 @@ _HAS_PORTS = 2
 _REJECT = {"tcp reset": 1, "icmpx": 2}
 """How to reject a packet; "icmpx" is the error of its IP version."""
 _REJECT_CODES = {"no-route": 0, "port-unreachable": 1}
+_XT_BPF_MODE_FD_ELF = 2
 _SECONDS = {"minute": 60}
 _WITHOUT_DATA = {"masquerade": "masq", "notrack": "notrack"}
 
@@ -195,6 +196,12 @@ class _Rule:
         elif kind == "xt mark":  # the match of iptables: value, mask, and whether it is negated
             info = attribute(3, struct.pack("=II?7x", *content))
             self._append("match", text(1, "mark") + number(2, 1) + info)
+        elif kind == "xt bpf":  # ``struct xt_bpf_info_v1``, with the descriptor of an eBPF program
+            info = attribute(3, struct.pack("=H2xi520x", _XT_BPF_MODE_FD_ELF, content))
+            self._append("match", text(1, "bpf") + number(2, 1) + info)
+        elif kind == "xt MARK":  # the target of iptables: value and mask
+            info = attribute(3, struct.pack("=II", *content))
+            self._append("target", text(1, "MARK") + number(2, 2) + info)
         elif kind == "dup":
             self._put(ip_address(content["addr"]).packed)
             self._append("dup", number(1, _REGISTER))
