@@ -1,18 +1,20 @@
 """Adapts an eBPF object to kernels that have no BTF of their own, such as those of Raspberry Pi OS.
 
 The verifier checks a global function once, by the types of its arguments. It recognizes the packet argument
-only by comparing it with the kernel's own BTF, and otherwise refuses the program. A static function is
-checked at each call and needs no types, which takes longer but runs the same instructions.
+by comparing it with the kernel's own BTF or, since Linux 6.8, by a tag. Otherwise it refuses the program.
+A static function is checked at each call and needs no types, which takes much longer.
 """
 
 import ctypes
 import os
 
 from tulle.host.bpf.libbpf import libbpf
+from tulle.host.system.kernel_version import kernel_version
 
 _KERNEL_BTF = "/sys/kernel/btf/vmlinux"
 _POINTER, _FUNCTION = 2, 12
 _STATIC = 0
+_VOID = 0
 
 
 class _Type(ctypes.Structure):
@@ -37,20 +39,36 @@ def is_in_kernel() -> bool:
     return os.path.exists(_KERNEL_BTF)
 
 
-def make_packet_functions_static(bpf_object: int) -> None:
-    """Change the linkage of all functions with a pointer argument, in an object that is not loaded yet."""
+def kernel_knows_argument_tags() -> bool:
+    return kernel_version() >= (6, 8)
+
+
+def adapt_packet_functions(bpf_object: int) -> None:
+    """Change an object that is not loaded yet. A global function's only pointer argument is the packet."""
     library = libbpf()
     btf = library.pointer("bpf_object__btf", bpf_object)
 
     def type_of(number: int) -> _Type:
+        """Valid until a type is added."""
         return _Type.from_address(library.pointer("btf__type_by_id", btf, number))
 
-    def takes_pointer(function: _Type) -> bool:
-        prototype = type_of(function.type)
+    def parameters(function: int) -> "ctypes.Array[_Parameter]":
+        prototype = type_of(type_of(function).type)
         end = ctypes.addressof(prototype) + ctypes.sizeof(prototype)
-        parameters = (_Parameter * prototype.vlen).from_address(end)
-        return any(type_of(parameter.type).kind == _POINTER for parameter in parameters)
+        return (_Parameter * prototype.vlen).from_address(end)
 
-    for declared in map(type_of, range(1, library.value("btf__type_cnt", btf))):
-        if declared.kind == _FUNCTION and takes_pointer(declared):
-            declared.vlen = _STATIC
+    packet_arguments = [
+        (number, position)
+        for number in range(1, library.value("btf__type_cnt", btf))
+        if type_of(number).kind == _FUNCTION and type_of(number).vlen != _STATIC
+        for position, parameter in enumerate(parameters(number))
+        if type_of(parameter.type).kind == _POINTER
+    ]
+    if not kernel_knows_argument_tags():
+        for function, _ in packet_arguments:
+            type_of(function).vlen = _STATIC
+        return
+    void_pointer = library.call("btf__add_ptr", btf, _VOID)  # the kernel would look up any other type
+    for function, position in packet_arguments:
+        parameters(function)[position].type = void_pointer
+        library.call("btf__add_decl_tag", btf, b"arg:ctx", function, position)

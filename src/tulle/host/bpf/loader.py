@@ -52,7 +52,7 @@ class BpfObject:
         self.data = data or (files("tulle.host.bpf") / "tulle.bpf.o").read_bytes()
         self._object = self._lib.pointer("bpf_object__open_mem", self.data, len(self.data), None)
         if not btf.is_in_kernel():
-            btf.make_packet_functions_static(self._object)
+            btf.adapt_packet_functions(self._object)
 
     def __enter__(self) -> "BpfObject":
         return self

@@ -11,8 +11,6 @@ leaves no fallback, and Docker can still delete it when it connects the containe
 The host keeps Docker's own rules and proxies. Nothing here needs the daemon or outlives the container.
 """
 
-import os
-import re
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -42,6 +40,7 @@ from tulle.host.netlink.links import Link, find_link
 from tulle.host.netlink.notifications import ROUTES, ROUTING
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.sockets.readiness import ready_sockets
+from tulle.host.system.kernel_version import kernel_version
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.mac_address import mac_bytes
 from tulle.networks.port_ranges import PortRanges
@@ -338,7 +337,7 @@ class _Sandbox:
 
     def _max_length(self, index: int) -> int:
         """Before Linux 5.12, a redirect drops frames above the MTU. They stay on their interface instead."""
-        if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (5, 12):
+        if kernel_version() >= (5, 12):
             return _ANY_LENGTH
         return self._mtu(index) + _ETHERNET_HEADER
 
