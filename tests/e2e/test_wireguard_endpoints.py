@@ -47,6 +47,10 @@ def test_busy_traffic_moves_to_the_private_network(lab: Lab, prefix: str, suffix
     private.rules("meta l4proto udp drop")
     wait_until(lambda: f" endpoint={one.address}:6783 " in two.view("connections"), 30)
     assert private_share(two) < 0.1
+    wait_until(lambda: f" {one.address} " in two.tulle("host", "ls"))
     private.rules()
     wait_until(uses_private_network, 60)
     wait_until(lambda: "endpoint=" not in two.view("connections"))
+    wait_until(
+        lambda: f" {prefix}1 " in two.tulle("host", "ls") and f" {prefix}2 " in one.tulle("host", "ls")
+    )

@@ -6,10 +6,13 @@ the new path. Meanwhile, the peer roams there too. The rules expire without the 
 """
 
 import asyncio
+import logging
 import math
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+
+from msgspec import structs
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import CorrectEndpoint
@@ -20,6 +23,8 @@ from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.wireguard_rules import rewriting
 from tulle.host.wireguard.device import Wireguard
 from tulle.mesh.peer_addresses import is_ipv6
+
+log = logging.getLogger(__name__)
 
 TABLE = "tulle-roaming"
 HOLD = 2
@@ -52,16 +57,27 @@ class EndpointReconciler:
         self.check.request()
 
     async def _reconcile(self) -> None:
-        orders, self._pending = self._pending, {}
+        orders, self._pending = _routable(self._pending.values()), {}
         if orders:
             port = self._device.port
-            rules = [rule for order in orders.values() for rule in _rules(order)]
+            rules = [rule for order in orders for rule in _rules(order)]
             ports = nft.Set("held", "inet_service", [port], {"flags": ["timeout"], "timeout": HOLD})
             await asyncio.to_thread(self._table.write, nft.whole_table(TABLE, [_CHAIN], rules, [ports]))
-            self._device.restore_endpoints(orders)
+            self._device.restore_endpoints([order.key for order in orders])
             await asyncio.sleep(HOLD)
         await asyncio.to_thread(self._table.remove)
         self._report(await asyncio.to_thread(self._device.endpoints))
+
+
+def _routable(orders: Iterable[CorrectEndpoint]) -> list[CorrectEndpoint]:
+    """Each with its ``local_ip``. A route can vanish after the sleeve has confirmed the endpoint."""
+    routable = []
+    for order in orders:
+        try:
+            routable.append(structs.replace(order, local_ip=order.local_ip or _source_address(order.wanted)))
+        except OSError as error:
+            log.debug("WireGuard stays at %s instead of %s: %s", order.roamed.ip, order.wanted.ip, error)
+    return routable
 
 
 def _rules(order: CorrectEndpoint) -> list[nft.Rule]:
@@ -76,13 +92,14 @@ def _rules(order: CorrectEndpoint) -> list[nft.Rule]:
     ]
     if is_ipv6(roamed.ip) != is_ipv6(wanted.ip) or "%" in wanted.ip:
         return [(_CHAIN.name, "", [*on_old_path, DROP])]
-    local = put(field(family, "daddr"), order.local_ip or _source_address(wanted))
+    local = put(field(family, "daddr"), order.local_ip)
     changes = [put(source, wanted.ip), put(source_port, wanted.port), local]
     return rewriting(_CHAIN.name, "", on_old_path, changes, ACCEPT)
 
 
 def _source_address(remote: UdpAddress) -> str:
     """As the routing table chooses it. Sends nothing. Raises OSError."""
-    with socket.socket(socket.AF_INET6 if is_ipv6(remote.ip) else socket.AF_INET, socket.SOCK_DGRAM) as udp:
-        udp.connect(remote)
+    family, *_, address = socket.getaddrinfo(*remote, flags=socket.AI_NUMERICHOST)[0]  # with its IPv6 zone
+    with socket.socket(family, socket.SOCK_DGRAM) as udp:
+        udp.connect(address)
         return str(udp.getsockname()[0])
