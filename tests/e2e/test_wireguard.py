@@ -122,7 +122,6 @@ def test_frames_leave_encrypted_or_not_at_all(lab: Lab) -> None:
     here, near, far = one.container("a"), two.container("b"), three.container("c")
     one.attach(here)
     addresses = [two.attach(near).ip, three.attach(far).ip]
-    is_bound = "before Linux 5.19" not in str(one.report())
     marker = secrets.token_hex(16).encode()
     with Wiretap(one, "eth0") as wire, Wiretap(here, "tulle0") as inside:
         wait_until(lambda: all(transports(host) == {"wireguard"} for host in (one, two, three)))
@@ -147,10 +146,9 @@ def test_frames_leave_encrypted_or_not_at_all(lab: Lab) -> None:
         wait_until(lambda: all(here.pings(address) for address in addresses), what="a device that is back")
 
         one.kill()
-        if is_bound:
-            one.ip(f"route add default via {two.address}", "route flush table 6784")
-            one.nft("flush ruleset")
-            speak(here, addresses[0], marker)
+        one.ip(f"route add default via {two.address}", "route flush table 6784")
+        one.nft("flush ruleset")
+        speak(here, addresses[0], marker)
         one.run("ip", "link", "delete", "tulle-wg")
         speak(here, addresses[0], marker)
         one.run("ip", "route", "add", "240.0.0.0/4", "via", str(two.address), "metric", "1")

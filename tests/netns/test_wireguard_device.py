@@ -13,12 +13,14 @@ from lab.wiretap import Wiretap
 from netns.test_vxlan_pmtu import OVERHEAD, insist, learned_mtu
 from netns.vxlan_lab import BRIDGE, MTU, Node, close_paths, full_mesh, open_path
 from tulle.datapath.sleeve.commands import UdpAddress
-from tulle.datapath.wireguard import WireguardPeer, inside_address
+from tulle.datapath.wireguard import CorrectEndpoint, WireguardPeer, inside_address
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.objects import restore
 from tulle.host.vxlan.device import KernelPath
-from tulle.host.wireguard.device import Wireguard, is_available
+from tulle.host.wireguard.device import TABLE, Wireguard, is_available, remove_wireguard
+from tulle.host.wireguard.endpoints import EndpointReconciler
+from tulle.host.wireguard.netlink import Peer, WireguardSocket
 from tulle.node.nat_traversal.agreement import public_key
 from tulle.node.wireguard_keys import private_key
 
@@ -113,6 +115,50 @@ def _check_frames(lab: Lab, underlay: str) -> None:
         assert not wire.heard(marker)
         udp = [frame for frame in wire.frames if (frame[12:14], frame[23]) == (b"\x08\0", 17)]
         assert {int.from_bytes(frame[36:38], "big") for frame in udp} <= {6783}
+
+
+def test_routed_tunnels_need_no_route_and_no_firewall_to_stay_secret(lab: Lab) -> None:
+    """Kernels before 5.19 cannot bind a tunnel to the device."""
+    one, _ = make_encrypted(lab, 2)
+    one.path.close()
+    one.path = open_path(one.host, wireguard=None)
+    box, marker = one.containers[0], secrets.token_bytes(16)
+    wait_until(lambda: box.pings("10.1.0.2"), what="a ping through WireGuard")
+    one.host.nft("flush ruleset")
+    one.host.ip("route add default via 10.99.0.2", f"route flush table {TABLE}")
+    with Wiretap(one.host, "eth0") as wire, box.socket() as sender:
+        sender.sendto(marker, ("10.1.0.2", 7000))
+        one.host.run("ping", "-c1", "-W60", "-p", b"afterwards".hex(), "10.99.0.2")
+        wait_until(lambda: wire.heard(b"afterwards"))
+    assert not wire.heard(marker)
+
+
+def test_no_rule_or_route_outlasts_the_device(lab: Lab) -> None:
+    host = lab.host()
+    host.ip(f"route add unreachable 240.0.0.0/5 table {TABLE} proto kernel metric 4294901760")  # from 0.12
+    host.inside(Wireguard(BRIDGE, private_key(bytes(32)), 6783, MTU).start)
+    host.inside(lambda: remove_wireguard(BRIDGE))
+    assert "240.0.0.0" not in host.run("sh", "-c", "ip rule; ip route show table all").stdout
+
+
+def test_an_endpoint_without_a_route_does_not_stop_other_corrections(lab: Lab) -> None:
+    host, device = lab.host(), Wireguard(BRIDGE, private_key(bytes(32)), 6783, MTU)
+    lost, near = (public_key(private_key(secrets.token_bytes(32))) for _ in range(2))
+    wanted = {lost: UdpAddress("192.0.2.1", 6783), near: UdpAddress("10.99.0.2", 6783)}
+    roamed, reported = UdpAddress("10.99.0.3", 6783), {}
+
+    async def correct() -> None:
+        device.start()
+        device.use([WireguardPeer(key, inside_address(key), endpoint) for key, endpoint in wanted.items()])
+        with WireguardSocket() as kernel:
+            kernel.change_peers(device.name, [Peer(key, inside_address(key), roamed) for key in wanted], ())
+        reconciler = EndpointReconciler(device, reported.update)
+        for key, endpoint in wanted.items():
+            reconciler.correct(CorrectEndpoint(key, roamed, endpoint, ""))
+        await reconciler.check.finish()
+
+    host.inside(lambda: asyncio.run(correct()))
+    assert reported == {lost: roamed, near: wanted[near]}
 
 
 def test_hosts_of_a_cloud_that_uses_the_addresses_inside(lab: Lab) -> None:

@@ -3,19 +3,16 @@
 The device and its peers stay when the daemon stops, and the next daemon takes them over.
 
 Packets to addresses inside WireGuard contain unencrypted frames of containers, so their tunnels are bound to
-the device (``bpf/wireguard.h``). Before Linux 5.19 they are routed: without the device, an unreachable route
-drops them, and so do two firewall rules (``firewall/wireguard_rules.py``). The routes also serve reverse path
-filters. They are in a table for tunnelled frames only, because some clouds use the same addresses.
+the device (``bpf/wireguard.h``). Before Linux 5.19 they are routed: without the route to the device, a
+routing rule drops them, and so do two firewall rules (``firewall/wireguard_rules.py``). The route also serves
+reverse path filters. It is in a table for tunnelled frames only, because some clouds use the same addresses.
 """
 
 import errno
-import socket
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any, ClassVar
-
-import msgspec
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET, WireguardPeer, inside_address
@@ -23,10 +20,10 @@ from tulle.errors import UserError
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import device_name
-from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
+from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Route, restore
-from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, RoutingRules, Rule
-from tulle.host.upgrade import from_0_3
+from tulle.host.reconcile.routing_rules import RoutingRules, Rule
+from tulle.host.upgrade import from_0_3, from_0_12
 from tulle.host.wireguard.netlink import Device, Peer, WireguardSocket
 from tulle.mtu import VXLAN_OVERHEAD
 from tulle.node.nat_traversal.agreement import public_key
@@ -35,9 +32,6 @@ NO_MODULE = "this host's kernel has no WireGuard"
 
 TABLE = 6784
 """The routing table for tunnelled frames to addresses inside WireGuard."""
-_UNREACHABLE = 7
-_LAST_RESORT = 0xFFFF0000
-"""The metric of the unreachable route, which is used only if there is no other."""
 
 
 def is_available() -> bool:
@@ -126,7 +120,6 @@ class Wireguard:
     def describe(self) -> list[KernelObject]:
         """The desired state."""
         return [
-            UnreachableInside(),
             WireguardLink(self.name, self._mtu, self._private, self.port, lambda: self._peers),
             Address(self.name, IPv4Interface(self.address), netlink.SCOPE_LINK),
             Route(self.name, INSIDE, TABLE),
@@ -189,46 +182,12 @@ class WireguardLink:
         return [peer for key, peer in self.peers().items() if not _is_same(found.peers.get(key), peer)]
 
 
-class UnreachableInside(msgspec.Struct, frozen=True):
-    """The route that drops packets to addresses inside WireGuard while there is no device."""
-
-    kind: ClassVar[str] = "route"
-
-    def __str__(self) -> str:
-        return f"the unreachable route to {INSIDE}"
-
-    def difference(self, rtnl: Rtnl) -> str:
-        fields = {"family": socket.AF_INET, "type": _UNREACHABLE}
-        found = rtnl.dump(Request(netlink.GETROUTE, 0, fields, (), frozenset({errno.ENOENT})))
-        there = any(
-            (route["type"], route["dst_len"], route.get_attr("RTA_DST"), route.get_attr("RTA_TABLE"))
-            == (_UNREACHABLE, INSIDE.prefixlen, str(INSIDE.network_address), TABLE)
-            for route in found
-        )
-        return "" if there else "was removed"
-
-    def restore(self, rtnl: Rtnl) -> None:
-        rtnl.send([self.request(netlink.NEWROUTE)])
-
-    def request(self, kind: int) -> Request:
-        """The request that adds (NEWROUTE) or removes (DELROUTE) it; no error if nothing changes."""
-        fields = {
-            "family": socket.AF_INET,
-            "dst_len": INSIDE.prefixlen,
-            "proto": KERNEL_PROTOCOL if kind == netlink.NEWROUTE else 0,  # 0 matches any
-            "type": _UNREACHABLE,
-        }
-        place = [("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", TABLE)]
-        attributes = [*place, ("RTA_PRIORITY", _LAST_RESORT)]
-        flags = netlink.CREATE | netlink.EXCL if kind == netlink.NEWROUTE else 0
-        return Request(kind, flags, fields, attributes, frozenset({errno.EEXIST, errno.ESRCH}))
-
-
 def _rules(tunnel_port: int) -> RoutingRules:
-    """The second one is for the return routes of received frames."""
+    """The second is for the return routes of received frames. The third keeps frames from other tables."""
     rules = (
         Rule(TABLE, destination=INSIDE, destination_port=tunnel_port),
         Rule(TABLE, destination=INSIDE, source_port=tunnel_port),
+        Rule(TABLE, destination=INSIDE, destination_port=tunnel_port, refused=True),
     )
     return RoutingRules(rules, TABLE)
 
@@ -240,8 +199,8 @@ def remove_wireguard(bridge: str) -> None:
         device = [netlink.delete_link(link["index"])] if link is not None and _is_wireguard(link) else []
         try:
             _rules(0).remove(rtnl)
-            former = from_0_3.delete_unreachable_route()
-            rtnl.send([*device, UnreachableInside().request(netlink.DELROUTE), former])
+            former = from_0_3.delete_unreachable_route(), from_0_12.delete_unreachable_route(TABLE)
+            rtnl.send([*device, *former])
         except KernelRefused as error:
             raise UserError(f"{device_name(bridge)} could not be removed: {error.strerror}", 503) from error
 
