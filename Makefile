@@ -71,7 +71,10 @@ test-slow: ## all other end-to-end and Docker tests, the property tests, and the
 	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "slow and not long$(if $(MARKS), and ($(MARKS)))" $(TESTS)
 
 WIREGUARD_TESTS := tests/netns/test_{wireguard*,relay_rules}.py tests/e2e/test_wireguard*.py \
-  tests/e2e/test_{clients,egress,failover,nat,path_mtu,published_ports,relay_repair,rolling_upgrade}.py
+  tests/netns/test_vxlan_fast_path.py::test_through_wireguard \
+  tests/e2e/test_{nat,path_mtu,ipv6,relay_repair,transport_choice,encryption,failover,floating_address}.py \
+  tests/e2e/test_{published_ports,egress,clients,rolling_upgrade,hardened_hosts,host_changes,datapath_page}.py \
+  tests/docker/test_egress_gateway.py
 
 test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those about paths, or any TESTS= (as root)
 	@scripts/setup systems

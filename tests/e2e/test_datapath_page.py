@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from lab import Host, Lab, wait_until
+from tulle.host.wireguard.device import TABLE as WIREGUARD_TABLE
 
 PAGE = (Path(__file__).parents[2] / "docs" / "dev" / "datapath.md").read_text()
 CHAIN_ROW = re.compile(r"^\| (\w+) \| (-?\d+) \| `([\w-]+ \w+)` \|", re.MULTILINE)
@@ -46,7 +47,8 @@ def test_the_page_lists_the_tables_chains_and_routing_rules(lab: Lab) -> None:
 
     def routing_rules() -> list[tuple[str, str]]:
         rules = host.run("ip", "-4", "rule").stdout.replace("from all ", "")
-        return re.findall(r"^\d+:\s+(.*) (?:lookup (678\d)|goto \d+)", rules, re.MULTILINE)
+        found = re.findall(r"^\d+:\s+(.*) (?:lookup (678\d)|goto \d+)", rules, re.MULTILINE)
+        return [rule for rule in found if rule[1] != str(WIREGUARD_TABLE)]  # in words on the page
 
     on_page = re.findall(r"^\| `([^`]+)`[^|]*\| (\d*) ?\|", section("Routing"), re.MULTILINE)
     wait_until(lambda: routing_rules() == on_page, 60, f"the routing rules are {on_page}")
