@@ -19,6 +19,8 @@ class Model:
         self.by_id: dict[str, Container] = {}
         self.past_names: defaultdict[str, set[str]] = defaultdict(set)
         """By container ID."""
+        self.known_on: defaultdict[str, set[str]] = defaultdict(set)
+        """By container ID: the hosts that were ever connected to the container's host while it existed."""
         self.past_endpoints: set[tuple[Network, Endpoint]] = set()
         self.removed_networks: set[tuple[str, str]] = set()
         """Hosts, and the networks that ``network rm`` has taken from them."""
@@ -60,6 +62,9 @@ class Model:
             }
             self.past_names[container.id].update(
                 {container.service}, *map(container.names_on, container.endpoints)
+            )
+            self.known_on[container.id].update(
+                host for host in HOSTS if self.cluster.are_connected(host, container.host)
             )
             self.past_endpoints.update(container.endpoints.items())
             if container.host in self._stopped_daemons and all(container.pid != old.pid for old in before):

@@ -66,8 +66,9 @@ def _expected_answers(model: Model, client: Container, query: str) -> list[set[s
     if is_own_alias or name not in project_names:
         return _answers(model, client, query, is_reserved=False)
     answers = _answers(model, client, query, is_reserved=True)
-    is_defined = any(member in model.containers and _has_name(member, name) for member in members)
-    if not is_defined:  # the project may have given the name up
+    known = (member for member in members if client.host in model.known_on[member.id])
+    is_defined = any(member in model.containers and _has_name(member, name) for member in known)
+    if not is_defined:  # the project may have given the name up, or has it only beyond a partition
         answers += _answers(model, client, query, is_reserved=False)
     return answers
 
