@@ -7,8 +7,8 @@ from lab.address_space import wait_for_address_space
 from lab.engines import IMAGE, Engine
 
 
-def create(engine: Engine, name: str) -> str:
-    status, created = engine.api("POST", "/networks/create", {"Name": name, "Driver": "tulle"})
+def create(engine: Engine, name: str, **settings: object) -> str:
+    status, created = engine.api("POST", "/networks/create", {"Name": name, "Driver": "tulle", **settings})
     assert status == 201, created
     return str(created["Id"])
 
@@ -21,6 +21,9 @@ def test_ids_last_in_a_partition_and_equal_networks_merge_afterwards(joined: lis
     for engine, name in ((one, "db"), (two, "web")):
         create(engine, "shop")
         start(engine, name, "--network-alias", f"{name}-alias", network="shop")
+    for engine, address in ((one, "10.77.0.10"), (two, "10.77.0.20")):
+        create(engine, "fixed", IPAM={"Config": [{"Subnet": "10.77.0.0/24"}]})
+        start(engine, "member", "--ip", address, network="fixed")
     by_option = "network", "create", "-d", "tulle", "-o", "com.docker.network.tulle.keep-id=true", "job"
     for creation in (lambda: create(one, "job"), lambda: one.docker(*by_option).stdout.strip()):
         ident = creation()
@@ -33,6 +36,8 @@ def test_ids_last_in_a_partition_and_equal_networks_merge_afterwards(joined: lis
     lab.wait_connected(lab.hosts)
     wait_reached(one, "db", "web-alias")
     wait_reached(two, "web", "db-alias")
+    wait_reached(one, "member", "10.77.0.20")
+    wait_reached(two, "member", "10.77.0.10")
     assert (one.pid("db"), two.pid("web")) == pids
-    wait_until(lambda: all(len(host.json("network", "ls")["networks"]) == 1 for host in lab.hosts))
+    wait_until(lambda: all(len(host.json("network", "ls")["networks"]) == 2 for host in lab.hosts))
     wait_until(lambda: all("no problems" in host.view("status") for host in lab.hosts))

@@ -11,9 +11,11 @@ from tulle.networks.options import switch
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
 
+_TESTCONTAINERS = "org.testcontainers"
+
 
 def keeps_id(network: ListedNetwork) -> bool:
     """Docker does not tell who the client is. But its command line always sends IPAM options, even none."""
-    is_from_command_line = network.ipam.options is not None
+    is_from_command_line = network.ipam.options is not None and _TESTCONTAINERS not in (network.labels or ())
     is_used_by_name = is_from_command_line or bool(compose_project(network.labels))
     return switch(network.options or {}, (KEEP_ID,), default=not is_used_by_name)

@@ -1,15 +1,17 @@
 """Merges equal networks that were created on both sides of a partition, and have kept their Docker IDs.
 
 One of them loses its name. Docker replaces no network with running containers, so these are disconnected,
-and ``container_repair`` connects them to the replacement. They get new addresses.
+and ``container_repair`` connects them to the replacement. Only fixed addresses stay the same.
 """
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from ipaddress import IPv4Address
 
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.networks.definitions import are_twins
+from tulle.networks.network import Network
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_problems import unusable_network
@@ -37,24 +39,27 @@ class NetworkMerger:
         self.vacated = set()
         self._tried.intersection_update(records)
         for ident, record in records.items():
-            if ident not in self._tried and self._has_lost_to_twin(record):
-                copy = listed[ident]
-                await status.attempt(ident, partial(self._vacate, copy), partial(unusable_network, copy.name))
+            if ident not in self._tried and (winner := self._winning_twin(record)) is not None:
+                vacate = partial(self._vacate, listed[ident], winner)
+                await status.attempt(ident, vacate, partial(unusable_network, listed[ident].name))
 
-    def _has_lost_to_twin(self, record: NetworkRecord) -> bool:
+    def _winning_twin(self, record: NetworkRecord) -> Network | None:
         channel = self._networks.channel
         network = channel.live.get(record.network_id)
         if network is None or channel.owns_name(network) or not self._networks.used(network.id):
-            return False
+            return None
         winner = channel.find(network.name)
-        return winner is not None and are_twins(network, winner) and bool(channel.hosts.users(winner))
+        return winner if winner and are_twins(network, winner) and channel.hosts.users(winner) else None
 
-    async def _vacate(self, copy: ListedNetwork) -> None:
-        """If a container needs the copy's ID or subnet, all stay, and ``status`` reports the split."""
+    async def _vacate(self, copy: ListedNetwork, winner: Network) -> None:
+        """If a container needs the copy's ID or an unavailable address, all stay: a reported split."""
         members = [summary for summary in await self._engine.containers() if copy.name in summary.networks]
         modes = {summary.host_config.network_mode for summary in members} - {copy.name, ""}
-        has_fixed_address = any(summary.networks[copy.name].fixed_address for summary in members)
-        if has_fixed_address or copy.id.startswith(tuple(modes)):
+        fixed = filter(None, (summary.networks[copy.name].fixed_address for summary in members))
+        taken = self._networks.channel.hosts.held_elsewhere(winner)
+        lower_half = next(winner.range.subnets())  # hosts do not advertise what tulle allocates above
+        are_free = all(ip in lower_half and ip not in taken for ip in map(IPv4Address, fixed))
+        if not are_free or copy.id.startswith(tuple(modes)):
             return
         log.info("the network %s was created twice, so its containers here move to the other", copy.name)
         self.vacated.add(copy.id)

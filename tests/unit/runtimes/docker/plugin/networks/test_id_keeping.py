@@ -1,5 +1,6 @@
 """An API client's network keeps its Docker ID until a conflict appears."""
 
+from ipaddress import IPv4Address
 from typing import Any, cast
 from unittest.mock import AsyncMock, Mock
 
@@ -43,6 +44,7 @@ async def create(engine: FakeEngine, name: str, subnet: str, by_api: bool = True
         ({"Labels": PROJECT}, False),
         ({"Options": {KEEP_ID: "false"}}, False),
         ({"by_api": False}, False),
+        ({"by_api": False, "Labels": {"org.testcontainers": "true"}}, True),
         ({"by_api": False, "Options": {KEEP_ID: "true"}}, True),
     ],
 )
@@ -81,7 +83,9 @@ async def test_running_containers_move_to_an_equal_network(
     here.in_use, engine.known.joined = {own.id}, {ident}
     if obstacle != "unused winner":
         use_elsewhere(engine, winner)
-    place = {"IPAMConfig": {"IPv4Address": "172.18.0.9"}} if obstacle == "fixed address" else {}
+    if obstacle == "fixed address":
+        monkeypatch.setattr(here.channel.hosts, "held_elsewhere", lambda _: {IPv4Address("172.18.0.9")})
+    place = {"IPAMConfig": {"IPv4Address": "172.18.0.9"}}
     web = {
         "Id": "web",
         "State": "running",
