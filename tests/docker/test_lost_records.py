@@ -88,3 +88,24 @@ def test_containers_return_to_their_network_after_a_boot_with_an_empty_database(
     one.host.relaunch()
     one.start()
     assert_protected(one, two, "the boot")
+
+
+def test_running_containers_of_a_single_host_meet_new_ones_after_a_deleted_database(lab: Lab) -> None:
+    (engine,) = joined_engines(lab, 1)
+    engine.docker(*CREATE, "shop")
+    engine.run("db", *SERVER, options=["--network", "shop", "--label", "tulle.allow=web"])
+    engine.run("vault", *SERVER, options=["--network", "shop"])
+    before = address(engine, "db", "shop")
+    engine.host.kill()
+    for file in engine.host.state.glob("tulle.db*"):
+        file.unlink()
+    engine.host.relaunch()
+    wait_until(lambda: engine.host.json("network", "ls")["networks"], 120, "the network is recovered")
+    for name, network in (("web", "shop"), ("guest", "shop"), ("outsider", "tulle")):
+        engine.run(name, options=["--network", network])
+    assert_protected(engine, engine, "the recovery")
+    assert address(engine, "db", "shop") == before
+    wait_until(lambda: "was lost" not in engine.host.view("status"))
+    engine.host.kill()
+    engine.host.relaunch()
+    assert_protected(engine, engine, "a restart of the daemon")

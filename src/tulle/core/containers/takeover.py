@@ -19,6 +19,7 @@ from tulle.host.containers import netns_lookup
 from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.networks.container_reference import DOCKER_HOLDER, parse_container
 from tulle.networks.endpoints import Endpoint
+from tulle.networks.network import Network
 
 log = logging.getLogger(__name__)
 
@@ -138,8 +139,20 @@ async def networks_changed(containers: AttachmentReconciler) -> None:
 
 async def _find_network(containers: AttachmentReconciler, endpoint: Endpoint) -> None:
     network = containers.networks.network_behind("", endpoint.mac, endpoint.addresses)
-    if not network.isolated:
-        return
+    if network.isolated:
+        _set_network(containers, endpoint, network)
+
+
+async def move_to_network(containers: AttachmentReconciler, veth: str, network: Network) -> None:
+    """Put a running container on the successor of its lost network. It keeps its IP addresses."""
+    async with containers.veths.locked(veth) as endpoint:
+        if endpoint is None or not endpoint.lacks_network:
+            return
+        _set_network(containers, endpoint, network)
+    await renumber(containers, [replace(endpoint, network=network)])
+
+
+def _set_network(containers: AttachmentReconciler, endpoint: Endpoint, network: Network) -> None:
     found = replace(endpoint, network=network)
     try:
         containers.networks.guard.protect(found)

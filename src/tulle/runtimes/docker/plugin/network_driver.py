@@ -18,6 +18,7 @@ import msgspec
 
 from tulle.core.containers import Containers
 from tulle.core.containers.subnet_overlap import refuse_overlap
+from tulle.core.containers.takeover import move_to_network
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import StorageError, UserError
 from tulle.host.concurrency import failures
@@ -139,6 +140,18 @@ class Driver:
         veths, self._without_record = self._without_record, set()
         for veth in veths:
             await self._note_settings(veth)
+        for endpoint in self.endpoints():
+            if endpoint.lacks_network and (network := self._republished_network(endpoint)) is not None:
+                await move_to_network(self.containers, endpoint.veth, network)
+
+    def _republished_network(self, endpoint: Endpoint) -> Network | None:
+        """A host that has lost its peer ID recovers its networks with other IDs, and other MAC addresses."""
+        record, networks = self.networks.find(endpoint.engine_network), self.containers.networks
+        if record is None or record.scope is not Scope.ISOLATED:
+            return None
+        own = (network for network in networks.all() if network.engine == networks.own_name)
+        wanted = record.network_id, record.subnet
+        return next((network for network in own if (network.id, network.range) == wanted), None)
 
     async def _note_settings(self, veth: str) -> None:
         """Record whether an endpoint gets a default gateway and IPv6, before its interface is completed."""
@@ -357,7 +370,7 @@ class Driver:
             routes.append(route_to_host.prefix)
         gateway = await self._choose_gateway(record, request, sandbox, reaches_host=route_to_host is not None)
         is_attached = await self._suspend_attached_routes(endpoint, container, siblings, routes)
-        prefix = await self._naming.join(endpoint, siblings, is_attached)
+        prefix = await self._naming.join(replace(endpoint, container=container), siblings, is_attached)
         return {
             "InterfaceName": {"SrcName": waiting_name(endpoint.veth), "DstPrefix": prefix},
             "Gateway": gateway,
