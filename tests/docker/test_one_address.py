@@ -7,7 +7,7 @@ import pytest
 from test_ports import UDP, Box, reaches_unpublished_port, start, wait_served
 
 from lab import Lab, wait_until
-from lab.engines import IMAGE, Engine
+from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import Namespace
 
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
@@ -39,6 +39,10 @@ def engine(site: tuple[Engine, Namespace]) -> Generator[Engine]:
     site[0].docker("rm", "--force", "back", check=False)
 
 
+def is_current(engine: Engine) -> bool:
+    return int(engine.api("GET", "/version")[1]["Version"].partition(".")[0]) >= 28
+
+
 def wait_interfaces(box: Box, **by_network: str) -> None:
     def is_complete() -> bool:
         networks = box.engine.inspect(box.name)["NetworkSettings"]["Networks"]
@@ -51,7 +55,7 @@ def wait_interfaces(box: Box, **by_network: str) -> None:
 def test_the_first_process_sees_one_address(engine: Engine) -> None:
     """Engines before 28 wait for no driver, so there the process has to."""
     command = ["ip", "-o", "address"]
-    if int(engine.api("GET", "/version")[1]["Version"].partition(".")[0]) < 28:
+    if not is_current(engine):
         command = ["timeout", "30", "sh", "-c", "while ip a | grep -q 'inet.*eth1'; do :; done; ip -o a"]
     for _ in range(3):
         listed = engine.docker("run", "--rm", "--network", "back", *PORTS, IMAGE, *command).stdout
@@ -106,3 +110,38 @@ def test_a_bridge_replaces_gwbridge_after_it_has_lent_its_name(engine: Engine, c
     engine.docker("network", "connect", "bridged", box.name)
     wait_interfaces(box, back="eth0", front="eth1", bridged="eth2")
     wait_served(box, client, on="bridged")
+    engine.docker("network", "disconnect", "bridged", box.name)
+    wait_interfaces(box, back="eth0", front="eth1")
+    wait_served(box, client)
+
+
+def test_a_bridge_joins_and_leaves_beside_eth0_and_eth1(engine: Engine) -> None:
+    """Engines before 28 have no ``interface_name``, so their next number must be past the chosen names."""
+    box = start(engine, "back")
+    if not is_current(engine):
+        for action in ("connect", "disconnect"):
+            engine.docker("network", action, "bridged", box.name)
+    engine.docker("network", "connect", f"{NAMED}eth1", "front", box.name)
+    engine.docker("network", "connect", "bridged", box.name)
+    wait_interfaces(box, back="eth0", front="eth1", bridged="eth2")
+    engine.docker("network", "disconnect", "bridged", box.name)
+    wait_interfaces(box, back="eth0", front="eth1")
+
+
+@pytest.mark.parametrize("network", ["bridged", "back"])
+def test_ipv6_clients_reach_an_ipv4_server(engine: Engine, client: Namespace, network: str) -> None:
+    engine.host.ip("address replace fd99::1/64 dev eth0 nodad")
+    client.ip("address replace fd99::2/64 dev eth0 nodad")
+    box = Box(engine, "back")
+    engine.run(box.name, options=["--network", network, "-p", "8080:80", "-p", "8081:81/udp"])
+    wait_interfaces(box, **{network: "eth0"})
+    wait_until(lambda: box.sees(client, 80, at="fd99::1", on=network))
+    wait_until(lambda: box.sees(client, 81, UDP, at="fd99::1"))
+
+
+def test_status_notes_the_second_address_without_dns(lab: Lab) -> None:
+    (engine,) = joined_engines(lab, 1, "--no-dns")
+    assert "second address" not in engine.host.view("status")
+    engine.run("web", options=["--network", "tulle", *PORTS])
+    assert len(Box(engine, "web").visible_addresses()) == 2
+    wait_until(lambda: "second address" in engine.host.view("status"))

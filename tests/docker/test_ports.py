@@ -88,9 +88,9 @@ def exchange(
 ) -> str:
     """The client's address as the server sees it; "" unless data passes in both directions."""
     with ExitStack() as stack:
-        near, far = (
-            stack.enter_context(end.inside(lambda: socket.socket(type=kind))) for end in (client, server)
-        )
+        family = socket.AF_INET6 if ":" in target[0] else socket.AF_INET
+        near = stack.enter_context(client.inside(lambda: socket.socket(family, kind)))
+        far = stack.enter_context(server.inside(lambda: socket.socket(type=kind)))
         near.settimeout(1)
         far.settimeout(1)
         far.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

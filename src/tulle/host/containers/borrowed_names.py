@@ -11,9 +11,11 @@ from tulle.host.containers import netns_lookup
 from tulle.host.containers.hidden_address import find_gwbridge_link
 from tulle.host.containers.veth import waiting_name
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.links import find_link, list_links
+from tulle.host.netlink.links import Link, find_link, list_links
 from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.networks.endpoints import Container
+
+_LENDER = "gw"
 
 
 async def taken_names(container: Container) -> set[str]:
@@ -54,6 +56,11 @@ def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
     _rename(inside, lender.index, lender.alias)
 
 
+def lent_name(link: Link) -> str:
+    """The name that this link has lent, if any."""
+    return link.alias if link.name.startswith(_LENDER) else ""
+
+
 def _has_other_gateway(host: Rtnl, inside: Rtnl) -> bool:
     gwbridge, routes = find_gwbridge_link(host, inside), inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
     gateways = {route.get_attr("RTA_GATEWAY") for route in routes if not route["dst_len"]}
@@ -61,7 +68,7 @@ def _has_other_gateway(host: Rtnl, inside: Rtnl) -> bool:
 
 
 def _lender_name(veth: str) -> str:
-    return f"gw{veth[2:]}"
+    return f"{_LENDER}{veth[2:]}"
 
 
 def _rename(inside: Rtnl, index: int, name: str, alias: str = "") -> None:

@@ -8,6 +8,7 @@ import errno
 import logging
 import re
 from collections.abc import Callable, Collection
+from itertools import count
 from typing import Any
 
 from tulle.errors import UserError
@@ -16,11 +17,12 @@ from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import borrowed_names, netns_lookup
 from tulle.host.containers.veth import MAX_INTERFACES, waiting_name
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.links import find_link
+from tulle.host.netlink.links import find_link, list_links
 from tulle.host.netlink.requests import KernelRefused, Rtnl
-from tulle.networks.endpoints import Endpoint
+from tulle.networks.endpoints import Container, Endpoint
 from tulle.problems import Code
 
+DOCKER_PREFIX, DEFAULT_PREFIX = "eth", "tulle"
 _NAME = re.compile(r"(?!\.\.?\Z)[^/:%\s\0]+\Z")
 _MAX_LENGTH = 15
 
@@ -34,6 +36,26 @@ def check(name: str) -> None:
             f"{name[:40]!r} cannot be the name of an interface; use at most {_MAX_LENGTH} characters, without"
             " spaces, slashes, colons or percent signs"
         )
+
+
+async def next_docker_name(container: Container) -> str:
+    """The first ``ethN`` that Docker 28 takes for free. Raises OSError and UserError."""
+
+    def work(_host: Rtnl, inside: Rtnl) -> str:
+        known = set()
+        for link in list_links(inside):
+            altname = _altname(inside, link.index)
+            is_renamed = altname and not altname.startswith(DEFAULT_PREFIX)
+            known.add(altname if is_renamed else borrowed_names.lent_name(link) or link.name)
+        candidates = (f"{DOCKER_PREFIX}{number}" for number in count())
+        return next(name for name in candidates if name not in known)
+
+    return await netns_lookup.run_with_netlink(container, work)
+
+
+def _altname(inside: Rtnl, index: int) -> str:
+    properties = inside.get(netlink.existing_link(index)).get_attr("IFLA_PROP_LIST")
+    return str(properties.get_attr("IFLA_ALT_IFNAME")) if properties is not None else ""
 
 
 async def add_altname(endpoint: Endpoint, prefix: str) -> bool:
@@ -84,9 +106,8 @@ async def release(endpoint: Endpoint) -> None:
     def work(host: Rtnl, inside: Rtnl) -> None:
         veth = find_link(host, endpoint.veth)
         if veth is not None and veth.peer_namespace is not None:
-            properties = inside.get(netlink.existing_link(veth.peer)).get_attr("IFLA_PROP_LIST")
-            name = properties.get_attr("IFLA_ALT_IFNAME") if properties is not None else None
-            if name is not None and not name.startswith(waiting_name(endpoint.veth)):
+            name = _altname(inside, veth.peer)
+            if name and not name.startswith(waiting_name(endpoint.veth)):
                 inside.send([netlink.delete_altname(veth.peer, name)])
         borrowed_names.give_back(host, inside, endpoint.veth)
 

@@ -45,6 +45,7 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks,
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.networks.network_problems import (
     ignored_options,
+    second_addresses,
     shared_projects,
     stray_containers,
 )
@@ -210,6 +211,7 @@ class Plugin:
     async def _read_engine_info(self) -> None:
         info = await self._engine.info()
         self._driver.finisher.hosts_files.set_engine(info)
+        self._driver.finisher.naming.set_engine(info)
         if self._isolated is not None:
             self._isolated.publisher.engine_info = info
 
@@ -325,6 +327,8 @@ class Plugin:
         problems = self._isolated.problems() if self._isolated is not None else []
         problems += self._reconciler.status.problems() + self.repair.problems()
         problems += self._gwbridge.problems(self._containers.inventory)
+        if self._options.no_dns:
+            problems += second_addresses(self._networks, self._driver.endpoints())
         listed = self._reconciler.listed
         problems += stray_containers(listed, self._networks, self._driver.endpoints())
         return problems + shared_projects(listed, self._networks) + ignored_options(listed)

@@ -14,16 +14,17 @@ from tulle.host.concurrency import failures
 from tulle.host.concurrency.keyed_lock import KeyedLock
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import borrowed_names, docker_routes, interface_names, netns_lookup
+from tulle.host.containers.interface_names import DEFAULT_PREFIX, DOCKER_PREFIX
 from tulle.host.containers.veth import waiting_name
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.problems import Code
+from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 
-DOCKER_PREFIX, DEFAULT_PREFIX = "eth", "tulle"
 SETUP_TIMEOUT, PAUSE = 5.0, 0.005
 """Seconds to wait until Docker has set up an interface that it has moved, and between two checks."""
 _NUMBERED = re.compile(r"eth[1-9][0-9]*")
-"""Docker does not know that an interface has such a chosen name, and may give it to another."""
+"""Unless Docker picks such a chosen name itself, it does not know it, and may give it to another link."""
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +39,12 @@ class InterfaceNaming:
         self._pending: set[str] = set()
         """The host-side veths whose interface still needs its name or altname."""
         self._locks = KeyedLock()
+        self._reuses_numbers = False
+
+    def set_engine(self, info: Info) -> None:
+        """Docker 28 takes the first free number. Earlier engines count on, so their choice is unknown."""
+        major = info.server_version.partition(".")[0]
+        self._reuses_numbers = major.isdecimal() and int(major) >= 28
 
     def forget(self, veth: str) -> None:
         """An endpoint was removed."""
@@ -67,6 +74,8 @@ class InterfaceNaming:
         if name := self.chosen.get(endpoint.veth):
             if name[:-1] and name.endswith("0") and endpoint.veth not in self._pending:
                 return name[:-1]
+            if not is_attached and await self._is_dockers_choice(endpoint.container, name):
+                return DOCKER_PREFIX
             self._pending.add(endpoint.veth)
             return waiting_name(endpoint.veth)
         if self._has_eth(endpoint):
@@ -77,6 +86,11 @@ class InterfaceNaming:
             if self._has_eth(other) and not self.chosen.get(other.veth):
                 await self.leave(other)
         return f"{self._prefix}-" if is_attached else self._prefix
+
+    async def _is_dockers_choice(self, container: Container, name: str) -> bool:
+        if not (self._reuses_numbers and container.namespace and _NUMBERED.fullmatch(name)):
+            return False
+        return await interface_names.next_docker_name(container) == name
 
     async def finish(self, endpoint: Endpoint, wait: bool = False) -> None:
         """Name an interface if it is in its container. ``wait``: Docker is setting it up."""

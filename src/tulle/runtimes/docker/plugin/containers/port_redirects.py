@@ -152,7 +152,7 @@ class PortRedirects:
         container = self._inventory.of(endpoint)
         name = container.name if container is not None else f"at {endpoint.addresses[0].ip}"
         effect = f"the `ports` of the container {name} forward to a second address"
-        remedy = f"let its servers listen on 0.0.0.0, or {remedy}"
+        remedy = f"let its servers announce {endpoint.addresses[0].ip} and listen on 0.0.0.0, or {remedy}"
         failures.report("ports", code, effect, cause, remedy, of=endpoint.veth)
 
     def _ranked(self, endpoints: list[Endpoint]) -> list[Endpoint]:

@@ -57,6 +57,19 @@ def stray_containers(
     ]
 
 
+def second_addresses(records: NetworkRecords, endpoints: Iterable[Endpoint]) -> list[Problem]:
+    """With ``--no-dns``, the host is no gateway, so Docker routes containers through docker_gwbridge."""
+    routed = {record.ident for record in records.all() if record.routed}
+    if not any(endpoint.engine_network in routed for endpoint in endpoints):
+        return []
+    facts = (
+        "with --no-dns, Docker containers have a second address for egress and `ports`, which no other host"
+        " reaches"
+    )
+    remedy = "if a clustered server announces it, remove --no-dns, and restart the container"
+    return [Problem(Code.SETTING_IGNORED, facts, remedy)]
+
+
 def shared_projects(networks: Collection[ListedNetwork], records: NetworkRecords) -> list[Problem]:
     """The Compose networks with ``ipam: {driver: tulle}``, which looks like the proper spelling."""
     shared = {record.ident for record in records.all() if record.scope is Scope.SHARED}
