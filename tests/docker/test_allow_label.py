@@ -94,9 +94,9 @@ def test_a_proxy_two_sites_and_a_database(lab: Lab) -> None:
         ]
         assert [way for way in refused if reaches(*way)] == []
     assert all(attempt(guest, one, 443) != ANSWERED for one in (*at.values(), replica))
-    assert re.search(r"blog \(\S+\) +5432/tcp", plain.tulle("allow", "db"))
+    assert re.search(r"blog \(\S+\) +5432/tcp", plain.tulle("policy", "ls", "db"))
 
-    podman.tulle("allow", "shop", "blog:8080")
+    podman.tulle("policy", "add", "shop", "blog:8080")
     podman.podman("restart", "--time", "0", "shop")
     wait_until(lambda: ["proxy:8080", "blog:8080"] in rules(plain, "shop"), what="its rules stay")
     failed = podman.podman(*start, "--label", f"{LABEL}=web:http", IMAGE, "true", check=False)
@@ -173,7 +173,7 @@ def test_rules_last_until_the_container_is_removed(engine: Engine) -> None:
     engine.run("db", "sh", "-c", SERVER, options=["--network", "tulle"])
     engine.run("attached", "sh", "-c", SERVER, options=["-l", f"{LABEL}=web"])
     attached = host.tulle("container", "attach", "attached")
-    wait_until(lambda: host.tulle("allow", "db", "web:5432"), what="Docker has named it")
+    wait_until(lambda: host.tulle("policy", "add", "db", "web:5432"), what="Docker has named it")
 
     def check() -> None:
         for address in (address_of(engine, "db"), attached):

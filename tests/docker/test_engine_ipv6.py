@@ -140,7 +140,7 @@ def test_ipv6_clients_of_ports_keep_their_address(engine_and_far: tuple[Engine, 
     assert seen_as() == "[fd99::53]"
     host.launch(*DEFAULT_SUBNET)
     assert seen_as() == "[fd99::53]"
-    wait_until(lambda: host.tulle("allow", "mail", "web") is not None)
+    wait_until(lambda: host.tulle("policy", "add", "mail", "web") is not None)
     wait_until(lambda: "allow outside:80/tcp" in host.tulle("status"))
     wait_until(lambda: "172." in seen_as(), what="Docker's proxy serves the client")
     host.tulle("policy", "add", "mail", "outside:80/tcp")

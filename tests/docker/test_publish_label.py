@@ -73,9 +73,9 @@ def test_only_healthy_containers_get_connections(pair: list[Engine]) -> None:
         options = ("--name", "api", "--network", "tulle", "--label", f"{LABEL}=8100:8080", *check)
         engine.docker("run", "-d", *options, IMAGE, *page(f"api@{engine.host.number}"))
     listed = f"{one.inspect('api')['NetworkSettings']['Networks']['tulle']['IPAddress']}:8080"
-    wait_until(lambda: listed in two.host.tulle("publish"))
+    wait_until(lambda: listed in two.host.tulle("port", "ls"))
     one.docker("exec", "api", "touch", "/ill")
-    wait_until(lambda: listed not in two.host.tulle("publish"))
+    wait_until(lambda: listed not in two.host.tulle("port", "ls"))
     wait_until(lambda: {read(one.host, each.host, 8100) for each in pair for _ in range(8)} == {"api@2"})
 
 
@@ -87,7 +87,7 @@ def test_the_label_of_an_image_opens_nothing(pair: list[Engine]) -> None:
     serve(one, "modest", "--label", f"{LABEL}=8201:8080")
     wait_until(lambda: read(one.host, one.host, 8201) == "modest")
     wait_until(lambda: "it is inherited from the image" in one.host.log.read_text())
-    assert "8200/tcp" not in one.host.tulle("publish")
+    assert "8200/tcp" not in one.host.tulle("port", "ls")
 
 
 def test_a_label_that_cannot_be_read_is_named(pair: list[Engine]) -> None:
@@ -120,10 +120,10 @@ def test_the_port_of_an_attached_container_follows_its_health_and_name(pair: lis
     listed = f"{one.host.tulle('attach', 'old').strip()}:8080"
     wait_until(lambda: read(two.host, two.host, 8400) == "mine")
     one.docker("exec", "old", "touch", "/ill")
-    wait_until(lambda: listed not in two.host.tulle("publish"))
+    wait_until(lambda: listed not in two.host.tulle("port", "ls"))
     one.docker("rename", "old", "new")
     one.docker("exec", "new", "rm", "/ill")
-    wait_until(lambda: listed in two.host.tulle("publish") and "old" not in two.host.view("dns"))
+    wait_until(lambda: listed in two.host.tulle("port", "ls") and "old" not in two.host.view("dns"))
     wait_until(lambda: read(two.host, two.host, 8400) == "mine")
 
 
@@ -149,7 +149,7 @@ def test_an_unhealthy_container_keeps_its_connections_through_each_host(pair: li
 
 def backends(host: Host, port: int) -> int:
     return sum(
-        len(row["containers"]) for row in host.json("publish")["ports"] if row["port"] == f"{port}/tcp"
+        len(row["containers"]) for row in host.json("port", "ls")["ports"] if row["port"] == f"{port}/tcp"
     )
 
 
@@ -280,7 +280,7 @@ def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
     one, two = pair
     serve(one, "slip", "--label", "tulle.alow=web", "--label", f"{LABEL}=22")
     one.run("lonely", options=["--label", f"{LABEL}=8600"])
-    one.host.tulle("publish", "8601", "ghost")
+    one.host.tulle("port", "add", "8601", "ghost")
     for engine in pair:
         serve(engine, "ledger", *compose_labels("ledger"))
     expected = [
@@ -293,10 +293,10 @@ def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
     ]
     for text in expected:
         wait_until(lambda text=text: any(text in line for line in one.host.report()["Warnings"]), what=text)
-    subjects = {item["subject"] for item in one.host.json("publish")["unapplied"]}
+    subjects = {item["subject"] for item in one.host.json("port", "ls")["unapplied"]}
     assert subjects >= {"the label tulle.publish of slip", "port 8601/tcp"}
     one.docker("rm", "-f", "slip", "lonely", "ledger")
-    one.host.tulle("publish", "--remove", "8601")
+    one.host.tulle("port", "rm", "8601")
     wait_until(lambda: not any(text in line for text in expected for line in one.host.report()["Warnings"]))
 
 

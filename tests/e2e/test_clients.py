@@ -141,8 +141,8 @@ def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
         assert is_allowed(laptop, address, 5432)
         wait_until(lambda: attempt(laptop, address, 5433) == RESET)
         wait_until(lambda: attempt(one, address, 5432) == RESET, what="others outside are refused")
-        assert f"anna ({own})" in two.tulle("allow", "db")
-        two.tulle("allow", "db", f"{own}:5433")
+        assert f"anna ({own})" in two.tulle("policy", "ls", "db")
+        two.tulle("policy", "add", "db", f"{own}:5433")
         assert is_allowed(laptop, address, 5433)
 
 

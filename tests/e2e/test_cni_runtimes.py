@@ -69,7 +69,7 @@ def test_a_runtime_passes_rules(one: PluginHost) -> None:
         runtime.call("ADD", db, "db", ARGS="TULLE_ALLOW=web:80, backup")
         assert is_allowed(web, db.addresses()[0].ip, 80)
         assert attempt(web, db.addresses()[0].ip, 81) != ANSWERED
-        one.tulle("allow", "db", "web")
+        one.tulle("policy", "add", "db", "web")
         runtime.call("DEL", db, "db")
         runtime.call("ADD", db, "db")
         assert attempt(web, db.addresses()[0].ip, 80) != ANSWERED, (

@@ -239,7 +239,7 @@ def test_thirty_hosts_come_and_go_without_a_command_or_an_alarm(lab: Lab) -> Non
 
     with ExitStack() as stack:
         stack.callback(Answering(routed(first, "web"), first.short, 80).close)
-        first.tulle("publish", "80", "web")
+        first.tulle("port", "add", "80", "web")
         for _ in range(3):
             workers = [lab.host() for _ in range(10)]
             for host in workers:

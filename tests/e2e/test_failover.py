@@ -61,10 +61,10 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
             stack.callback(Answering(backend, host.short, 80).close)
         stack.enter_context(Echo(backends[first], 8081))
         first.tulle("dns", "add", backends[first].reference, "-h", "single.tulle.internal")
-        observer.tulle("publish", "8081", "single")
+        observer.tulle("port", "add", "8081", "single")
         stack.enter_context(Echo(sites[first], 8081))
-        observer.tulle("publish", "80", "web")
-        observer.tulle("publish", "8053:80/udp", "web")
+        observer.tulle("port", "add", "80", "web")
+        observer.tulle("port", "add", "8053:80/udp", "web")
         (gateway,) = observer.json("gateway", "--internet", "h2", "h3")["gateways"]
         assert gateway["hosts"] == ["h2", "h3"]
 

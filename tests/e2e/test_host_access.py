@@ -73,11 +73,11 @@ def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     box = one.container("wine")
     address = one.attach(box, "--network", "cellar", "--hostname", "wine").ip
     server = Answering(box, "wine", 80)
-    one.tulle("publish", "8080", "wine:80", "--network", "cellar")
+    one.tulle("port", "add", "8080", "wine:80", "--network", "cellar")
     wait_until(lambda: ask(one, one.address, 8080), what="its published port answers")
     assert not ask(one, address, 80, udp=True)
     assert not one.run("dig", "+short", "@127.0.53.53", "wine.cellar.tulle.internal").stdout
-    one.tulle("publish", "--remove", "8080")
+    one.tulle("port", "rm", "8080")
     server.close()
 
 

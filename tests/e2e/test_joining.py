@@ -29,8 +29,8 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     one.tulle("network", "create", "shop")
     for container in (shop, db):
         one.attach(container, "--network", "shop", "--hostname", container.name.rpartition("-")[2])
-    one.tulle("publish", "443", "web")
-    two.tulle("publish", "443", "other")
+    one.tulle("port", "add", "443", "web")
+    two.tulle("port", "add", "443", "other")
     one.tulle("daemon", "expose")
     pings = client.ping_stream(stays.ip, lab.directory / "pings")
     watcher = two.container("watcher")
@@ -54,7 +54,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     assert other.pings(stays.ip)
     assert shop.pings("db")
     wait_until(lambda: "shop" in two.tulle("network", "ls"), what="the other host knows the network")
-    wait_until(lambda: [port["name"] for port in one.json("publish")["ports"]] == ["other"])
+    wait_until(lambda: [port["name"] for port in one.json("port", "ls")["ports"]] == ["other"])
     wait_until(lambda: "no problems" in one.view("status"), 60, "no address is used twice")
     one.stop()
     one.launch(*options)  # as before, without a peer

@@ -129,9 +129,9 @@ def test_port_53_stays_free_for_other_dns_servers(lab: Lab) -> None:
             for transport in ("+notcp", "+tcp"):
                 assert dig(asker, server, transport, "+time=60") == str(address)
 
-    host.tulle("publish", "53/udp", "pihole")
+    host.tulle("port", "add", "53/udp", "pihole")
     check_both_servers()
-    host.tulle("publish", "--remove", "53/udp")
+    host.tulle("port", "rm", "53/udp")
     host.start(sys.executable, "-c", OTHER_SERVER)
     check_both_servers()
     for hook in ("prerouting", "output"):

@@ -51,7 +51,7 @@ def host() -> Iterator[Host]:
         (made,) = closed_network(lab, GatewayHost)
         made.run("sysctl", "-qw", "net.ipv4.ip_forward=0", "net.ipv6.conf.all.forwarding=0")
         address = made.attach(made.container("web"), "--hostname", "web").ip
-        made.tulle("publish", "443", "web")
+        made.tulle("port", "add", "443", "web")
         made.tulle("client", "add", "anna")
         wait_until(lambda: all(contents(made).values()), what="all tables exist")
         wait_until(lambda: str(address) in contents(made)["inet tulle-host"])

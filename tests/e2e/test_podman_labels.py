@@ -32,7 +32,7 @@ def answers(host: Host, port: int, address: IPv4Address | None = None) -> bool:
 
 def names(host: Host) -> dict[str, str]:
     """The name behind each published port."""
-    return {one["port"]: one["name"] for one in host.json("publish")["ports"]}
+    return {one["port"]: one["name"] for one in host.json("port", "ls")["ports"]}
 
 
 @pytest.mark.parametrize("kind", [PodmanHost, NewPodmanHost])
@@ -103,7 +103,7 @@ def test_labels_health_and_stop_are_read_from_the_files_of_podman(lab: Lab, kind
     host.launch()
 
     def backends() -> dict[str, int]:
-        return {row["name"]: len(row["containers"]) for row in host.json("publish")["ports"]}
+        return {row["name"]: len(row["containers"]) for row in host.json("port", "ls")["ports"]}
 
     def allowed() -> dict[str, list[str] | None]:
         return {row["Name"]: row.get("Allow") for row in host.report()["Containers"]}

@@ -87,7 +87,7 @@ def test_only_who_is_named_may_connect(hosts: list[Host]) -> None:
                     assert db.pings(to)
     assert address in wait_until(lambda: db.resolve("db")), "so do those of DNS"
 
-    shown = two.tulle("allow", f"db.{place.network}").splitlines()
+    shown = two.tulle("policy", "ls", f"db.{place.network}").splitlines()
     assert shown[1].split() == ["db", one.short, place.network, "web:5432,", "backup", "command"]
     refused = {(line.split()[2], line.split()[4]) for line in shown[4:]}
     assert {("other", "5432/tcp"), ("other", "5432/udp"), ("other", "ping"), ("web", "22/tcp")} == refused
@@ -103,7 +103,7 @@ def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
     place.start(two, "store")
     with Echo(db, 5432, 5433):
         assert is_reset(web, address, 5432)
-        assert "nobody" in one.tulle("allow", "store")
+        assert "nobody" in one.tulle("policy", "ls", "store")
         for options, rule in (
             ((), "web"),
             (("--port", 5432), "web:5432"),
@@ -120,25 +120,29 @@ def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
         assert attempt(web, address, 5432, wait=20) == ANSWERED
         assert "accepts web:5432/tcp" in two.tulle("trace", web.reference, f"{address}:5432")
         assert attempt(web, address, 5432, udp=True) == SILENT
-        assert "5432/tcp " not in one.tulle("allow", "store").partition("REFUSED")[2], "it is allowed by now"
-        assert "web:5432/tcp, web:5433" in one.tulle("allow", "store", "web:5433")
+        assert "5432/tcp " not in one.tulle("policy", "ls", "store").partition("REFUSED")[2], (
+            "it is allowed by now"
+        )
+        assert "web:5432/tcp, web:5433" in one.tulle("policy", "add", "store", "web:5433")
         assert "has no rule web:1; it accepts web:5432/tcp" in str(
-            one.refuses("allow", "--remove", "store", "web:1")
+            one.refuses("policy", "rm", "store", "web:1")
         )
         assert is_allowed(web, address, 5433, udp=True)
-        one.tulle("allow", "--remove", "store", "web")
+        one.tulle("policy", "rm", "store", "web")
         assert is_reset(web, address, 5432)
-        one.tulle("allow", "store", "web")
+        one.tulle("policy", "add", "store", "web")
         assert is_allowed(web, address, 5432)
-        assert "--reset" in str(one.refuses("allow", "--remove", "store", "nobody"))
+        assert "--reset" in str(one.refuses("allow", "--remove", "store", "nobody"))  # as in 0.6
         assert "no running container on its network is called wbe" in notes(one, "allow", "store", "wbe")
-        assert "web" not in one.tulle("allow", "store", "nobody").partition("REFUSED")[0]
-        one.tulle("allow", "store", "web")
+        assert "web" not in one.tulle("policy", "add", "store", "nobody").partition("REFUSED")[0]
+        one.tulle("policy", "add", "store", "web")
         one.tulle("allow", "--reset", "store")
         assert is_reset(web, address, 5432)
-    assert f"runs on {two.short}; change its rules there" in str(one.refuses("allow", web.reference, "store"))
-    assert "no running container is called 'nothing'" in str(one.refuses("allow", "nothing"))
-    assert "names no port from 1 to 65535" in str(one.refuses("allow", "store", "web:http"))
+    assert f"runs on {two.short}; change its rules there" in str(
+        one.refuses("policy", "add", web.reference, "store")
+    )
+    assert "no running container is called 'nothing'" in str(one.refuses("policy", "ls", "nothing"))
+    assert "names no port from 1 to 65535" in str(one.refuses("policy", "add", "store", "web:http"))
 
 
 def test_a_name_on_two_networks_changes_no_policy(hosts: list[Host]) -> None:
@@ -186,16 +190,16 @@ def test_rules_come_and_go_while_packets_flow(hosts: list[Host], shared: bool) -
         held.connect((str(address), 7))
         flow.connect((str(address), 7))
         wait_until(lambda: is_answered(0.2))
-        one.tulle("allow", server.reference, "nobody")
+        one.tulle("policy", "add", server.reference, "nobody")
         assert not is_answered(0.5)
         assert is_allowed(server, client_address, 7, udp=True)
         held.send(b"still")
         assert held.recv(5) == b"still", "connections of TCP continue"
-        one.tulle("allow", server.reference, f"{client_address}/31:7")
+        one.tulle("policy", "add", server.reference, f"{client_address}/31:7")
         wait_until(lambda: is_answered(0.2))
-        one.tulle("allow", "--remove", server.reference, f"{client_address}/31")
+        one.tulle("policy", "rm", server.reference, f"{client_address}/31")
         assert not is_answered(0.5), "its own answers have not opened it"
-        assert "everybody" in one.tulle("allow", "--reset", server.reference)
+        assert "everybody" in one.tulle("policy", "reset", server.reference)
         wait_until(lambda: is_answered(0.2))
 
 
@@ -210,12 +214,12 @@ def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
     with Echo(site, 80, 81):
         assert not notes(two, "publish", 8080, "site:80")
         assert f"site on {one.short} refuses its clients" in notes(two, "publish", 8081, "site:81")
-        two.tulle("publish", "--udp", 8080, "site:80")
+        two.tulle("port", "add", "--udp", 8080, "site:80")
         for host in hosts:
             assert is_allowed(client, host.address, 8080)
             assert is_allowed(client, host.address, 8080, udp=True)
             assert is_reset(client, host.address, 8081)
-            wait_until(lambda: "outside (" in one.tulle("allow", "site"))
+            wait_until(lambda: "outside (" in one.tulle("policy", "ls", "site"))
             traced = str(two.refuses("trace", client.address, "site:8081"))
             assert "accepts only outside:80" in traced
             assert is_allowed(host, address, 80), "its programs, without an address on the network"
@@ -225,7 +229,7 @@ def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
             assert is_allowed(host, address, 80)
             assert is_reset(host, address, 81)
         assert is_reset(neighbour, address, 80)
-        one.tulle("allow", "site", f"{client.address}:81")
+        one.tulle("policy", "add", "site", f"{client.address}:81")
         assert is_allowed(client, two.address, 8081)
         assert is_reset(two, address, 81)
     for host in hosts:
@@ -247,7 +251,7 @@ def test_groups_follow_the_same_rules(hosts: list[Host]) -> None:
         sender.sendto(b"unwanted", group)
         assert receive_all([witness], enough=lambda heard: b"unwanted" in heard) == [[b"unwanted"]]
         assert receive_all([hearing]) == [[]]
-    assert "REFUSED" not in one.tulle("allow", listener.reference)
+    assert "REFUSED" not in one.tulle("policy", "ls", listener.reference)
 
 
 def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
@@ -291,8 +295,8 @@ def test_rules_outlast_the_daemon_its_devices_and_its_state(lab: Lab) -> None:
         one.relaunch()
         wait_until(lambda: "were lost with the state of this host" in one.view("status"))
         check()
-        assert "unknown" in one.tulle("allow", db.reference)
-        one.tulle("allow", db.reference, "other")
+        assert "unknown" in one.tulle("policy", "ls", db.reference)
+        one.tulle("policy", "add", db.reference, "other")
         assert is_allowed(other, address, 5432)
         assert "were lost" not in one.view("status")
 

@@ -190,7 +190,7 @@ def test_no_gateway_makes_a_container_somebody_outside(lab: Lab, shared: bool) -
     place, elsewhere = Place(hosts, shared=shared), Place(hosts)
     db = Member(*place.start(one, "db", "--allow", "outside"))
     thieves = [Member(*where.start(host, "thief")) for where in (place, elsewhere) for host in hosts]
-    two.tulle("publish", 8000, f"db:{PORT}", *place.options)
+    two.tulle("port", "add", 8000, f"db:{PORT}", *place.options)
     two.ip("route add default via 10.99.0.1")
     for gateway in (None, two):
         for where in (place, elsewhere) if gateway is not None else ():
@@ -233,7 +233,7 @@ def test_neither_names_nor_addresses_of_others_help(hosts: list[Host]) -> None:
             flow.bind(("", 40000))
             flow.sendto(b"?", (str(address), PORT))
             assert receive_all([flow]) == [[]]
-        one.tulle("allow", db.reference, str(former))
+        one.tulle("policy", "add", db.reference, str(former))
         assert is_allowed(thief, address, PORT), "nothing else was in its way"
 
 

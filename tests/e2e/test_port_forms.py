@@ -51,15 +51,17 @@ def serving(site: Site, *ports: int) -> ExitStack:
 
 def test_a_range_with_affinity_sends_a_client_to_one_backend(site: Site) -> None:
     host, _, _, client = site
-    assert host.json("publish", "10000-10100/udp", "web", "--affinity")["port"] == "10000-10100/udp/affinity"
-    host.tulle("publish", "5060/tcp/affinity", "web")
+    assert (
+        host.json("port", "add", "10000-10100/udp", "web", "--affinity")["port"] == "10000-10100/udp/affinity"
+    )
+    host.tulle("port", "add", "5060/tcp/affinity", "web")
     with serving(site, 10000, 10100, 5060):
         chosen = wait_until(lambda: ask(client, host.address, 5060)).partition(":")[0]
         for port, udp in [(10000, True), (10100, True), (5060, False)] * 5:
             assert ask(client, host.address, port, udp) == f"{chosen}:{port} {CLIENT}"
         assert attempt(client, host.address, 10101, udp=True, wait=20) == RESET
-    assert "belongs to web" in host.refuses("publish", "10050/udp", "other").stderr
-    assert host.json("publish", "--remove", "10000-10100/udp") == {
+    assert "belongs to web" in host.refuses("port", "add", "10050/udp", "other").stderr
+    assert host.json("port", "rm", "10000-10100/udp") == {
         "removed": "10000-10100/udp",
         "modified": True,
     }
@@ -68,7 +70,7 @@ def test_a_range_with_affinity_sends_a_client_to_one_backend(site: Site) -> None
 def test_a_range_with_other_ports_inside_spares_a_program(site: Site) -> None:
     host, _, _, client = site
     with serving(site, 9000, 9009), closing(Answering(host, "program", 8005)):
-        host.tulle("publish", "8000-8009:9000-9009", "web")
+        host.tulle("port", "add", "8000-8009:9000-9009", "web")
         wait_until(
             lambda: (
                 "range 8000-8009/tcp is not open here: port 8005/tcp"
@@ -83,8 +85,8 @@ def test_a_range_with_other_ports_inside_spares_a_program(site: Site) -> None:
 
 def test_ports_open_only_on_the_chosen_addresses(site: Site) -> None:
     host, old, _, client = site
-    host.tulle("publish", "127.0.0.1:8080:80", "web")
-    host.tulle("publish", "8081:80", "web")
+    host.tulle("port", "add", "127.0.0.1:8080:80", "web")
+    host.tulle("port", "add", "8081:80", "web")
     with serving(site, 80):
         assert is_allowed(client, host.address, 8081)
         assert is_allowed(client, old.address, 8081)
@@ -94,8 +96,8 @@ def test_ports_open_only_on_the_chosen_addresses(site: Site) -> None:
     assert "8080" not in old.tulle("publish")
     wait_until(lambda: f"({old.short}) cannot open" in provoked(Code.HOST_TOO_OLD, host.report()))
     assert f"({host.short}) cannot" not in host.view("status")
-    assert "--published-addresses" in host.json("publish", f"{SECOND}:8082:80", "web")["problem"]
-    host.tulle("publish", "--remove", "127.0.0.1:8080")
+    assert "--published-addresses" in host.json("port", "add", f"{SECOND}:8082:80", "web")["problem"]
+    host.tulle("port", "rm", "127.0.0.1:8080")
 
 
 def test_many_ports_of_one_name_keep_their_own_ports_inside(site: Site) -> None:
@@ -110,7 +112,7 @@ def test_many_ports_of_one_name_keep_their_own_ports_inside(site: Site) -> None:
 
 def test_a_client_that_a_stopping_backend_refuses_reaches_another(site: Site) -> None:
     host, _, replicas, client = site
-    host.tulle("publish", "8090", "web")
+    host.tulle("port", "add", "8090", "web")
     assert re.search(r"\b8090\b", host.run("nft", "list", "ruleset").stdout), "open when the command returns"
     with Echo(replicas[0], 8090), ExitStack() as stack:
         wait_until(

@@ -33,8 +33,8 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
     with Echo(web, 443):
         publish([host], "443", "web")
         assert is_allowed(client, host.address, 443)
-        wait_until(lambda: "passes the default deny of" in host.tulle("publish"))
-        assert "ip filter FORWARD" in host.json("publish")["ports"][0]["firewalls"]
+        wait_until(lambda: "passes the default deny of" in host.tulle("port", "ls"))
+        assert "ip filter FORWARD" in host.json("port", "ls")["ports"][0]["firewalls"]
         host.tulle("port", "add", "127.0.0.1:8080:443", "web")
         assert host.tulle("port", "ls").count("passes the default deny") == 1, "only the public port"
         rules = host.run("iptables", "-S", "FORWARD").stdout

@@ -78,7 +78,7 @@ def ask(client: Container | Host, address: object, port: int, udp: bool = False,
 
 def containers(host: Host, port: int) -> list[str]:
     """Those behind a published port, as a host knows them."""
-    listed = host.json("publish")["ports"]
+    listed = host.json("port", "ls")["ports"]
     return next((one["containers"] for one in listed if one["port"] == f"{port}/tcp"), [])
 
 
@@ -102,8 +102,8 @@ def test_a_client_reaches_containers_through_each_host(hosts: list[Host]) -> Non
         box = host.container("web")
         host.attach(box, "--hostname", "web")
         servers.append(Answering(box, f"web@{host.number}", 8443))
-    hosts[0].tulle("publish", "443", "web:8443")
-    hosts[0].tulle("publish", "5353", "web:8443", "--udp")
+    hosts[0].tulle("port", "add", "443", "web:8443")
+    hosts[0].tulle("port", "add", "5353", "web:8443", "--udp")
     names = {f"web@{host.number} {CLIENT}" for host in hosts[1:]}
 
     def all_answer() -> bool:
@@ -119,7 +119,7 @@ def test_a_client_reaches_containers_through_each_host(hosts: list[Host]) -> Non
             return {ask(client, host.address, 443, source=source) for host in hosts}
 
         wait_until(lambda chosen=chosen: len(chosen()) == 1)
-    assert "443/tcp" in hosts[2].tulle("publish")
+    assert "443/tcp" in hosts[2].tulle("port", "ls")
     for one in servers:
         one.close()
 
@@ -173,18 +173,18 @@ def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
     box = hosts[1].container("shop")
     hosts[1].attach(box, "--hostname", "shop")
     server, own = Answering(box, "shop", 80), Answering(hosts[0], "a program", 8080)
-    hosts[0].tulle("publish", "8080", "shop:80")
+    hosts[0].tulle("port", "add", "8080", "shop:80")
     wait_until(lambda: ask(client, hosts[2].address, 8080).startswith("shop"))
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("a program"))
     taken = f"in use by {Path('/proc/self/comm').read_text().strip()}"
     problem = f"8080/tcp forwards to shop on other hosts, but not here: {taken}"
     wait_until(lambda: problem in hosts[0].view("status"), what=problem)
-    assert taken in hosts[0].tulle("publish")
+    assert taken in hosts[0].tulle("port", "ls")
     own.close()
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("shop"))
     for host in hosts:  # also for programs of the hosts
         wait_until(lambda host=host: ask(host, "127.0.0.1", 8080).startswith("shop"))
-    hosts[2].tulle("publish", "--remove", "8080")
+    hosts[2].tulle("port", "rm", "8080")
     wait_until(lambda: not any(ask(client, host.address, 8080) for host in hosts))
     server.close()
 
@@ -197,14 +197,16 @@ def test_containers_on_isolated_networks(hosts: list[Host]) -> None:
     box = hosts[1].container("wine")
     hosts[1].attach(box, "--hostname", "wine", "--network", "cellar")
     server = Answering(box, "wine", 80)
-    hosts[2].tulle("publish", "8081", "wine:80", "--network", "cellar")
+    hosts[2].tulle("port", "add", "8081", "wine:80", "--network", "cellar")
     for host in hosts:
         wait_until(lambda host=host: ask(client, host.address, 8081) == f"wine {CLIENT}", what=str(host))
     hosts[0].tulle("network", "create", "attic", "--internal")
-    refused = hosts[0].refuses("publish", "8084", "wine", "--network", "attic").stderr
+    refused = hosts[0].refuses("port", "add", "8084", "wine", "--network", "attic").stderr
     assert "the network attic is internal" in refused
-    assert "the network attic is internal" in hosts[0].refuses("publish", "8084", "wine.attic").stderr
-    assert "without the domain: wine\n" in hosts[0].refuses("publish", "8084", "wine.tulle.internal").stderr
+    assert "the network attic is internal" in hosts[0].refuses("port", "add", "8084", "wine.attic").stderr
+    assert (
+        "without the domain: wine\n" in hosts[0].refuses("port", "add", "8084", "wine.tulle.internal").stderr
+    )
     hosts[0].ip("link del tulle")  # the new bridge knows the container, too
     wait_until(lambda: "the device tulle (was removed)" in hosts[0].log.read_text())
     wait_until(lambda: ask(client, hosts[0].address, 8081) == f"wine {CLIENT}")
@@ -219,10 +221,10 @@ def test_udp_replies_follow_a_port_to_another_network_of_its_backend(hosts: list
         addresses[network] = two.attach(box, "--hostname", "voice", "--network", network).ip
     with closing(Answering(box, "voice", 5060)):
         for network in ("east", "west", "east"):
-            two.tulle("publish", "5060/udp", "voice", "--network", network)
-            wait_until(lambda network=network: f"{addresses[network]}:5060" in one.tulle("publish"))
+            two.tulle("port", "add", "5060/udp", "voice", "--network", network)
+            wait_until(lambda network=network: f"{addresses[network]}:5060" in one.tulle("port", "ls"))
             wait_until(lambda: ask(client, one.address, 5060, udp=True) == f"voice {CLIENT}", what=network)
-            two.tulle("publish", "--remove", "5060/udp")
+            two.tulle("port", "rm", "5060/udp")
 
 
 def test_a_host_whose_firewall_forwards_nothing(hosts: list[Host]) -> None:
@@ -231,7 +233,7 @@ def test_a_host_whose_firewall_forwards_nothing(hosts: list[Host]) -> None:
     box = two.container("mail")
     two.attach(box, "--hostname", "mail")
     server = Answering(box, "mail", 80)
-    one.tulle("publish", "8086", "mail:80")
+    one.tulle("port", "add", "8086", "mail:80")
     wait_until(lambda: ask(client, one.address, 8086) == f"mail {CLIENT}")
     one.nft("delete table inet others")
     server.close()
@@ -240,21 +242,21 @@ def test_a_host_whose_firewall_forwards_nothing(hosts: list[Host]) -> None:
 def test_another_port_of_the_containers(hosts: list[Host]) -> None:
     closed = hosts[0].run(*tulle_program(), "publish", "25", "mail", env=hosts[0].environment())
     assert "port 25 is published, but not here: this host does not let others" in closed.stderr
-    hosts[0].tulle("publish", "8090:80", "vault")
-    hosts[0].tulle("publish", "8090", "vault:81")
-    assert "8090/tcp of all hosts belongs to vault" in hosts[0].refuses("publish", "8090", "safe").stderr
+    hosts[0].tulle("port", "add", "8090:80", "vault")
+    hosts[0].tulle("port", "add", "8090", "vault:81")
+    assert "8090/tcp of all hosts belongs to vault" in hosts[0].refuses("port", "add", "8090", "safe").stderr
     box = hosts[1].container("vault")
     address = hosts[1].attach(box, "--hostname", "vault").ip
     wait_until(lambda: containers(hosts[0], 8090) == [f"{address}:81"])
-    hosts[0].tulle("publish", "--remove", "8090")
-    wait_until(lambda: "8090" not in hosts[2].tulle("publish"))
+    hosts[0].tulle("port", "rm", "8090")
+    wait_until(lambda: "8090" not in hosts[2].tulle("port", "ls"))
 
 
 def test_connections_continue_when_another_host_takes_over_the_address(hosts: list[Host]) -> None:
     client, (one, two, three) = hosts[0].client, hosts  # type: ignore[attr-defined]
     box = two.container("game")
     two.attach(box, "--hostname", "game")
-    one.tulle("publish", "8087", "game:80")
+    one.tulle("port", "add", "8087", "game:80")
     one.ip(f"address add {MOVING}/32 dev eth0")
     with box.socket(kind=socket.SOCK_STREAM) as server, client.socket(kind=socket.SOCK_STREAM) as end:
         server.bind(("", 80))
@@ -275,7 +277,7 @@ def test_connections_continue_while_one_daemon_is_down(hosts: list[Host]) -> Non
     client, (one, two, _) = hosts[0].client, hosts  # type: ignore[attr-defined]
     box = two.container("chat")
     address = two.attach(box, "--hostname", "chat").ip
-    one.tulle("publish", "8083", "chat:80")
+    one.tulle("port", "add", "8083", "chat:80")
     with (
         box.socket(socket.AF_INET, socket.SOCK_STREAM) as server,
         client.socket(socket.AF_INET, socket.SOCK_STREAM) as end,
@@ -306,7 +308,7 @@ def test_ports_work_while_daemons_are_down(hosts: list[Host]) -> None:
     box = hosts[1].container("api")
     hosts[1].attach(box, "--hostname", "api")
     server = Answering(box, "api", 80)
-    hosts[0].tulle("publish", "8082", "api:80")
+    hosts[0].tulle("port", "add", "8082", "api:80")
     wait_until(lambda: all(ask(client, host.address, 8082) for host in hosts))
     wait_until(lambda: all(len(host.kernel_transports()) == 2 for host in hosts), 60, "kernel transports")
     for host in hosts:
@@ -315,14 +317,14 @@ def test_ports_work_while_daemons_are_down(hosts: list[Host]) -> None:
     for host in hosts:
         host.relaunch()
     assert all(ask(client, host.address, 8082) == f"api {CLIENT}" for host in hosts)
-    wait_until(lambda: all("8082/tcp" in host.tulle("publish") for host in hosts))
+    wait_until(lambda: all("8082/tcp" in host.tulle("port", "ls") for host in hosts))
     server.close()
 
 
 def test_reset_removes_the_ports(hosts: list[Host]) -> None:
     one, two, _ = hosts
     two.attach(two.container("last"), "--hostname", "last")
-    one.tulle("publish", "8085", "last")
+    one.tulle("port", "add", "8085", "last")
     for host in (one, two):
         wait_until(lambda host=host: "tulle-published" in host.run("nft", "list", "tables").stdout)
     two.kill()
@@ -356,7 +358,7 @@ def test_a_host_does_not_become_a_router_between_its_networks(lab: Lab) -> None:
     def publish() -> None:
         host.launch()
         host.attach(web, "--hostname", "web")
-        host.tulle("publish", 443, "web")
+        host.tulle("port", "add", 443, "web")
         for address in ("192.168.1.1", "fd01::1"):
             wait_until(lambda address=address: ask(public, address, 443))
 
@@ -386,7 +388,7 @@ def test_a_daemon_that_waits_for_its_neighbours_lists_the_ports(lab: Lab) -> Non
     """A daemon that lists them only after the wait has written the table again by then."""
     one, two = lab.cluster(2)
     address = two.attach(two.container("web"), "--hostname", "web").ip
-    two.tulle("publish", "443", "web")
+    two.tulle("port", "add", "443", "web")
 
     def table() -> str:
         return two.run("nft", "--handle", "list", "table", "inet", "tulle-published").stdout

@@ -55,7 +55,7 @@ def test_a_full_disk(lab: Lab) -> None:
         ("detach", kept.reference),
     ):
         assert "nothing was changed" in one.refuses(*command).stderr, command
-    assert one.json("publish")["ports"] == []
+    assert one.json("port", "ls")["ports"] == []
     assert len(one.json("gateway")["gateways"]) == 1
     assert "shop" in one.tulle("network", "ls")
     assert [interface.ip for interface in kept.addresses()] == [address]
@@ -206,8 +206,8 @@ def test_the_daemon_starts_although_every_record_is_damaged(lab: Lab) -> None:
     host.launch()
     server, client = host.container("server"), host.container("client")
     address = host.attach(server).ip
-    host.tulle("allow", server.reference, host.attach(client).ip)
-    host.tulle("publish", "8080", "server")
+    host.tulle("policy", "add", server.reference, host.attach(client).ip)
+    host.tulle("port", "add", "8080", "server")
     name = host.report()["Router"]["Name"]
     wait_until(lambda: client.pings(address), what="the client is allowed")
     host.stop()

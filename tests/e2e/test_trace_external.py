@@ -36,7 +36,7 @@ def test_from_a_client(hosts: list[Host]) -> None:
     box = two.container("web")
     two.attach(box, "--hostname", "web")
     says(one, CLIENT, "web:443", lines=["443/tcp is none", "tulle port add 443/tcp web"])
-    one.tulle("publish", "443", "web:8443")
+    one.tulle("port", "add", "443", "web:8443")
     says(
         one, CLIENT, "web:443", lines=["^h1 .*refused", "^web .* on h2 +port 8443 is closed: nothing listens"]
     )
@@ -57,7 +57,7 @@ def test_it_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
     one.ip("address add fd99::1/64 dev eth0 nodad")
     box = one.container("api")
     one.attach(box, "--hostname", "api")
-    one.tulle("publish", "8000-8009:9000-9009", "api")
+    one.tulle("port", "add", "8000-8009:9000-9009", "api")
     with box.socket(kind=socket.SOCK_STREAM) as server:
         server.bind(("0.0.0.0", 9005))
         server.listen(64)
@@ -67,7 +67,7 @@ def test_it_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
             "api:8005",
             lines=["port 9005 is closed: the application listens only on 0.0.0.0"],
         )
-        one.tulle("allow", box.reference, f"{CLIENT}:9005")
+        one.tulle("policy", "add", box.reference, f"{CLIENT}:9005")
         says(one, CLIENT, "api:8005", lines=["port 9005 is open"], reached=True)
         says(one, "10.99.0.51", "api:8005", lines=["outside:9005"])
 

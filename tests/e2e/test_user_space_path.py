@@ -32,9 +32,11 @@ def test_containers_reach_each_other_through_user_space(lab: Lab) -> None:
             wait_until(
                 lambda box=box, address=address: box.pings(address), what=f"{box.name} pings {address}"
             )
-    three.tulle("publish", "8080", "box:5001")  # only their own host reaches those without eBPF from outside
+    three.tulle(
+        "port", "add", "8080", "box:5001"
+    )  # only their own host reaches those without eBPF from outside
     for host, address in zip(hosts, addresses, strict=True):
-        wait_until(lambda host=host, address=address: f"  {address}:5001  " in host.tulle("publish"))
+        wait_until(lambda host=host, address=address: f"  {address}:5001  " in host.tulle("port", "ls"))
     receive = (
         "import socket; s = socket.create_server(('', 5001)); print(len(s.accept()[0].makefile('rb').read()))"
     )

@@ -33,7 +33,7 @@ class NewConnections:
             site.ip(f"address add {ROUTER}/24 dev eth0", "link set eth0 up")
         for network, port in PORTS.items():
             options = ["--network", network] if network else []
-            cluster.hosts[0].tulle("publish", port, f"{FRONT}:{SERVICE}", *options)
+            cluster.hosts[0].tulle("port", "add", port, f"{FRONT}:{SERVICE}", *options)
             cluster.hosts[0].tulle("gateway", SITE, *(host.short for host in gateways), *options)
 
     @contextlib.contextmanager

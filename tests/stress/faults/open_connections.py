@@ -57,7 +57,7 @@ class OpenConnections:
         site.ip(f"address add {SERVER}/24 dev eth0")
         for place in (backend.container, site):
             cleanup.enter_context(Echo(place, PORT))
-        first.tulle("publish", PORT, backend.name)
+        first.tulle("port", "add", PORT, backend.name)
         first.tulle("gateway", f"{SERVER}/32", cluster.hosts[-1].short)
         self._published = _Connection("through a published port", outside, entry.address)
         self._all = [

@@ -66,7 +66,7 @@ def test_it_works_as_installed_and_respects_restrictions(
         succeeds("tulle status --check")
 
     with Echo(web, 443):
-        other.tulle("publish", "443", "web")
+        other.tulle("port", "add", "443", "web")
         all_works()
         machine.sh("firewall-cmd --reload")
         wait_until(lambda: is_open(6783), 120, "the port is open again")

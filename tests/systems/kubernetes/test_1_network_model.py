@@ -154,8 +154,8 @@ def test_commands_show_pods_or_say_that_they_do_not_apply(scene: Scene) -> None:
     assert "default/a" in wait_until(lambda: scene.cluster.kubectl(*trace))
     assert "default/b" in node.tulle("ps")
     wait_until(lambda: '"default/c"' in node.http("GET", "/map/data")[1])
-    assert "write a NetworkPolicy" in node.refuses("allow", "default/a", "default/b").stderr
-    assert "NodePort" in node.refuses("publish", "8000", "web").stderr
+    assert "write a NetworkPolicy" in node.refuses("policy", "add", "default/a", "default/b").stderr
+    assert "NodePort" in node.refuses("port", "add", "8000", "web").stderr
     assert "does not apply" in node.refuses("container", "detach", "default/a").stderr
     assert "kubectl drain" in node.refuses("drain").stderr
     assert "kubectl delete node" in node.refuses("cluster", "leave", "--force").stderr
