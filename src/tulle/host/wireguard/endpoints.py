@@ -81,7 +81,7 @@ def _routable(orders: Iterable[CorrectEndpoint]) -> list[CorrectEndpoint]:
 
 
 def _rules(order: CorrectEndpoint) -> list[nft.Rule]:
-    """No rule can change a packet's IP version or interface. Then those of one round trip are dropped."""
+    """No rule can change a packet's IP version or interface. Then one round trip is lost."""
     roamed, wanted = order.roamed, order.wanted
     family = "ip6" if is_ipv6(roamed.ip) else "ip"
     source, source_port = field(family, "saddr"), field("udp", "sport")
