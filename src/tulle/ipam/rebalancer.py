@@ -20,6 +20,10 @@ CHECK_DELAY = 30.0
 REQUEST_DELAY, URGENT_REQUEST_DELAY = 1800.0, 2.0
 """Maximum seconds from the check to the request. Concurrent requests would split one range into crumbs."""
 
+SMALL_CLUSTER = 16
+"""Above so many hosts, ``REQUEST_DELAY`` grows with the square of their number, so that the idle cost does
+not: more hosts ask, and each transfer sends a longer ring to every host."""
+
 URGENT = 1 / 8
 """With less than this fraction of its share, a host may have no address on a small network."""
 
@@ -41,6 +45,11 @@ class Rebalancer:
         """When ``tick`` has something to do."""
         return min(self._check_at, self._request_at)
 
+    @property
+    def _request_delay(self) -> float:
+        hosts = len(self._space_requests.reachable) + 1
+        return REQUEST_DELAY * max(1.0, hosts / SMALL_CLUSTER) ** 2
+
     def update(self, now: Instant) -> None:
         ring, reachable = self._owned.ring, self._space_requests.reachable
         if ring is not self._ring or reachable is not self._reachable:
@@ -61,6 +70,6 @@ class Rebalancer:
                 self._check_at = now.mono + self._retry_delay
                 self._retry_delay = min(2 * self._retry_delay, REQUEST_DELAY)
         else:
-            delay = URGENT_REQUEST_DELAY if free < URGENT * share else REQUEST_DELAY
+            delay = URGENT_REQUEST_DELAY if free < URGENT * share else self._request_delay
             delay = (delay + self._reserve.max_delay) * self._rng.uniform(0.25, 1)
             self._request_at = min(self._request_at, now.mono + delay)
