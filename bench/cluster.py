@@ -1,4 +1,4 @@
-"""What an idle host spends among 4 and 20 real daemons, and what failover and recovery take among 20."""
+"""What an idle host spends among 4 and 20 real daemons, and what failures and new networks cost among 20."""
 
 from bench.growing_cluster import GrowingCluster
 from lab import Lab, Mode
@@ -10,4 +10,4 @@ def run() -> dict[str, dict[str, float]]:
         cluster.grow(4)
         small = cluster.idle()
         cluster.grow(20)
-        return {"small": small, "medium": cluster.idle() | cluster.failovers() | cluster.recovery()}
+        return {"small": small, "medium": cluster.measure()}

@@ -1,10 +1,12 @@
 """An encrypted cluster of real daemons that grows, with a replica of one service on every host."""
 
+import json
 import os
 import statistics
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
 from pathlib import Path
 
 import dns.message
@@ -12,6 +14,7 @@ import dns.query
 
 from bench.effort import effort
 from bench.paths import PASSWORD
+from e2e.test_released_version import released_host
 from lab import Host, Lab, wait_until
 
 FLAGS = *PASSWORD, "--trusted-subnets", "10.99.0.0/24"
@@ -23,6 +26,11 @@ BATCH, CALM_LOAD = 10, 28
 """Hosts that start together, and the load below which the next batch starts."""
 CALM_WINDOW, CALM_FACTOR = effort(5, 1), 2
 """The daemons are calm if they use at most twice their earlier CPU time for so many seconds."""
+STABLE, STABLE_AFTER_GROWTH, MAX_UNSTABLE = effort(25, 2), effort(45, 2), 900
+"""Seconds without a change of the topology or the IPAM ring. Unneeded links close after 20 s, and new hosts
+prefetch address ranges at random times."""
+NETWORK_WINDOW = effort(10, 2)
+"""Seconds after a change of a network in which its messages are counted."""
 QUERY = dns.message.make_query("web.tulle.internal", "A")
 
 
@@ -31,11 +39,12 @@ class MachineOverloaded(SystemExit):
 
 
 class GrowingCluster:
-    """All hosts join through the first one, as with ``tulle host add``."""
+    """All hosts join through the first one, as with ``tulle host add``. They run ``commit``, if given."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, commit: str = "") -> None:
         os.nice(-10)  # the daemons raise their priority, and would starve starting hosts and the observers
-        self.lab = lab
+        self.lab, self._commit = lab, commit
+        self._began = time.monotonic()
         self.pids: dict[Host, int] = {}
         self.replicas = {}
         self.addresses: dict[Host, str] = {}
@@ -50,13 +59,29 @@ class GrowingCluster:
         while len(hosts) < size:
             wait_for_calm()
             seeds = hosts[:1]
-            batch = [self.lab.host() for _ in range(min(_batch_size(len(hosts)), size - len(hosts)))]
+            batch = [self._new_host() for _ in range(min(_batch_size(len(hosts)), size - len(hosts)))]
             for host in batch:
                 host.begin_launch(*FLAGS, *seeds)
             with ThreadPoolExecutor(BATCH) as pool:
                 list(pool.map(self._add_replica, batch))
+            self._progress("started")
         self.wait_for_answers(hosts, hosts, pause=1)
         assert self.replicas[hosts[-1]].pings(self.addresses[hosts[0]], wait=PATIENCE)
+
+    def _new_host(self) -> Host:
+        return released_host(self.lab, self._commit) if self._commit else self.lab.host()
+
+    def _progress(self, text: str) -> None:
+        elapsed, load = time.monotonic() - self._began, os.getloadavg()[0]
+        print(f"bench: {elapsed:4.0f} s, {len(self.pids)} hosts, load {load:.1f}: {text}", flush=True)
+
+    def measure(self) -> dict[str, float]:
+        """All figures. The last step leaves one host off."""
+        figures: dict[str, float] = {}
+        for step in (self.idle, self.failovers, self.recovery, self.networks):
+            figures |= (measured := step())
+            self._progress(", ".join(f"{name} {value}" for name, value in measured.items()))
+        return figures
 
     def _add_replica(self, host: Host) -> None:
         host.wait_ready()
@@ -91,14 +116,13 @@ class GrowingCluster:
 
     def idle(self) -> dict[str, float]:
         """Means over all hosts: bytes sent per second with Ethernet headers, CPU time and resident memory."""
-        hosts = len(self.pids)
-        # Unneeded links close first. In a large cluster, hosts take minutes more to prefetch address ranges.
-        time.sleep(effort(20 if hosts <= 4 else 45 + hosts**2 / 80, 1))
+        unstable = self._wait_for_steady_state(STABLE_AFTER_GROWTH)
         sent, cpu, began = self._mean(_bytes_sent), self._mean(_cpu_seconds), time.monotonic()
         time.sleep(WATCH)
         seconds = time.monotonic() - began
         return {
-            "hosts": hosts,
+            "hosts": len(self.pids),
+            "unstable_s": round(unstable),
             "bytes": round((self._mean(_bytes_sent) - sent) / seconds),
             "cpu_percent": round(100 * (self._mean(_cpu_seconds) - cpu) / seconds, 3),
             "resident_mb": round(self._mean(_resident_bytes) / 1e6),
@@ -133,6 +157,41 @@ class GrowingCluster:
             "recovery_cpu_s": round(self._mean(_cpu_seconds) - last - cpu, 2),
         }
 
+    def networks(self) -> dict[str, float]:
+        """The cost of creating and removing a network, with all hosts and then with one host off."""
+        hosts, victim = self.lab.hosts, self.lab.hosts[1]
+        self._wait_for_steady_state()
+        figures = self._create_and_remove("all", hosts)
+        self.lab.switch.unplug(victim.switch_port)
+        survivors = [host for host in hosts if host is not victim]
+        self.wait_for_answers(survivors, survivors, pause=0.5)
+        self._wait_until_stable(STABLE)
+        one_off = self._create_and_remove("one-off", survivors)
+        return figures | {f"one_off_{name}": value for name, value in one_off.items()}
+
+    def _create_and_remove(self, name: str, hosts: Sequence[Host]) -> dict[str, float]:
+        """Seconds until several other hosts have each change, and TCP data segments per host above idle."""
+        before = self._mean(_segments_sent)
+        time.sleep(NETWORK_WINDOW)
+        idle_rate = (self._mean(_segments_sent) - before) / NETWORK_WINDOW
+        path, figures = f"/networks/{name}", {}
+        # Only an engine's creation asks all hosts, and Podman's call needs no running engine.
+        podman_call = b"create\0\0" + json.dumps({"name": name}).encode()
+        for step, request, expected in (
+            ("create", ("POST", "/netavark", podman_call), HTTPStatus.OK),
+            ("remove", ("DELETE", path), HTTPStatus.NOT_FOUND),
+        ):
+            before, began = self._mean(_segments_sent), time.monotonic()
+            status, text = hosts[0].http(*request)
+            assert status < HTTPStatus.MULTIPLE_CHOICES, text
+            for observer in hosts[-OBSERVERS:]:
+                _wait_for_status(observer, path, expected)
+            figures[f"{step}_s"] = round(time.monotonic() - began, 2)
+            time.sleep(NETWORK_WINDOW)
+            idle = idle_rate * (time.monotonic() - began)
+            figures[f"{step}_segments"] = round(self._mean(_segments_sent) - before - idle, 1)
+        return figures
+
     def _cpu_in_window(self) -> float:
         """The mean CPU seconds of a daemon during the next ``CALM_WINDOW``."""
         before = self._mean(_cpu_seconds)
@@ -151,15 +210,45 @@ class GrowingCluster:
         self.lab.switch.rules()
         return round(seconds, 2)
 
-    def _wait_for_steady_state(self) -> None:
-        """Let the previous event's effects end."""
-        hosts = self.lab.hosts
-        self.wait_for_answers(hosts, hosts, pause=0.5)
+    def _wait_for_steady_state(self, seconds: float = STABLE) -> float:
+        """Let the previous event's effects end. Returns the seconds until the last change."""
+        self.wait_for_answers(self.lab.hosts, self.lab.hosts, pause=0.5)
         wait_for_calm()
-        time.sleep(5 + len(hosts) / 3)
+        return self._wait_until_stable(seconds)
+
+    def _wait_until_stable(self, seconds: float) -> float:
+        began = changed_at = time.monotonic()
+        before = _shared_state(self.lab.hosts[0])
+        while time.monotonic() < changed_at + seconds:
+            assert changed_at < began + MAX_UNSTABLE, "the cluster keeps changing"
+            time.sleep(CALM_WINDOW)
+            protect_machine()
+            state = _shared_state(self.lab.hosts[0])
+            if changed := [part for part in state if state[part] != before[part]]:
+                before, changed_at = state, time.monotonic()
+                self._progress(f"still changing: {', '.join(changed)}")
+        return changed_at - began
 
     def _mean(self, of_process: Callable[[int], float]) -> float:
         return statistics.mean(map(of_process, self.pids.values()))
+
+
+def _shared_state(host: Host) -> dict[str, object]:
+    report = host.report()
+    return {
+        "topology": {peer["Name"]: peer["Version"] for peer in report["Router"]["Peers"]},
+        "IPAM ring": {entry["Token"]: entry["Version"] for entry in report["IPAM"]["Entries"]},
+    }
+
+
+def _wait_for_status(host: Host, path: str, status: int) -> None:
+    wait_until(lambda: host.http("GET", path)[0] == status, PATIENCE, f"{status} for {path}", interval=0.02)
+
+
+def _segments_sent(pid: int) -> int:
+    """TCP segments with new data, by the process's host. A small message is one segment on each hop."""
+    names, values = Path(f"/proc/{pid}/net/netstat").read_text().splitlines()[:2]
+    return int(values.split()[names.split().index("TCPOrigDataSent")])
 
 
 def _bytes_sent(pid: int) -> int:

@@ -147,12 +147,18 @@ large clusters are slower here than on hosts of their own. The CPU time of a rec
 It is the mean of all daemons, from the start of the outage until they use at most twice their idle CPU time.
 An overloaded daemon handles changes in batches, so the CPU time need not grow with the cluster.
 
+The creation of a network through Podman's plugin, and its removal, last until five other hosts have the
+change. Messages are counted as the TCP data segments that a host sends on average, above its idle rate.
+
+{network_changes}
 ## Repeat the measurements
 
 Run `make bench` as root on an idle machine; it takes over an hour, and resumes after an interruption.
 Each call adds one run to the results of the same source and machine. A timed run is discarded if the machine
 is busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
-daemons, and needs 10 GB.
+daemons, and needs 10 GB. Before each measurement, it waits until the topology and the IPAM ring are stable.
+To compare the figures with those of another version on the same machine, run
+`.venv/bin/python -m bench.large_cluster --commit COMMIT`, which saves nothing.
 
 {sources}{unrecorded}"""
 _EMULATION = """ The machine's kernel has no WireGuard, so this ran in an **emulated**
@@ -174,6 +180,7 @@ _TABLES = {
     "partitions": rows.partitions,
     "failover": rows.failover,
     "cluster_size": rows.cluster_size,
+    "network_changes": rows.network_changes,
 }
 
 

@@ -20,7 +20,7 @@ PARTS = {
     "published": 3,
     "dns_in_containers": 4,
     "failover": 10,
-    "cluster": 14,
+    "cluster": 18,
     "compose": 30,
     "docker_run": 3,
     "host_traffic": 5,

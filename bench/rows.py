@@ -26,6 +26,7 @@ _CLUSTER = {
     "recovery_s": ("Recovery", "{:.0f} s"),
     "recovery_cpu_s": ("CPU time of the recovery", "{:.2f} s"),
 }
+_NETWORK_CHANGES = {"create": "Create a network", "remove": "Remove it"}
 
 Rates = Mapping[str, Mapping[str, Spread]]
 """A merged ``load.Comparison``."""
@@ -161,6 +162,18 @@ def cluster_size(figures: Figures) -> Iterator[Row]:
     for size in filter(None, (cluster.get("small"), cluster.get("medium"), figures.get("large_cluster"))):
         cells = {title: cell.format(size[key]) for key, (title, cell) in _CLUSTER.items() if key in size}
         yield Row(f"{size['hosts']} hosts", cells)
+
+
+def network_changes(figures: Figures) -> Iterator[Row]:
+    for size in (figures.get("cluster", {}).get("medium", {}), figures.get("large_cluster", {})):
+        for prefix, case in (("", "hosts"), ("one_off_", "hosts, one of them off")):
+            cells = {
+                title: f"{size[f'{prefix}{step}_s']:.2f} s, {size[f'{prefix}{step}_segments']:.0f} segments"
+                for step, title in _NETWORK_CHANGES.items()
+                if f"{prefix}{step}_s" in size
+            }
+            if cells:
+                yield Row(f"{size['hosts']} {case}", cells)
 
 
 def successes(

@@ -274,7 +274,7 @@ class Host(Namespace):
         connection.sock.settimeout(timeout)
         with contextlib.closing(connection):
             connection.sock.connect(str(self.socket_path))
-            connection.request(method, path, None if body is None else json.dumps(body))
+            connection.request(method, path, body if isinstance(body, bytes | None) else json.dumps(body))
             answer = connection.getresponse()
             return answer.status, answer.read().decode()
 

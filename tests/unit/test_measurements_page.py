@@ -83,6 +83,12 @@ def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
     assert "| 100 hosts | 1 bytes/s | 1.0 s | 18 s | - |" in text
 
 
+def test_the_cost_of_a_network_is_shown_with_one_host_off_too() -> None:
+    large = {"hosts": 100, "bytes": 1, "create_s": 0.5, "create_segments": 6.2}
+    text = page({"large_cluster": entry(large | {"one_off_create_s": 2, "one_off_create_segments": 7})})
+    assert "| 100 hosts | 0.50 s, 6 segments |\n| 100 hosts, one of them off | 2.00 s, 7 segments |" in text
+
+
 def test_compose_is_on_the_page_and_in_the_readme() -> None:
     others = {"down": 0.9, "restart": 1.1, "recreate": 1.4}
     durations = {"creating": ratios(up=1.2, **others), "joining": ratios(up=1.3, **others)}
