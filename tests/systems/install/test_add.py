@@ -1,4 +1,4 @@
-"""``tulle add``: one command installs and connects other hosts, or leaves nothing behind."""
+"""``tulle host add``: one command installs and connects other hosts, or leaves nothing behind."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -119,7 +119,9 @@ def test_what_cannot_be_added_stays_as_it_was(
     """One line for each says why, and the others are added."""
     good, closed, old, other = fresh(), fresh(), fresh("bullseye"), fresh(user="bob")
     log = tmp_path / "interrupted"
-    adding = first.start("sh", "-c", f"echo $$ >/run/adding; exec tulle add root@{good.address}", log=log)
+    adding = first.start(
+        "sh", "-c", f"echo $$ >/run/adding; exec tulle host add root@{good.address}", log=log
+    )
     wait_until(lambda: "usr" in good.sh("ls -d /usr/lib/tulle || true").stdout, what="it is being installed")
     first.sh("kill -INT $(cat /run/adding)")  # Ctrl-C
     assert adding.wait(300) == 130
@@ -141,7 +143,7 @@ def test_what_cannot_be_added_stays_as_it_was(
         assert machine.sh(LEFT).stdout == ""
 
     other.sh("echo bob:secret | chpasswd; echo 'bob ALL=(ALL) ALL' >/etc/sudoers.d/bob")
-    asked = first.typed(f"tulle add bob@{other.address}", "Password of bob", "wrong", "secret")
+    asked = first.typed(f"tulle host add bob@{other.address}", "Password of bob", "wrong", "secret")
     assert asked[0] == 0, asked[1]
     assert f"bob@{other.address}: connected, as " in asked[1]
 

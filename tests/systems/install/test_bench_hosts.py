@@ -15,7 +15,7 @@ def test_two_hosts(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     one, two = (Debian(lab, "bookworm", packages=SSH) for _ in range(2))
     can_log_in(one, two)
     one.sh(
-        f"apt-get install -y {one.put(debian_packages[0])}; tulle init; tulle add root@{two.address}",
+        f"apt-get install -y {one.put(debian_packages[0])}; tulle init; tulle host add root@{two.address}",
         timeout=900,
     )
     before = one.sh("cat /etc/default/tulle").stdout
