@@ -13,7 +13,9 @@ from tulle.errors import UserError
 from tulle.host.containers.bridge import BridgeConfig, add_port, ensure_bridge, mac_of_bridge, remove_bridge
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, attach
+from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import route_conflicts
+from tulle.host.netlink.requests import Rtnl
 from tulle.host.probes.uplinks import mac_towards
 
 CONFIG = BridgeConfig("tulle", MAC)
@@ -256,6 +258,23 @@ def test_the_split_default_route_of_a_vpn_overlaps_no_range(host: Namespace, run
     run(route_conflicts.check_subnet(IPv4Network("172.20.0.0/16"), "tulle"))
     with pytest.raises(UserError, match="through vpn"):
         run(route_conflicts.check_range(IPv4Network("192.168.0.0/16"), "tulle"))
+
+
+@pytest.mark.parametrize("subnet", ["10.9.0.0/24", "fd09::/64"])
+def test_a_restored_route_keeps_its_metric(host: Namespace, subnet: str) -> None:
+    version = 6 if ":" in subnet else 4
+
+    def remove_and_restore() -> None:
+        with Rtnl() as rtnl:
+            routes = rtnl.dump(netlink.list_routes(77, family=netlink.FAMILY[version]))
+            assert len(routes) == 2
+            rtnl.send([*map(netlink.delete_route, routes), *map(netlink.append_route, routes)])
+
+    host.ip("link add one up type veth peer name other")
+    host.ip(*(f"route add {subnet} dev one metric {metric} table 77" for metric in (5, 700)))
+    host.inside(remove_and_restore)
+    listed = host.run("ip", f"-{version}", "route", "show", "table", "77").stdout
+    assert ("metric 5 " in listed, "metric 700 " in listed) == (True, True)
 
 
 def test_foreign_routing_rules_with_similar_marks_stay(host: Namespace, run: Run) -> None:
