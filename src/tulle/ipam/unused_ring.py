@@ -18,7 +18,7 @@ from tulle.mesh.links.required_settings import RequiredSetting
 from tulle.mesh.peername import PeerName
 
 USE_FEATURE = "AddressDivisionUse"
-USED, UNUSED, UNKNOWN = "used", "unused", "unknown"
+USED, UNUSED, UNKNOWN, NO_RING = "used", "unused", "unknown", "none"
 """The values of that handshake feature. UNKNOWN: the ring shows no use, but that may be incomplete."""
 
 MAX_MERGES = 16
@@ -39,9 +39,11 @@ class UnusedRing:
         self._losers: deque[str] = deque(maxlen=MAX_MERGES)
         """The seed digests of rings whose hosts are yielding."""
         self._replaced: deque[Ring] = deque(maxlen=MAX_MERGES)
+        self._lost_ring: set[PeerName] = set()
+        """The owners that have connected without a ring. They can get another ring without yielding."""
 
     def required_settings(self) -> tuple[RequiredSetting, ...]:
-        use = RequiredSetting(USE_FEATURE, self._use(), "", lambda _peer, _features: True)
+        use = RequiredSetting(USE_FEATURE, self._use(), "", self._note_use)
         return *required_settings(self._owned.ring, self._negotiate), use
 
     def publish_first_use(self) -> bool:
@@ -59,7 +61,8 @@ class UnusedRing:
     def yield_to(self, theirs: Ring, sender: PeerName) -> bool:
         """Replace our ring with this ring of other seeds, if that is safe."""
         digest, ours = seed_digest(theirs), self._owned.ring
-        is_agreed = digest in self._winners or self._may_yield(sender)
+        has_yielded = sender in ours.owners and sender not in self._lost_ring
+        is_agreed = has_yielded or digest in self._winners or self._use() == UNUSED
         if not is_agreed or not self._loses(digest, is_used=not theirs.is_unused):
             return False
         self._owned.adopt(theirs)
@@ -77,7 +80,8 @@ class UnusedRing:
         if use is None:  # up to version 0.12
             return False
         if self._loses(digest, is_used=use == USED):
-            if may_yield := self._may_yield(peer):
+            # An owner that has not yielded refuses this link, because our ring is not among its losers.
+            if may_yield := peer in self._owned.ring.owners or self._use() == UNUSED:
                 self._winners.append(digest)
             return may_yield
         if use == UNUSED and digest not in self._losers:
@@ -87,15 +91,18 @@ class UnusedRing:
     def _loses(self, digest: str, is_used: bool) -> bool:
         return not self._is_used() and (is_used or digest < seed_digest(self._owned.ring))
 
-    def _may_yield(self, peer: PeerName) -> bool:
-        """An owner of our ring that has another ring has yielded already, after this check."""
-        return peer in self._owned.ring.owners or self._use() == UNUSED
+    def _note_use(self, peer: PeerName, features: Mapping[str, str]) -> bool:
+        if features[USE_FEATURE] == NO_RING and peer in self._owned.ring.owners:
+            self._lost_ring.add(peer)
+        return True
 
     def _is_used(self) -> bool:
         owned = self._owned
         return not owned.ring.is_unused or any(map(owned.allocation_range.__contains__, owned.allocations))
 
     def _use(self) -> str:
+        if not self._owned.has_ring:
+            return NO_RING
         if self._is_used():
             return USED
         can_follow = {self._owned.me, *self.neighbours_with(USE_FEATURE)}

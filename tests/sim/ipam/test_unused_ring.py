@@ -7,7 +7,7 @@ from itertools import combinations
 import pytest
 from ipam_cluster import Cluster
 
-from tulle.ipam.config import Seed
+from tulle.ipam.config import Observer, Seed
 from tulle.mesh.links.required_settings import Disagreement, as_features, check_settings
 from tulle.mesh.peername import PeerName
 
@@ -96,6 +96,23 @@ def test_a_host_that_missed_the_merge_follows_later() -> None:
     cluster.reachability()
     cluster.discover()
     assert cluster.agreed()
+
+
+def test_an_owner_that_lost_its_ring_takes_no_host_to_another_group() -> None:
+    cluster = Pairs()
+    cluster.allocate(1, "web")
+    ipam, config = cluster[3].ipam, cluster[4].config
+    ipam.set_isolated([IPv4Network("172.18.0.0/16")])
+    cluster.stop(4)
+    cluster.links.remove(frozenset(PAIRS[1]))
+    cluster[4].config = replace(config, bootstrap=Observer())
+    cluster.start(4, lose_disk=True)
+    assert cluster.dial(4, 1)
+    assert cluster.dial(4, 3)
+    cluster.queue = [message for message in cluster.queue if message.src != 3]  # its ring is late
+    cluster.run(40)
+    assert cluster[4].ipam.ring.seeds == PAIRS[0]
+    assert ipam.ring.seeds == PAIRS[1]
 
 
 @pytest.mark.slow
