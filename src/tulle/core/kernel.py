@@ -40,6 +40,7 @@ from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink.requests import KernelRefused
 from tulle.host.probes.full_tables import FullTables
+from tulle.host.reconcile.mark_conflicts import MarkConflicts
 from tulle.host.reconcile.objects import KernelObject
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
 from tulle.host.sleeve.pm_qos import PmQos
@@ -126,8 +127,17 @@ class Kernel:
         self.published = PublishedPortsTable(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None
+        self._mark_conflicts = MarkConflicts(self.describe)
         self.reconciler = Reconciler(
-            [self, KernelObjects(self.describe), firewall, self.published, self.client_tunnels, NoRouter()]
+            [
+                self,
+                KernelObjects(self.describe),
+                firewall,
+                self.published,
+                self.client_tunnels,
+                NoRouter(),
+                self._mark_conflicts,
+            ]
         )
         """Restores what other processes change on this machine."""
         self.full_tables = FullTables()
@@ -204,7 +214,7 @@ class Kernel:
 
     def problems(self) -> list[Problem]:
         """What is wrong with tulle's kernel objects, the kernel's tables, or another firewall."""
-        parts = self.reconciler, self.full_tables, self.firewall, self.relay_rules
+        parts = self.reconciler, self.full_tables, self.firewall, self._mark_conflicts, self.relay_rules
         return [problem for part in parts if part is not None for problem in part.problems()]
 
     @property

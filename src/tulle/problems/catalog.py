@@ -123,10 +123,15 @@ class Code(Enum):
         "This host has dropped all recent egress, clients of published ports, or connections to containers.",
         "Nothing, if you intend that. Otherwise accept that traffic in the chain in the message.",
     )
+    MARK_CONFLICT = (
+        Severity.WARNING,
+        "The packet mark of another process, such as a VPN, looks like tulle's, and is routed to containers.",
+        "Configure another mark in that process, such as `FwMark` for WireGuard.",
+    )
     MESH_PORT_UNRESTRICTED = (
         Severity.INFO,
-        "A firewall rule allows tulle's port for some sources, but tulle opens it to all.",
-        "Allow all your hosts, and then add the explicit drop rule in the message.",
+        "tulle opens a port to all that a firewall rule allows for some sources, or that serves HTTP.",
+        "Allow all your hosts or HTTP clients, and then add the explicit drop rule in the message.",
     )
     EGRESS_UNRESTRICTED = (
         Severity.INFO,

@@ -6,6 +6,7 @@ images for the addresses of containers. If these came first, replies to containe
 
 import errno
 import socket
+from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Any, ClassVar
 
@@ -149,6 +150,17 @@ class RoutingRules(msgspec.Struct, frozen=True):
     def remove(self, rtnl: Rtnl) -> None:
         """Remove all our rules, including the rules of other versions."""
         rtnl.send([_removal(found) for found in self._list(rtnl) if self._is_ours(found)])
+
+    def captured_marks(self, rtnl: Rtnl) -> Iterator[tuple[int, int]]:
+        """The marks in other processes' rules that one of our rules routes instead, each with our mask."""
+        by_mark = [rule for rule in self.rules if rule.mark is not None and rule.incoming is None]
+        is_late = False
+        for found in self._list(rtnl) if by_mark else ():
+            if self._is_ours(found):
+                is_late = True
+            elif is_late or found["flags"] & _INVERTED:
+                mark = found.get_attr("FRA_FWMARK") or 0
+                yield from ((mark, rule.mask) for rule in by_mark if mark & rule.mask == rule.mark)
 
     def _list(self, rtnl: Rtnl) -> list[Any]:
         return rtnl.dump(Request(netlink.GETRULE, 0, {"family": netlink.FAMILY[self.version]}, ()))

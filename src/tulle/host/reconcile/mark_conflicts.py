@@ -1,0 +1,43 @@
+"""Reports the marks of other processes that tulle's routing rules mistake for tulle's marks.
+
+These rules compare only some bits, so they send such packets to the bridge. A VPN then loses its tunnel.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.reconcile.objects import KernelObject
+from tulle.host.reconcile.reconciler import Difference
+from tulle.host.reconcile.routing_rules import RoutingRules
+from tulle.problems import Code, Problem
+
+
+class MarkConflicts:
+    """A ``reconciler.Part`` that restores nothing. ``describe``: see ``KernelObjects``."""
+
+    def __init__(self, describe: Callable[[], Iterable[KernelObject]]) -> None:
+        self._describe = describe
+        self._masks: dict[int, int] = {}
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        if complete:
+            rules = [each for each in self._describe() if isinstance(each, RoutingRules)]
+            self._masks = await asyncio.to_thread(_captured_marks, rules)
+        return []
+
+    def problems(self) -> list[Problem]:
+        return [
+            Problem(
+                Code.MARK_CONFLICT,
+                f"another process has the mark {mark:#x} in `ip rule list`, and tulle routes packets with"
+                " that mark to containers",
+                f"give that process a mark without the bits {mask:#x}",
+            )
+            for mark, mask in sorted(self._masks.items())
+        ]
+
+
+def _captured_marks(rule_sets: Iterable[RoutingRules]) -> dict[int, int]:
+    with Rtnl() as rtnl:
+        return {mark: mask for rules in rule_sets for mark, mask in rules.captured_marks(rtnl)}
