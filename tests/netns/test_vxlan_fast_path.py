@@ -30,6 +30,7 @@ from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.bpf.loader import BpfObject
 from tulle.host.fast_path import tcx
 from tulle.host.netlink.netlink_socket import NetlinkSocket
+from tulle.host.reconcile.objects import restore
 from tulle.host.vxlan import device
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import is_available as has_wireguard
@@ -540,6 +541,7 @@ def test_through_wireguard(lab: Lab) -> None:
         assert not conversation.arrives(conversation.near, conversation.far, marker)
     assert not wire.heard(marker)
     nodes[0].host.inside(nodes[0].device.start)
+    nodes[0].host.inside(lambda: restore(nodes[0].path.describe()))
     assert near.pings("10.1.0.2")
     reconcile(*nodes)
     wait_fast(nodes, conversation)

@@ -35,9 +35,10 @@ def main() -> None:
         try:
             campaign(lab, options.seed, options.faults, options.only)
         except BaseException:
+            print(lab.logs())
+            print(f"faults: seed {options.seed} failed at a load of {os.getloadavg()[0]:.1f}", flush=True)
             running = [host for host in lab.hosts if host.process is not None and host.process.poll() is None]
             print(*(host.view("connections") for host in running), sep="\n")
-            print(lab.logs(), f"faults: seed {options.seed} went wrong", sep="\n", flush=True)
             raise
     print(f"faults: {options.faults} faults of seed {options.seed} passed")
 
