@@ -6,6 +6,7 @@ Docker 28 or later: on an overloaded host, earlier versions can start a process 
 
 import itertools
 import os
+import re
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -24,6 +25,8 @@ from lab.lookups import (
     use_name_server,
 )
 from lab.podman import NewPodmanHost
+from tulle.host.dns.redirect_rules import LEASE
+from tulle.host.dns.redirects import RENEWAL_INTERVAL
 from tulle.host.firewall.resolver_port import GRACE_PERIOD
 
 pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)  # so that the AAAA queries have answers too
@@ -72,8 +75,15 @@ class Site:
         return Outcomes(log)
 
     def address_of(self, name: str) -> str:
-        (address,) = wait_until(lambda: self.host.knows(name), what=f"{self.host.short} knows {name}")
+        (address,) = wait_until(
+            lambda: self.host.knows(f"{name}.tulle.internal"), what=f"{self.host.short} knows {name}"
+        )
         return str(address)
+
+
+def alias_of(name: str) -> str:
+    """Only the kernel's suffixes tell it from the external names, which pass through."""
+    return f"{name}.example.org"
 
 
 def make_sites(lab: Lab, clients: Path) -> tuple[Site, Site]:
@@ -100,9 +110,10 @@ def start_clients(site: Site, resolvers: list[str], names: str) -> Iterator[Outc
 def come_and_go(number: int, here: Site, there: Site, resolver: str, names: str) -> list[Outcomes]:
     """A container looks up names from its first moment on, and one on the other host looks it up."""
     name, asker = f"guest{number}", f"asker{number}"
-    first = here.start_client(name, f"{resolver} 3 0 {names}")
-    second = there.start_client(asker, f"{resolver} 3 0 {name}={there.address_of(name)}")
-    for outcomes, count in ((first, 3 * len(names.split())), (second, 3)):
+    first = here.start_client(name, f"{resolver} 3 0 {names}", "--network-alias", alias_of(name))
+    new_names = " ".join(f"{known}={there.address_of(known)}" for known in (name, alias_of(name)))
+    second = there.start_client(asker, f"{resolver} 3 0 {new_names}")
+    for outcomes, count in ((first, 3 * len(names.split())), (second, 6)):
         wait_until(lambda one=outcomes, count=count: one.update().counts.total() == count, 120, "the lookups")
     here("rm", "--force", name)
     there("rm", "--force", asker)
@@ -123,6 +134,20 @@ def restart(host: EngineHost, end: str, clients: list[Outcomes], names: Iterable
     return False
 
 
+def check_passthrough(host: EngineHost, clients: list[Outcomes]) -> None:
+    """The host's UDP clients resolve external names while its daemon hangs, within the lease."""
+    over_udp = [one for one in clients if re.fullmatch(rf"{host.short}-\w+", one.log.stem)]
+    assert over_udp
+    for outcomes in over_udp:
+        outcomes.wait_for_answers([EXTERNAL_NAME])
+    host.freeze()
+    began = time.monotonic()
+    for outcomes in over_udp:
+        outcomes.wait_for_answers([EXTERNAL_NAME])
+    host.thaw()
+    assert time.monotonic() - began < LEASE - RENEWAL_INTERVAL
+
+
 def wrong_answers(clients: list[Outcomes]) -> str:
     return "\n".join(line for outcomes in clients for line in outcomes.wrong[:5])
 
@@ -134,8 +159,9 @@ def test_no_answer_is_wrong(lab: Lab) -> None:
     expected = {EXTERNAL_NAME: EXTERNAL_ADDRESS, "missing.example.org": ""}
     for site in sites:
         name = f"on-{site.host.short}"
-        site.start(name, "exec sleep 100000")
-        (expected[name],) = {other.address_of(name) for other in sites}
+        site.start(name, "exec sleep 100000", "--network-alias", alias_of(name))
+        for known in (name, alias_of(name)):
+            (expected[known],) = {other.address_of(known) for other in sites}
     names = " ".join(f"{name}={address}" for name, address in expected.items())
     steady = [outcomes for site in sites for outcomes in start_clients(site, resolvers, names)]
     guests: list[Outcomes] = []
@@ -143,6 +169,8 @@ def test_no_answer_is_wrong(lab: Lab) -> None:
     def total(outcome: str) -> int:
         return sum(outcomes.update().total(outcome) for outcomes in steady + guests)
 
+    for site in sites:
+        check_passthrough(site.host, steady)
     ends = itertools.cycle([(site.host, end) for end in ("stop", "kill") for site in sites])
     began, restarts, late_restarts = time.monotonic(), 0, 0
     for number, resolver in enumerate(itertools.cycle(resolvers)):

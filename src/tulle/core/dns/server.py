@@ -3,6 +3,7 @@
 This is only wiring: the sockets and the nftables rules inside containers are in ``host/dns``.
 """
 
+import logging
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
@@ -11,10 +12,12 @@ from pathlib import Path
 from random import Random
 
 from tulle.config.options import DEFAULT_RESOLV_CONF, LaunchOptions
+from tulle.core.dns.passthrough import Passthrough
 from tulle.core.dns.views import DnsViews
 from tulle.core.kernel import Kernel
 from tulle.core.kernel_plan import own_resolver
 from tulle.core.requests import DnsService
+from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers.applied_settings import AppliedSettings
@@ -25,14 +28,18 @@ from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects, turn_off
 from tulle.host.dns.resolv_conf import MAX_FILE_SIZE, THIS_MACHINE, read_text
 from tulle.host.dns.server import DnsServer
+from tulle.host.dns.suffix_filter import SuffixFilter
 from tulle.host.dns.tcp import TcpPort
 from tulle.host.dns.udp import UdpPort
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
+from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.networks.endpoints import Endpoint
 from tulle.node.node import Node
+
+log = logging.getLogger(__name__)
 
 STOP_TIMEOUT = 1.0
 """Seconds that pending queries get when the daemon stops."""
@@ -142,6 +149,8 @@ async def redirect_dns(
         cleanup.push_async_callback(port.stop)
     kept_sockets.release_unused()
     cleanup.push_async_callback(_finish_queries, [server, *ports])
+    if not options.kubernetes:
+        _start_passthrough(node.names, views, redirects, cleanup)
     await redirects.start()
     cleanup.push_async_callback(redirects.stop)
     if options.kubernetes:  # pods do not use this server, and their egress policies would deny each probe
@@ -154,6 +163,20 @@ async def redirect_dns(
     kernel.veths.events.changed.subscribe(Subscriber.DNS_PROBES, probes.changed)
     server.probes = probes
     tasks.spawn(probes.run())
+
+
+def _start_passthrough(
+    names: Nameserver, views: DnsViews, redirects: Redirects, cleanup: AsyncExitStack
+) -> None:
+    try:
+        passthrough = Passthrough(SuffixFilter(redirects.applied), names, views, redirects)
+    except (BpfUnavailable, OSError) as error:
+        log.info("queries for external names pass the daemon: %s", error)
+        return
+    tasks = Tasks()
+    cleanup.callback(passthrough.close)
+    cleanup.push_async_callback(tasks.stop)
+    tasks.spawn(passthrough.cleanup.run(immediately=False))
 
 
 def _hold_until_views_start(ports: Iterable[UdpPort | TcpPort], views: DnsViews) -> None:

@@ -14,7 +14,7 @@ from tulle.names.network_answers import NetworkAnswers
 from tulle.names.projects import Project
 from tulle.names.visible import View, VisibleNames, Zone
 from tulle.networks.address_owners import Overlaps
-from tulle.networks.endpoints import Change, Endpoint, Endpoints
+from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.networks.ranking import Rank, ranked
 from tulle.networks.zones import zone_of
@@ -66,6 +66,8 @@ class DnsViews:
         self._clients: Mapping[IPv4Address, Network] = {}
         self._started = False
         self.start_listeners: list[Callable[[], None]] = []
+        self.listeners: list[Callable[[Sequence[Endpoint], View], None]] = []
+        """Called with a container's endpoints and its view, before that applies."""
         self._describe, self._bridged, self._project_of = describe, bridged, project_of
         self._is_drained = False
         self._overlaps = Overlaps()
@@ -135,6 +137,21 @@ class DnsViews:
         view = self._view(self._endpoints.beside(own[0].container) or own)
         return VisibleNames(names.directory, wire_form(names.domain), view, networks.subnets)
 
+    def of_containers(self) -> list[View]:
+        return [self._view(self._endpoints.beside(one.container) or [one]) for one in self._endpoints]
+
+    def zones(self) -> list[str]:
+        """The labels of all networks in the cluster."""
+        networks = self._node.networks.live.values() if self._node.networks is not None else ()
+        return [zone_of(network.name) for network in networks]
+
+    def may_pass_through(self, container: Container) -> bool:
+        """Whether a container may resolve external names, and its queries do not wait for its links."""
+        endpoints = self._endpoints.beside(container)
+        if not self._started or all(one.network.internal or one.lacks_network for one in endpoints):
+            return False
+        return all(one.veth not in self._starting for one in endpoints) or not self._view(endpoints).starting
+
     def has_chosen_dns(self, endpoint: Endpoint) -> bool:
         """Whether a Docker container has ``--dns``."""
         container = self._describe(endpoint)
@@ -178,6 +195,8 @@ class DnsViews:
     def _views(self, endpoints: Sequence[Endpoint]) -> dict[IPv4Address, View]:
         """The names for one container, by each of its addresses."""
         view = self._view(endpoints)
+        for listener in self.listeners if endpoints else ():
+            listener(endpoints, view)
         return dict.fromkeys(_addresses(endpoints), view)
 
     def _view(self, endpoints: Sequence[Endpoint]) -> View:

@@ -9,11 +9,13 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import NamedTuple
 
 from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
 from tulle.host.dns import resolv_conf
 from tulle.host.system.processes import PROCESSES
+from tulle.names import suffixes
 
 Servers = frozenset[IPv4Address | IPv6Address]
 
@@ -29,7 +31,19 @@ PODMAN_DEFAULTS: Servers = frozenset(
 _FileId = tuple[int, int]
 
 
-def read_servers(references: Iterable[str]) -> dict[str, Servers]:
+class Resolvers(NamedTuple):
+    """``search``: the domains, in wire form, under which ``search_domains`` may answer."""
+
+    servers: Servers = frozenset()
+    search: frozenset[bytes] = frozenset()
+
+
+def are_podman_defaults(servers: Servers) -> bool:
+    listed = servers - ALWAYS
+    return len(listed) > 1 and listed <= PODMAN_DEFAULTS
+
+
+def read_servers(references: Iterable[str]) -> dict[str, Resolvers]:
     """The servers of the containers with these network namespaces. Blocking. Raises OSError.
 
     A container is left out if its servers cannot be known: it has no process with a file system of its own,
@@ -41,7 +55,11 @@ def read_servers(references: Iterable[str]) -> dict[str, Servers]:
             namespaces[reference] = f"net:[{os.stat(netns_lookup.parse_reference(reference)).st_ino}]"
     processes = _processes(set(namespaces.values()))
     found = {reference: _servers_of(processes[namespace]) for reference, namespace in namespaces.items()}
-    return {reference: servers | ALWAYS for reference, servers in found.items() if servers}
+    return {
+        reference: Resolvers(servers | ALWAYS, search)
+        for reference, (servers, search) in found.items()
+        if servers
+    }
 
 
 def _processes(namespaces: Collection[str]) -> dict[str, list[str]]:
@@ -58,24 +76,27 @@ def _processes(namespaces: Collection[str]) -> dict[str, list[str]]:
     return {namespace: list(by_mounts.values()) for namespace, by_mounts in found.items()}
 
 
-def _servers_of(pids: Iterable[str]) -> Servers:
-    servers: set[IPv4Address | IPv6Address] = set()
+def _servers_of(pids: Iterable[str]) -> Resolvers:
+    servers, search = Resolvers()
     for pid in pids:
         try:  # a link could point to any file of this host
             text = resolv_conf.read_text(f"{PROCESSES}/{pid}/root/etc/resolv.conf", os.O_NOFOLLOW)
         except (FileNotFoundError, ProcessLookupError):  # a pod's pause container, or it has exited
             continue
         except OSError:
-            return frozenset()
+            return Resolvers()
         if text:  # otherwise it may be in the middle of a rewrite
-            servers |= _listed(text)
-    return frozenset(servers)
+            servers |= _listed(text).servers
+            search |= _listed(text).search
+    return Resolvers(servers, search)
 
 
 @lru_cache(maxsize=32)
-def _listed(text: str) -> Servers:
+def _listed(text: str) -> Resolvers:
     """Most containers have the same file."""
-    return frozenset(map(_destination, resolv_conf.parse(text).servers))
+    parsed = resolv_conf.parse(text)
+    search = suffixes.of_domains(parsed.search[:1] if parsed.ndots else ())
+    return Resolvers(frozenset(map(_destination, parsed.servers)), frozenset(search))
 
 
 def _destination(server: str) -> IPv4Address | IPv6Address:

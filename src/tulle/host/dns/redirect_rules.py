@@ -10,10 +10,14 @@ Queries get no reply then, so clients repeat them until the next daemon answers:
 deny the names of other hosts. After the grace period, queries go to the original server. So they
 do while the redirection is suspended (``container_probes``).
 
+UDP queries for external names pass through to a server that works (``passthrough``).
+
 NAT rules see only the first packet of a flow, and an application can draw the port of an earlier flow that
 conntrack still has. So redirected queries, the daemon's queries and all others are in three conntrack zones.
+Queries that pass through share the daemon's zone, so one socket can ask for both kinds of names.
 """
 
+import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -76,11 +80,16 @@ _ELEMENT = "ip"
 """The only element of a timer. Its value has no meaning."""
 _OWN_ZONE, _REDIRECTED_ZONE = 6783, 6784
 _SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED = "scope", "resolvers", "suspended", "verified"
+_PASSTHROUGH, _REPLIES = "passthrough", "replies"
+_ANSWERING = nft.Set(
+    "answering", "ipv4_addr", (), {"flags": ["timeout", "dynamic"], "timeout": 24 * 3600, "size": 64}
+)
+_ZONE = {"ct": {"key": "zone", "dir": "original"}}
 _ZONES = Chain("zones", "output", "filter", -300)  # before connection tracking
 _CHAINS = (
     Chain("lease", "prerouting", "filter", -301),  # before connection tracking
     Chain("refused"),
-    *map(Chain, (_SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED)),
+    *map(Chain, (_SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED, _PASSTHROUGH, _REPLIES)),
     Chain("redirect", "output", "nat", -101),  # Docker's own redirection has -100
     Chain("source", "postrouting", "nat", 99),
 )
@@ -128,14 +137,26 @@ _SERVING = _Timer("serving", 60)
 """Runs while the container gets DNS queries. Its own queries may then be a forwarder's (``forwarders``)."""
 
 
+class PassTo(enum.Enum):
+    """The servers that get a container's queries for external names without the daemon."""
+
+    NONE = enum.auto()
+    ANSWERING = enum.auto()
+    """Servers that have replied, and were not unreachable since. The daemon may replace the others."""
+    ALL = enum.auto()
+    """On Docker networks, where the daemon replaces none. Docker asks its upstream servers from inside."""
+
+
 @dataclass(frozen=True, slots=True)
 class Scope:
     """The servers of a container. ``resolvers``: None if they cannot be known, so any server may be one.
-    ``foreign``: the other servers that it has asked.
+    ``foreign``: the other servers that it has asked. ``search``: see ``Resolvers``.
     """
 
     resolvers: frozenset[IPv4Address | IPv6Address] | None
     foreign: frozenset[IPv4Address | IPv6Address] = frozenset()
+    search: frozenset[bytes] = frozenset()
+    passthrough: PassTo = PassTo.NONE
 
     @classmethod
     def of(
@@ -224,6 +245,25 @@ def scope(servers: Scope) -> list[Message]:
     return _replace({_SCOPE: exempt, _RESOLVERS: verified})
 
 
+def passthrough(servers: PassTo, program: int) -> list[Message]:
+    """The change that exempts the queries which an eBPF program (``suffix_filter``) finds external."""
+    if servers is PassTo.NONE:
+        return _replace({_PASSTHROUGH: [], _REPLIES: []})
+    exempt = [*_OVER_UDP, {"xt bpf": program}, put(_ZONE, _OWN_ZONE), ACCEPT]
+    if servers is PassTo.ALL:
+        return _replace({_PASSTHROUGH: [[match(meta("nfproto"), "ipv4"), *exempt]], _REPLIES: []})
+    answering = f"@{_ANSWERING.name}"
+    quoted_server, quoted_port = transport(8 * 24, 32), transport(8 * 30, 16)
+    add = {"set": {"op": "update", "elem": field("ip", "saddr"), "set": answering}}
+    delete = {"set": {"op": "delete", "elem": quoted_server, "set": answering}}
+    replies = [
+        [match(field("udp", "sport"), _DNS), add],
+        [match(field("icmp", "type"), "destination-unreachable"), match(quoted_port, _DNS), delete],
+    ]
+    chains = {_PASSTHROUGH: [[match(field("ip", "daddr"), answering), *exempt]], _REPLIES: replies}
+    return [*nft.encode(nft.contents(TABLE, (), (), [_ANSWERING])), *_replace(chains)]
+
+
 def suspension(is_suspended: bool) -> list[Message]:
     """The change after which only probes are redirected, or its reversal."""
     return _replace({_SUSPENDED: [[ACCEPT]] if is_suspended else []})
@@ -255,7 +295,7 @@ def _encoded(resolver: IPv4Address, ipv6: bool, zones: bool) -> Sequence[Message
     chains, found = [*_CHAINS], [*_lease(protocols), *_redirection(protocols), *_source(protocols)]
     if zones:
         chains.append(_ZONES)
-        found += _zones(protocols)
+        found = [("redirect", "", [match(_ZONE, _OWN_ZONE), RETURN]), *found, *_zones(protocols)]
     timers = [_ALIVE.declare(running=True), _GRACE.declare(), _SERVING.declare()]
     return nft.encode(nft.contents(TABLE, chains, found, timers))
 
@@ -282,6 +322,7 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
         refusals += [(protocol, protocol.refuses_udp(REDIRECTED_DNS)), (protocol, _REFUSES_TCP)]
     for protocol, refusal in refusals:
         yield "lease", "", [protocol.is_("saddr"), *refusal, _jump("refused")]
+    yield "lease", "", [_jump(_REPLIES)]
     yield "refused", "", [_ALIVE.runs, *end]
     yield "refused", "", [_GRACE.runs, DROP]
 
@@ -294,10 +335,10 @@ def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
 
 def _zones(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """Replies stay in the default zone. So do redirected TCP connections, which a change would break."""
-    zone = {"ct": {"key": "zone", "dir": "original"}}
     yield _ZONES.name, "", [match(field("th", "dport"), _DNS, "!="), RETURN]  # early, for speed
-    yield _ZONES.name, "", [match(meta("mark"), MARK), put(zone, _OWN_ZONE), RETURN]
-    yield from _select(_ZONES.name, protocols, [_OVER_UDP], lambda _: put(zone, _REDIRECTED_ZONE))
+    yield _ZONES.name, "", [match(meta("mark"), MARK), put(_ZONE, _OWN_ZONE), RETURN]
+    yield _ZONES.name, "", [_jump(_PASSTHROUGH)]
+    yield from _select(_ZONES.name, protocols, [_OVER_UDP], lambda _: put(_ZONE, _REDIRECTED_ZONE))
 
 
 def _select(

@@ -8,11 +8,12 @@ files have been read. If none lists that server, it is foreign, and exempt from 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.host.concurrency.tasks import uncancelled
-from tulle.host.dns.container_resolvers import ALWAYS, Servers, read_servers
-from tulle.host.dns.redirect_rules import Scope
+from tulle.host.dns.container_resolvers import ALWAYS, Resolvers, Servers, are_podman_defaults, read_servers
+from tulle.host.dns.redirect_rules import PassTo, Scope
 from tulle.networks.endpoints import Container, Endpoint
 
 log = logging.getLogger(__name__)
@@ -33,6 +34,8 @@ class RedirectScope:
 
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
+        self.may_pass_through: Callable[[Container], bool] = lambda container: False
+        self.add_search_domains: Callable[[Iterable[bytes]], object] = lambda domains: None
         self._endpoints: dict[str, dict[str, Endpoint]] = {}
         """The endpoints of each namespace, by veth."""
         self._scopes: dict[str, Scope] = {}
@@ -61,6 +64,17 @@ class RedirectScope:
         """Empty if they are not known."""
         scope = self.of(container)
         return (scope and scope.resolvers) or frozenset()
+
+    def search_domains(self) -> set[bytes]:
+        return {domain for scope in self._scopes.values() for domain in scope.search}
+
+    def update_passthrough(self, container: Container) -> bool:
+        """Ask ``may_pass_through`` again. Returns whether the scope has changed."""
+        namespace = namespace_of(container)
+        if (former := self._scopes.get(namespace)) is None:
+            return False
+        self._scopes[namespace] = replace(former, passthrough=self._pass_to(namespace, former.resolvers))
+        return self._scopes[namespace] != former
 
     async def is_foreign(self, container: Container, server: Server) -> bool:
         """Whether a server that a container has asked is none of its resolvers.
@@ -132,15 +146,26 @@ class RedirectScope:
                 continue  # its files cannot be read now, and no query waits for a decision
             scope = self._new_scope(namespace, resolvers, queried[namespace])
             if scope != self._scopes.get(namespace):
+                self.add_search_domains(scope.search)
                 self._scopes[namespace] = scope
                 changed.append(container)
         return changed
 
-    def _new_scope(self, namespace: str, resolvers: Servers | None, queried: Collection[Server]) -> Scope:
-        """``resolvers`` is None if the files could not be read."""
+    def _new_scope(self, namespace: str, found: Resolvers | None, queried: Collection[Server]) -> Scope:
+        """``found`` is None if the files could not be read."""
+        resolvers, search = found or (None, frozenset[bytes]())
         endpoints = self._endpoints[namespace].values()
         if resolvers is None and any(endpoint.engine.moves_interface for endpoint in endpoints):
             resolvers = ALWAYS  # on a Docker network, the resolver is Docker's embedded server
         former = self._scopes.get(namespace)
         known_foreign = former.foreign if former else ()
-        return Scope.of(resolvers, [*known_foreign, *queried])
+        scope = Scope.of(resolvers, [*known_foreign, *queried])
+        return replace(scope, search=search, passthrough=self._pass_to(namespace, resolvers))
+
+    def _pass_to(self, namespace: str, resolvers: Servers | None) -> PassTo:
+        endpoints = list(self._endpoints[namespace].values())
+        if resolvers is None or not self.may_pass_through(endpoints[0].container):
+            return PassTo.NONE
+        if all(endpoint.engine.moves_interface for endpoint in endpoints):
+            return PassTo.ALL
+        return PassTo.NONE if are_podman_defaults(resolvers) else PassTo.ANSWERING

@@ -22,6 +22,7 @@ from tulle.host.dns import redirect_rules
 from tulle.host.dns.redirect_rules import MARK, TABLE, Scope
 from tulle.host.dns.resolv_conf import read
 from tulle.host.firewall import nft
+from tulle.host.firewall.nfnetlink import Message
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.own_interfaces import RESOLVER_6
@@ -79,11 +80,13 @@ class Interface(msgspec.Struct, frozen=True):
     resolv_conf: Path | None = None
 
 
-def install(resolver: IPv4Address, interface: Interface | None, scope: Scope | None = None) -> None:
+def install(
+    resolver: IPv4Address, interface: Interface | None, scope: Scope | None = None, program: int = -1
+) -> None:
     """Redirect the DNS queries in ``scope`` (None: not known yet) to ``resolver``, except after ``refuse``.
 
     Queries without a route leave by ``interface``. It is None for Docker's networks: there, all queries are
-    for a resolver inside the container.
+    for a resolver inside the container. ``program``: see ``redirect_rules.passthrough``.
     """
     tables = nft.table_names()
     if _REFUSED in tables:
@@ -99,7 +102,7 @@ def install(resolver: IPv4Address, interface: Interface | None, scope: Scope | N
     if _SUSPENDED in tables:
         changes += redirect_rules.suspension(True)
     try:
-        nft.send([*table, *redirect_rules.rules(resolver, link_local), *changes])
+        _send([*table, *redirect_rules.rules(resolver, link_local), *changes], scope, program)
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             raise
@@ -120,10 +123,29 @@ def _report_missing_zones() -> None:
     )
 
 
-def set_scope(scope: Scope) -> None:
+def set_scope(scope: Scope, program: int) -> None:
     """Change the ``scope`` of ``install``, if the container has the rules."""
     if nft.exists(TABLE):
-        nft.send(redirect_rules.scope(scope))
+        _send(redirect_rules.scope(scope), scope, program)
+
+
+def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
+    """One transaction with the passthrough, unless the kernel or an earlier version's table refuses that."""
+    if scope is not None:
+        try:
+            nft.send([*changes, *redirect_rules.passthrough(scope.passthrough, program)])
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL):
+                raise
+            _log_no_passthrough(error.strerror)
+        else:
+            return
+    nft.send(changes)
+
+
+@cache
+def _log_no_passthrough(reason: str) -> None:
+    log.info("queries for external names pass the daemon; nft_compat or xt_bpf may be missing: %s", reason)
 
 
 def state() -> State:

@@ -18,7 +18,7 @@ import dns.rcode
 
 from tulle.errors import UserError
 from tulle.host.dns import service_names
-from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER, PODMAN_DEFAULTS
+from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER, are_podman_defaults
 from tulle.host.dns.docker_relay import DockerRelay
 from tulle.host.dns.original_destination import OriginalServers
 from tulle.host.dns.redirect_rules import PROBE, PROBE_REPLY, UNVERIFIED_PORTS
@@ -322,7 +322,7 @@ class RedirectedQueries:
         if member is None or not member.engine.routed:
             return False
         listed = self._scope.resolvers_of(member.container) - ALWAYS
-        if len(listed) < 2 or not listed <= PODMAN_DEFAULTS:
+        if not are_podman_defaults(listed):
             return False
         if not all(ip_address(server).is_loopback for server in self._upstream.servers()):
             return False

@@ -27,6 +27,7 @@ from tulle.host.dns.lease import Lease
 from tulle.host.dns.redirect_rules import TABLE
 from tulle.host.dns.redirect_scope import RedirectScope, namespace_of
 from tulle.host.dns.redirect_setup import Interface, State
+from tulle.host.dns.suffix_filter import SuffixFilter
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.upgrade import from_0_1
@@ -67,7 +68,7 @@ class Redirects:
         """The references of containers that have the rules or are about to get them, by veth."""
         self._installations: dict[str, asyncio.Task[None]] = {}
         """The last installation that ``changed`` has started, by veth."""
-        self._applied = applied or AppliedSettings()
+        self.applied = applied or AppliedSettings()
         self._fingerprint = redirect_setup.fingerprint(resolver)
         self._by_address: dict[IPv4Address | IPv6Address, Endpoint] = {}
         self._installing = KeyedLock()
@@ -75,6 +76,25 @@ class Redirects:
         self.scope = RedirectScope(self._set_scope)
         self._tasks = Tasks()
         self._lease: Lease | None = None
+        self._program = -1
+        self._containers_known = asyncio.Event()
+        self._containers_known.set()
+
+    def use_filter(
+        self, kernel: SuffixFilter, may_pass_through: Callable[[Container], bool]
+    ) -> asyncio.Event:
+        """Let external names pass through. Set the returned event when ``may_pass_through`` knows all
+        containers: until then, they keep the previous daemon's rules, so that no such query waits."""
+        self._program = kernel.program
+        self.scope.may_pass_through, self.scope.add_search_domains = may_pass_through, kernel.add
+        if kernel.is_inherited:
+            self._containers_known.clear()
+        return self._containers_known
+
+    def check_passthrough(self, container: Container) -> None:
+        """The result of ``may_pass_through`` may have changed."""
+        if self._lease is not None and self.scope.update_passthrough(container):
+            self._tasks.spawn(self._set_scope(container))
 
     async def start(self) -> None:
         """Renew the redirection that a previous daemon left, and add what is missing.
@@ -97,7 +117,7 @@ class Redirects:
         for endpoint in found:
             self._put(endpoint)
         self._ready = {endpoint.veth: endpoint.container.reference for endpoint in found}
-        if self._applied.get(DNS) != self._fingerprint:
+        if self.applied.get(DNS) != self._fingerprint:
             self._tasks.spawn(self._install_all())
 
     async def stop(self) -> None:
@@ -109,7 +129,7 @@ class Redirects:
         lease, self._lease = self._lease, None
         await self._tasks.stop()
         with suppress(StorageError):  # then the next daemon restores only missing rules, as after a crash
-            self._applied.put(DNS, _STOPPED)
+            self.applied.put(DNS, _STOPPED)
         if lease is None:
             return
         if kept_sockets.has_any():
@@ -120,11 +140,12 @@ class Redirects:
 
     async def _install_all(self) -> None:
         """One container at a time: more threads are hardly faster, and hold up the event loop."""
+        await self._containers_known.wait()
         await self.scope.read_all()
         for veth in list(self._members):
             if (endpoint := self._members.get(veth)) is not None:
                 await self._add(endpoint)
-        self._applied.put(DNS, self._fingerprint)
+        self.applied.put(DNS, self._fingerprint)
 
     def locate(self, address: IPv4Address | IPv6Address) -> Endpoint | None:
         return self._by_address.get(address)
@@ -210,7 +231,7 @@ class Redirects:
         """Install the rules in the calling thread's container."""
         try:
             redirect_setup.install(
-                self.resolver, self._interface(endpoint), self.scope.of(endpoint.container)
+                self.resolver, self._interface(endpoint), self.scope.of(endpoint.container), self._program
             )
         except OSError as error:
             effect = f"{endpoint.container.shown or f'the container at {endpoint.veth}'} lacks the DNS rules"
@@ -222,7 +243,7 @@ class Redirects:
     async def _set_scope(self, container: Container) -> None:
         async with self._installing.of(namespace_of(container)):
             if (scope := self.scope.of(container)) is not None:
-                await _inside(container, partial(redirect_setup.set_scope, scope))
+                await _inside(container, partial(redirect_setup.set_scope, scope, self._program))
 
     def _interface(self, endpoint: Endpoint) -> Interface | None:
         """None where an engine chooses the name."""

@@ -1,0 +1,63 @@
+"""Tells the kernel which queries need the daemon. The others pass through to the container's own server.
+
+A suffix is added before the first query could be answered with it. Unused suffixes are harmless, and are
+removed later.
+"""
+
+from collections.abc import Sequence
+
+from tulle.core.dns.views import DnsViews
+from tulle.host.concurrency.checks import Check
+from tulle.host.dns.redirects import Redirects
+from tulle.host.dns.suffix_filter import SuffixFilter
+from tulle.names import suffixes
+from tulle.names.hostname import wire_form
+from tulle.names.nameserver import Nameserver
+from tulle.names.visible import View
+from tulle.networks.endpoints import Endpoint
+
+CLEANUP_DELAY = 60.0
+"""Seconds after a change. By then, a new daemon knows the names, links and search domains that are in use."""
+
+
+class Passthrough:
+    """Create it before ``views`` and ``redirects`` start."""
+
+    def __init__(
+        self, kernel: SuffixFilter, names: Nameserver, views: DnsViews, redirects: Redirects
+    ) -> None:
+        self._kernel, self._names, self._views, self._redirects = kernel, names, views, redirects
+        self._domain = wire_form(names.domain)
+        self._common = suffixes.of_cluster(names.domain, views.zones())
+        self.cleanup = Check("the filter for external DNS names", self._clean_up, debounce=CLEANUP_DELAY)
+        kernel.replace(self._of_names(), keep_others=True)
+        self.cleanup.request()
+        names.directory.name_listeners.append(self._name_changed)
+        views.listeners.append(self._view_changed)
+        views.start_listeners.append(redirects.use_filter(kernel, views.may_pass_through).set)
+
+    def close(self) -> None:
+        self._names.directory.name_listeners.remove(self._name_changed)
+        self._views.listeners.remove(self._view_changed)
+        self._kernel.close()
+
+    def _name_changed(self, name: bytes) -> None:
+        if forms := suffixes.of_name(name, self._domain, self._common):
+            self._kernel.add(forms)
+            self.cleanup.request()
+
+    def _view_changed(self, endpoints: Sequence[Endpoint], view: View) -> None:
+        self._kernel.add(suffixes.of_view(view))
+        self._redirects.check_passthrough(endpoints[0].container)
+        self.cleanup.request()
+
+    def _of_names(self) -> set[bytes]:
+        expected = self._names.learning.expected if self._names.learning else ()
+        names = *self._names.directory.names(), *expected
+        return self._common.union(*(suffixes.of_name(name, self._domain, self._common) for name in names))
+
+    def _clean_up(self) -> float | None:
+        self._common = suffixes.of_cluster(self._names.domain, self._views.zones())
+        of_views = map(suffixes.of_view, self._views.of_containers())
+        wanted = self._of_names().union(self._redirects.scope.search_domains(), *of_views)
+        return None if self._kernel.replace(wanted) else CLEANUP_DELAY

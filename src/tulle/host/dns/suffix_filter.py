@@ -1,0 +1,89 @@
+"""The eBPF program that recognizes queries for external names, and its map of the suffixes of all others.
+
+The rules of all containers share the map, and keep it alive without a daemon. The next daemon reopens it, so
+that its changes apply to the rules that it has not replaced yet. Keys are truncated, and fold more than case:
+a false match only sends a query to the daemon.
+"""
+
+import ctypes
+import logging
+import os
+import struct
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from importlib.resources import files
+
+from tulle.errors import StorageError
+from tulle.host.bpf.libbpf import MapInfo, libbpf
+from tulle.host.bpf.loader import BpfObject, FoundMap
+from tulle.host.bpf.map import Codec, Layout, number
+from tulle.host.containers.applied_settings import AppliedSettings
+
+log = logging.getLogger(__name__)
+
+_LENGTH = 40
+_KEY = struct.Struct(f"=I{_LENGTH}s")
+_MAP = Layout("tulle_suffixes", Codec(_KEY.size, bytes, bytes), number("B", int))
+_COMPLETE = _KEY.pack(8 * _LENGTH, b"")
+"""Without this key, no query is external."""
+_RECORD = "dns-suffixes"
+
+
+class SuffixFilter:
+    """Suffixes are in wire form. ``program`` is a descriptor. ``is_inherited``: containers use the map."""
+
+    def __init__(self, applied: AppliedSettings) -> None:
+        """Raises BpfUnavailable and OSError."""
+        host = str(os.stat("/proc/thread-self/ns/net").st_ino)  # hosts in containers share the kernel's IDs
+        stored_host, _, map_id = applied.get(_RECORD).partition(" ")
+        compiled = (files("tulle.host.bpf") / "dns.bpf.o").read_bytes()
+        with BpfObject(compiled) as programs, ExitStack() as descriptors:
+            found = {}
+            with suppress(FileNotFoundError, ValueError):  # no rule uses it, or none was stored
+                fd = libbpf().call("bpf_map_get_fd_by_id", int(map_id))
+                descriptors.callback(os.close, fd)
+                if stored_host == host and _info(fd).name == _MAP.name.encode():
+                    found[_MAP.name] = FoundMap(fd, programs.shape(_MAP.name))
+            programs.load(found)
+            self.program, self._map = os.dup(programs.program("tulle_external")), programs.map(_MAP)
+        self.is_inherited = bool(found)
+        self._keys = set(self._map.keys()) - {_COMPLETE}
+        with suppress(StorageError):  # then the next daemon gives all containers a new map
+            applied.put(_RECORD, f"{host} {_info(self._map.fd).id}")
+
+    def add(self, suffixes: Iterable[bytes]) -> bool:
+        """Returns False if that fails. Then the daemon gets all queries until ``replace`` succeeds."""
+        try:
+            for key in set(map(_key, suffixes)) - self._keys:
+                self._map.set(key, 1)
+                self._keys.add(key)
+        except OSError as error:
+            if self._map.delete(_COMPLETE):
+                log.warning("queries for external names pass the daemon for now: %s", error.strerror)
+            return False
+        return True
+
+    def replace(self, suffixes: set[bytes], keep_others: bool = False) -> bool:
+        """Write the complete set. New suffixes come first, as they may replace a shorter one."""
+        is_complete = self.add(suffixes)
+        for key in () if keep_others else self._keys - set(map(_key, suffixes)):
+            self._map.delete(key)
+            self._keys.remove(key)
+        if is_complete and self._map.get(_COMPLETE) is None:
+            self._map.set(_COMPLETE, 1)
+        return is_complete
+
+    def close(self) -> None:
+        self._map.close()
+        os.close(self.program)
+
+
+def _key(suffix: bytes) -> bytes:
+    folded = bytes(byte | 0x20 for byte in reversed(suffix[:-1]))[:_LENGTH]
+    return _KEY.pack(8 * len(folded), folded)
+
+
+def _info(fd: int) -> MapInfo:
+    info, size = MapInfo(), ctypes.c_uint32(ctypes.sizeof(MapInfo))
+    libbpf().call("bpf_obj_get_info_by_fd", fd, ctypes.byref(info), ctypes.byref(size))
+    return info

@@ -1,0 +1,48 @@
+"""The suffixes of all names that ``resolver`` may answer or hold back, in wire form.
+
+A name without any of them is external, unless it is a single label or begins with ``tasks``.
+"""
+
+from collections.abc import Iterable, Set
+
+from tulle.names.hostname import UNHEALTHY, is_hostname, is_inside, parents, wire_form
+from tulle.names.visible import View
+
+_UNHEALTHY = wire_form(UNHEALTHY)
+_ALWAYS = "tulle", "dns.podman", "in-addr.arpa", "ip6.arpa"
+_PRIVATE = "internal", "local", "localhost", "localdomain", "lan", "test", "docker"
+"""Not in public DNS. Such a name may be an alias that another host creates while this daemon is down."""
+_NUMBERED = frozenset(b"%d\0" % digit for digit in range(10))
+"""The same for names such as ``web.1``. These suffixes are only the end of a label."""
+
+
+def of_domains(domains: Iterable[str]) -> set[bytes]:
+    return {wire_form(full) for domain in domains if is_hostname(full := f"{domain.rstrip('.')}.")}
+
+
+def of_cluster(domain: str, zones: Iterable[str]) -> set[bytes]:
+    return of_domains([domain, *_ALWAYS, *_PRIVATE, *zones]) | _NUMBERED
+
+
+def of_view(view: View) -> set[bytes]:
+    networks = [name for zone in view.zones for name in (zone.label, zone.name)]
+    return of_domains([*networks, *(alias for alias, _ in view.links if "." in alias)])
+
+
+def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
+    """The forms with dots of a registered name, ready or not, unless their last label is a ``known`` suffix.
+
+    Clients can omit the domain, and also the label before it, which may be a network.
+    """
+    if registered == domain or not is_inside(registered, domain):
+        return set()
+    name, forms = registered[: -len(domain)] + b"\0", set()
+    if name.startswith(_UNHEALTHY):
+        forms = of_name(registered.removeprefix(_UNHEALTHY), domain, known)
+    for _ in range(2):
+        if not (endings := parents(name, b"\0")):
+            break
+        if endings[-1] not in known:
+            forms.add(name)
+        name = name[: -len(endings[-1])] + b"\0"
+    return forms
