@@ -94,6 +94,6 @@ def test_an_object_the_kernel_refuses_is_explained() -> None:
 def test_the_programs_load_with_static_functions(monkeypatch: pytest.MonkeyPatch) -> None:
     """The verifier has more to check then. ``make test-wireguard`` has a kernel with tags, but no BTF."""
     monkeypatch.setattr(btf, "is_in_kernel", lambda: False)
-    monkeypatch.setattr(btf, "kernel_knows_argument_tags", lambda: False)
+    monkeypatch.setattr(btf, "can_tag_arguments", lambda: False)
     with BpfObject() as opened:
         opened.load({})

@@ -15,6 +15,7 @@ _KERNEL_BTF = "/sys/kernel/btf/vmlinux"
 _POINTER, _FUNCTION = 2, 12
 _STATIC = 0
 _VOID = 0
+_KPROBE_PROGRAM = 2
 
 
 class _Type(ctypes.Structure):
@@ -39,8 +40,13 @@ def is_in_kernel() -> bool:
     return os.path.exists(_KERNEL_BTF)
 
 
-def kernel_knows_argument_tags() -> bool:
-    return kernel_version() >= (6, 8)
+def can_tag_arguments() -> bool:
+    """Since 1.4, libbpf tests tags with a kprobe program, and removes them if it cannot load one."""
+    if kernel_version() < (6, 8):
+        return False
+    if libbpf().value("libbpf_minor_version") < 4:
+        return True
+    return libbpf().value("libbpf_probe_bpf_prog_type", _KPROBE_PROGRAM, None) > 0
 
 
 def adapt_packet_functions(bpf_object: int) -> None:
@@ -64,7 +70,7 @@ def adapt_packet_functions(bpf_object: int) -> None:
         for position, parameter in enumerate(parameters(number))
         if type_of(parameter.type).kind == _POINTER
     ]
-    if not kernel_knows_argument_tags():
+    if not can_tag_arguments():
         for function, _ in packet_arguments:
             type_of(function).vlen = _STATIC
         return

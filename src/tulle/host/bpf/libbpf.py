@@ -110,6 +110,8 @@ _SIGNATURES: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "bpf_object__btf": (c_void_p, (c_void_p,)),
     "btf__type_cnt": (c_uint32, (c_void_p,)),
     "btf__type_by_id": (c_void_p, (c_void_p, c_uint32)),
+    "libbpf_minor_version": (c_uint32, ()),
+    "libbpf_probe_bpf_prog_type": (c_int, (c_int, c_void_p)),
     "btf__add_ptr": (c_int, (c_void_p, c_int)),
     "btf__add_decl_tag": (c_int, (c_void_p, c_char_p, c_int, c_int)),
     "bpf_object__close": (None, (c_void_p,)),
