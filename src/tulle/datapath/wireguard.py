@@ -80,7 +80,7 @@ class CorrectEndpoint(msgspec.Struct, frozen=True):
 
 
 class _Roaming(msgspec.Struct):
-    """The kernel's endpoint, while it is not the sleeve's."""
+    """The kernel's endpoint, while it is not the sleeve's, and until a correction outlasts its pause."""
 
     endpoint: UdpAddress
     next_correction: float
@@ -179,12 +179,13 @@ class WireguardTransport(VxlanTransport):
         doubtful = set()
         for known in self._known.values():
             endpoint = in_kernel.get(known.identity) if isinstance(known.identity, bytes) else None
-            if endpoint is None or endpoint == known.endpoint:
+            is_due = known.roaming is None or now.mono >= known.roaming.next_correction
+            if endpoint is None or (is_due and endpoint == known.endpoint):
                 known.roaming = None
                 continue
-            if known.roaming is None or known.roaming.endpoint != endpoint:
-                known.roaming = _Roaming(endpoint, now.mono)
-            if now.mono >= known.roaming.next_correction:
+            known.roaming = known.roaming or _Roaming(endpoint, now.mono)
+            known.roaming.endpoint = endpoint
+            if is_due:
                 doubtful.add(known.neighbour.peer)
         return doubtful
 
@@ -193,7 +194,9 @@ class WireguardTransport(VxlanTransport):
         orders = []
         for known in self._known.values():
             key, roaming = known.identity, known.roaming
-            if known.endpoint == confirmed.endpoint and roaming is not None and isinstance(key, bytes):
+            if roaming is None or roaming.endpoint == known.endpoint:
+                continue
+            if known.endpoint == confirmed.endpoint and isinstance(key, bytes):
                 roaming.next_correction = now.mono + roaming.pause
                 roaming.pause = min(2 * roaming.pause, MAX_CORRECTION_PAUSE)
                 orders.append(CorrectEndpoint(key, roaming.endpoint, confirmed.endpoint, confirmed.local_ip))

@@ -184,3 +184,22 @@ def test_roaming_is_undone_only_if_the_peer_still_replies_at_its_endpoint() -> N
 
     transport.found_at(LINK, public)
     assert not transport.corrections(confirmed, NOW)
+
+
+def test_corrections_back_off_even_if_each_seems_to_work_at_first() -> None:
+    """The endpoint is read as soon as it is no longer held, usually before the next packet moves it."""
+    transport, private, public = Book().transport, UdpAddress("10.0.0.2", 6783), UdpAddress("192.0.2.2", 6783)
+    transport.link_up(SECRET, NOW)
+
+    def corrected_at(seconds: range) -> list[int]:
+        times = []
+        for second in seconds:
+            if transport.endpoints_read({THEIRS: public}, NOW.later(second)):
+                assert transport.corrections(AddressConfirmed(private, ""), NOW.later(second))
+                transport.endpoints_read({THEIRS: private}, NOW.later(second + 2))
+                times.append(second)
+        return times
+
+    assert corrected_at(range(0, 100, 4)) == [0, 4, 12, 28, 60]
+    transport.endpoints_read({THEIRS: private}, NOW.later(200))
+    assert corrected_at(range(300, 316, 4)) == [300, 304, 312]
