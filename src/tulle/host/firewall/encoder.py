@@ -354,6 +354,10 @@ class _Rule:
             if kind == "payload":
                 found = self._place(place)[2]
             self._put(found.encode(value, found.length))
+        elif "^" in value:
+            where, flipped = value["^"]
+            found = self._load(where)
+            self._bitwise(b"\xff" * found.length, found.encode(flipped, found.length))
         elif "ct" in value:
             self._load(value)
         else:

@@ -11,6 +11,7 @@ is translated after all other packet filters for incoming packets, and before th
 """
 
 from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv4Network
 
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET
 from tulle.host.firewall import marks
@@ -28,6 +29,8 @@ from tulle.host.firewall.expressions import (
 )
 from tulle.host.firewall.nft import Rule
 
+_BOUND = IPv4Network("232.0.0.0/5")
+"""Stands in for ``INSIDE`` while the kernel routes a tunnel packet: see ``bpf/wireguard.h``."""
 _UDP_HEADER = 8
 _DATA = 4
 _MESSAGES = {
@@ -68,7 +71,7 @@ def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
     out_of_it, to_it = match(meta("iifname"), device), match(field("ip", "daddr"), inside)
     from_it = match(field("ip", "saddr"), inside)
     return [
-        ("untracked", "no tracking of bound tunnels", [tunnel, match(meta("oifname"), device), NOTRACK]),
+        ("untracked", "bound tunnels", [tunnel, match(meta("oifname"), device), NOTRACK, *_unbind()]),
         ("leaving", "frames in the clear", [to_it, tunnel, match(meta("oifname"), device, "!="), DROP]),
         ("leaving", "frames in the clear by another kind of device",
          [to_it, tunnel, match(meta("oifkind"), "wireguard", "!="), DROP]),
@@ -80,6 +83,16 @@ def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
         ("forward", "nothing out of WireGuard", [out_of_it, DROP]),
         ("forward", "nothing into WireGuard", [match(meta("oifname"), device), DROP]),
     ]  # fmt: skip
+
+
+def _unbind() -> list[Expression]:
+    """Restore the destination before other firewalls see it, since they may drop or log multicast.
+
+    The packet keeps its route. If another chain reroutes it, this same table keeps it from leaving.
+    """
+    destination = field("ip", "daddr")
+    flipped = IPv4Address(int(_BOUND.network_address) ^ int(INSIDE.network_address))
+    return [match(destination, prefix(_BOUND)), put(destination, {"^": [destination, str(flipped)]})]
 
 
 def _shared_port(mesh_port: int) -> list[Rule]:
