@@ -151,6 +151,20 @@ def test_a_path_in_use_stays_direct_while_a_daemon_restarts() -> None:
     assert cluster.is_direct(pair)
 
 
+def test_hosts_that_boot_first_leave_the_others_their_places_for_a_minute() -> None:
+    cluster, first = Cluster(), range(1, 13)
+    for number in range(1, HOSTS + 1):
+        cluster.world.crash(number, power=True)
+    for number in first:
+        cluster.world.start(number)
+        cluster.run(1)
+    cluster.run(3)
+    assert route_problem(cluster.world.running()) == ""
+    assert sum(len(node.mesh.neighbours) for node in cluster.nodes()) <= (RING_LINKS + 1) * len(first)
+    cluster.run(65)
+    assert {len(node.mesh.neighbours) for node in cluster.nodes()} == {len(first) - 1}
+
+
 def test_a_rolling_restart_fails_nobody_over_and_ends_with_the_same_links() -> None:
     cluster = Cluster()
     links = [set(node.mesh.neighbours) for node in cluster.nodes()]

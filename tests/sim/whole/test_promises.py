@@ -121,6 +121,13 @@ def test_random_histories_with_a_kernel_relay() -> None:
     _play_histories([70001, 70002, 70003, 70203], "--relays")
 
 
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_the_outage_cost_holds_while_most_hosts_boot() -> None:
+    """30 of 41 hosts boot within half a minute, and then their uplink returns."""
+    _play_histories([42191])
+
+
 def _play_histories(seeds: list[int], *options: str) -> None:
     """A fixed hash seed makes the result depend on the code alone."""
     command = [*RUNNER, *options, "--seed", *map(str, seeds), "--shrink", "0", "--jobs", "1"]

@@ -435,6 +435,7 @@ class Connector:
 
     def _reset_backoff(self, returned: Set[PeerName], now: Instant) -> None:
         """These peers are in the topology again: ignore earlier failures."""
+        self._search.restart_delay(returned)
         for target in [target for target in self.table.by_address.values() if target.peer in returned]:
             if target.busy:
                 target.reset_backoff()

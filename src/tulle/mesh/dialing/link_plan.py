@@ -9,6 +9,7 @@ hosts that frames do not reach, and any host while it has too few links (``searc
 only if working ring links connect its ends, so closing many concurrently cannot split the mesh.
 
 A lost host keeps its place on the rings. So a restart or an outage causes no new links among the others.
+A new daemon keeps the places of the hosts in its address book for a minute, because they may be booting too.
 """
 
 import math
@@ -64,6 +65,8 @@ class LinkPlan:
         """The ring neighbours of each host; empty in a full mesh."""
         self._lost_at: dict[PeerName, float] = {}
         """When each host on the rings left the topology."""
+        self._awaited = set(config.address_book)
+        """The hosts of the last run that this daemon has not seen yet, until ``_restoring_until``."""
         self._site: Set[PeerName] = frozenset()
         self._site_neighbours: Set[PeerName] = frozenset()
         self.restoring = set(config.known_peers)
@@ -106,9 +109,11 @@ class LinkPlan:
         present = self._topology.peers.keys()
         if len(present) > 1:
             self._learning_until = min(self._learning_until, now + MAX_LEARNING)
-        lost = {host: self._lost_at.get(host, now) for host in sorted(self._hosts - present)[:MAX_PEERS]}
+        absent = sorted(self._hosts - present - self._awaited)
+        lost = {host: self._lost_at.get(host, now) for host in absent[:MAX_PEERS]}
         self._lost_at = {host: since for host, since in lost.items() if now < since + SEARCH}
-        self._hosts = present | self._lost_at.keys()
+        self._awaited &= self._book.entries.keys() - present if now < self._restoring_until else set()
+        self._hosts = present | self._lost_at.keys() | self._awaited
         if len(self._hosts) <= self._config.full_mesh_limit:
             self._rings = {}
         elif self._rings.keys() != self._hosts:
@@ -125,7 +130,7 @@ class LinkPlan:
 
     def next_deadline(self) -> float:
         """When ``update`` has something to do."""
-        return self._restoring_until if self.restoring else math.inf
+        return self._restoring_until if self.restoring or self._awaited else math.inf
 
     def _update_site(self) -> None:
         me = self._config.name
@@ -211,6 +216,7 @@ class LinkPlan:
         """The links to close after a ``review``. The links ``in_use`` carry frames, perhaps as a relay.
 
         Only the end that dialled closes a link. If the other end disagrees, it dials, and the link stays.
+        None is closed while hosts are awaited, because the other hosts' rings may lack them.
         """
         self._unneeded_since = {
             host: self._unneeded_since.get(host, now)
@@ -219,7 +225,7 @@ class LinkPlan:
         }
         keep = min(KEEP_UNNEEDED, self._config.max_link_timer)
         due = {host for host, since in self._unneeded_since.items() if now >= since + keep} - in_use
-        if not due or not self._has_enough_ring_links(self._config.name):
+        if not due or self._awaited or not self._has_enough_ring_links(self._config.name):
             return []
         replaceable = filter(self._has_enough_ring_links, due - self.off_rings)
         return [self._links.up[host] for host in sorted(replaceable)]

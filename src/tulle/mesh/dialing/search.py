@@ -77,6 +77,14 @@ class Search:
         elif self._fallback_at == math.inf:
             self._fallback_at = now + FALLBACK_DELAY * (1 + self._rng.random())
 
+    def restart_delay(self, returned: Set[PeerName]) -> None:
+        """These hosts are in the topology again, and frames usually follow. ``update`` must be called next.
+
+        Without a new delay, every host that hears of them before that would dial them.
+        """
+        for host in returned:
+            self._lost_at.pop(host, None)
+
     def next_deadline(self, targets: Sequence[DialTarget], now: float) -> float:
         """When ``choose`` returns one of these targets."""
         sweep_at = max(self.paused_until(), self._sweep_limit.ready_at(now, SWEEP_BURST))

@@ -87,6 +87,30 @@ def test_a_dial_nobody_reports_on_fails_in_the_end() -> None:
     assert stage.mesh.target_views()[0].reason == "no answer"
 
 
+@pytest.mark.parametrize("frames_follow", [True, False])
+def test_a_host_that_returns_is_searched_only_if_no_frames_follow(frames_follow: bool) -> None:
+    """Otherwise the whole cluster dials it, because its description spreads before its links work."""
+    stage, others = Stage(), [PeerName(number) for number in range(3, 21)]
+    link = stage.meet(2)
+    stage.mesh.set_established(link, True, stage.now)
+    stage.tell(link, 2, summary(2, 1, *others), *(summary(other, 2) for other in others))
+    stage.pass_time(1)
+    lost = max(other for other in others if not stage.mesh._plan.wants_link(other))
+    address = f"10.0.0.{lost}", 6783
+    others.remove(lost)
+    stage.tell(link, 2, summary(2, 1, *others, version=2))
+    while address not in _dials(stage.pass_time(0.1)):
+        assert stage.mono < 30
+    stage.mesh.dial_failed(address, "no answer", stage.now)
+
+    pending = summary(2, 1, *others, edge(lost, established=False), version=3)
+    stage.tell(link, 2, pending, summary(lost, 2, version=2))
+    assert address not in _dials(stage.pass_time(1))
+    if frames_follow:
+        stage.tell(link, 2, summary(2, 1, *others, lost, version=4))
+    assert (address in _dials(stage.pass_time(8))) is not frames_follow
+
+
 def test_forget_and_replace() -> None:
     stage = Stage()
     _connect(stage, "10.0.0.2", "10.0.0.3")
