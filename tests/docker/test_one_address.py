@@ -7,7 +7,7 @@ import pytest
 from test_ports import UDP, Box, reaches_unpublished_port, start, wait_served
 
 from lab import Lab, wait_until
-from lab.engines import IMAGE, Engine, joined_engines
+from lab.engines import IMAGE, Engine, engines, joined_engines
 from lab.namespace import Namespace
 
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
@@ -81,8 +81,10 @@ def test_networks_can_be_connected_after_a_live_restore(engine: Engine, client: 
     addresses = "nsenter", "-n", "-t", str(engine.pid("back")), "ip", "address", "show", "eth1"
     engine.stop()
     wait_until(lambda: "inet " in engine.host.run(*addresses).stdout, what="the next engine can find eth1")
+    wait_until(lambda: "sees its second address" in engine.host.view("status"))
     engine.start()
     wait_interfaces(box, back="eth0")
+    wait_until(lambda: "second address" not in engine.host.view("status"))
     engine.docker("network", "connect", "front", "back")
     wait_interfaces(box, back="eth0", front="eth2")
     wait_served(box, client)
@@ -137,6 +139,22 @@ def test_ipv6_clients_reach_an_ipv4_server(engine: Engine, client: Namespace, ne
     wait_interfaces(box, **{network: "eth0"})
     wait_until(lambda: box.sees(client, 80, at="fd99::1", on=network))
     wait_until(lambda: box.sees(client, 81, UDP, at="fd99::1"))
+
+
+def test_before_linux_5_12_only_rp_filter_keeps_the_address(lab: Lab) -> None:
+    (engine,) = engines(lab, 1)
+    host, client = engine.host, lab.host()
+    host.daemon_wrapper = "setarch", "--uname-2.6"
+    host.launch()
+    engine.wait_network()
+    engine.docker("network", "create", "-d", "tulle", "strict")
+    rp_filter = "--sysctl=net.ipv4.conf.{}.rp_filter={}".format
+    box = start(engine, "tulle", *PORTS, rp_filter("all", 0), rp_filter("default", 2))
+    wait_interfaces(box, tulle="eth0")
+    wait_served(box, client)
+    box = start(engine, "strict", *PORTS, rp_filter("all", 1))
+    wait_until(lambda: f"{box.address()} sees its second address" in host.view("status"))
+    wait_served(box, client)
 
 
 def test_status_notes_the_second_address_without_dns(lab: Lab) -> None:

@@ -51,13 +51,13 @@ class GwbridgeLink(NamedTuple):
         for direction, name in _PROGRAMS.items():
             filters.attach(self.ifindex, direction, programs.program(name), _ARP_HANDLE)
 
+    def has_gateway_route(self, inside: Rtnl) -> bool:
+        routes = inside.dump(netlink.list_routes(link=self.ifindex))
+        return any(route.get_attr("RTA_GATEWAY") for route in routes)
+
     def hide(self, inside: Rtnl) -> None:
-        """A link loses all routes with its last address. So that stays while the link has a gateway route."""
+        """The link loses all other routes with its last address."""
         if self.is_hidden:
-            return
-        if any(
-            route.get_attr("RTA_GATEWAY") for route in inside.dump(netlink.list_routes(link=self.ifindex))
-        ):
             return
         # One system call, so that a crash cannot leave the container with neither.
         inside.send([netlink.delete_address(self.ifindex, self.address), *self._routes()])

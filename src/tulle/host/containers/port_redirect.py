@@ -51,11 +51,12 @@ _PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
 """After the container's own NAT rules, because a connection is translated only once."""
 _INPUT = nft.Chain("input", "input", "nat", 110)
 _OTHER_PORTS = "other ports"
+_VISIBLE = "visible address"
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
 _ETHERNET_HEADER, _ANY_LENGTH = 14, 0xFFFFFFFF
 _NO_QDISC = "noqueue", "noop"
-_LOOSE = "2"
+_OFF, _LOOSE = "0", "2"
 """For ``rp_filter``: the host's ARP requests arrive on docker_gwbridge, but its route uses tulle."""
 
 
@@ -206,7 +207,10 @@ class _Sandbox:
         self, links: Sequence[_TulleLink], wanted: Redirect | None, ports: PortRanges, hide: bool
     ) -> Served:
         for link in links:
-            self._check_qdisc(link, has_ports=wanted is not None and link is links[0])
+            has_ports = wanted is not None and link is links[0]
+            self._check_qdisc(link, has_ports)
+            if not has_ports:
+                failures.cured(_VISIBLE, of=link.endpoint.veth)
         if not links:
             return {}
         if wanted is None or self._gwbridge is None:
@@ -214,7 +218,7 @@ class _Sandbox:
             return {}
         index, endpoint, _ = links[0]
         gateway = IPv4Address(wanted.gateway)
-        sysctl.write({f"ipv4/conf/{interfaces.name_of(wanted.gwbridge_if)}/rp_filter": _LOOSE})
+        is_filtered = _relax_rp_filter(wanted)
         former = _settings_of(filters.attached(wanted.gwbridge_if, Direction.INGRESS))
         is_outdated = former != wanted or not all(
             link.replies.is_attached and _settings_of(link.replies.program) == wanted for link in links
@@ -230,16 +234,30 @@ class _Sandbox:
         is_first = not self._gwbridge.has_arp_programs()
         if is_first:
             self._gwbridge.attach_arp_programs(self._inside, self.programs())
-        # Frames above ``max_length`` stay on that interface, where rp_filter requires an address.
-        if hide and wanted.max_length == _ANY_LENGTH:
-            self._gwbridge.hide(self._inside)
-        else:
-            self._gwbridge.reveal(self._inside)
+        self._hide_or_report(self._gwbridge, endpoint, hide, is_filtered)
         if is_first or former != wanted or not _has_rules():
             _translate(wanted, endpoint, ports)
         for link in links:
             link.replies.verify()
         return {endpoint.veth: IPv4Address(wanted.address)}
+
+    def _hide_or_report(self, link: GwbridgeLink, endpoint: Endpoint, hide: bool, is_filtered: bool) -> None:
+        if not hide:
+            cause, remedy = "Docker needs it to restore the container", "start Docker"
+        elif is_filtered:
+            cause = "before Linux 5.12, its rp_filter needs that address"
+            remedy = "create it with `--sysctl net.ipv4.conf.all.rp_filter=0`, or upgrade the kernel"
+        elif not link.is_hidden and link.has_gateway_route(self._inside):
+            cause = f"it has added a route through {interfaces.name_of(link.ifindex)}"
+            remedy = "move that route to its tulle interface"
+        else:
+            link.hide(self._inside)
+            failures.cured(_VISIBLE, of=endpoint.veth)
+            return
+        link.reveal(self._inside)
+        effect = f"the container at {endpoint.addresses[0].ip} sees its second address {link.address.ip}"
+        remedy = f"if it announces that address to other containers, {remedy}"
+        failures.report(_VISIBLE, Code.SETTING_IGNORED, effect, cause, remedy, of=endpoint.veth)
 
     def _check_qdisc(self, link: _TulleLink, has_ports: bool) -> None:
         """Report a rate limit that replies bypass, because their hook comes before it."""
@@ -349,6 +367,18 @@ class _Sandbox:
 
     def _routes(self) -> list[Any]:
         return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
+
+
+def _relax_rp_filter(redirect: Redirect) -> bool:
+    """Returns whether it still checks the frames above ``max_length``, which stay on docker_gwbridge.
+
+    It drops them if that interface has no address. Of its setting and ``all``, the higher value applies.
+    """
+    has_large_frames = redirect.max_length != _ANY_LENGTH
+    is_off = has_large_frames and sysctl.read("ipv4/conf/all/rp_filter") == _OFF
+    name = interfaces.name_of(redirect.gwbridge_if)
+    sysctl.write({f"ipv4/conf/{name}/rp_filter": _OFF if is_off else _LOOSE})
+    return has_large_frames and not is_off
 
 
 def _is_set_up(links: Sequence[_TulleLink]) -> bool:
