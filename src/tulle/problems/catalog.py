@@ -71,9 +71,9 @@ class Code(Enum):
     )
     SETTING_IGNORED = (
         Severity.INFO,
-        "A network has an option for Docker's bridge device, or a container's `ports` still use `eth1`.",
+        "A network has an option for Docker's bridge device, or a container has a second address on `eth1`.",
         "tulle creates no such bridge device, so change any firewall rule that refers to it. A container"
-        " whose `ports` use `eth1` keeps working; restart it when convenient.",
+        " with a second address keeps working, unless it announces that address; the message has the remedy.",
     )
     NETWORK_NOT_ISOLATED = (
         Severity.INFO,
