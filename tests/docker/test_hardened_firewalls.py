@@ -4,6 +4,7 @@ CI runs a sample. RULESETS and SEED choose others, for all tools.
 """
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -60,7 +61,18 @@ def test_status_and_trace_name_the_chain(site: HardenedSite) -> None:
     host.tulle("status", "--check")
 
     host.run("sh", "-c", "iptables -t mangle -A PREROUTING -s 10.0.0.0/8 -j DROP")
-    wait_until(lambda: not site.working("tulle") and provoked(Code.PACKETS_LOST, host.report()), 60)
+    wait_until(lambda: site.working("tulle") and provoked(Code.PACKETS_LOST, host.report()), 60)
     assert host.try_tulle("status", "--check").returncode == 1
     wait_until(lambda: "ip mangle PREROUTING" in trace(CLIENT, "on-tulle:8081"), 60)
     wait_until(lambda: "ip mangle PREROUTING" in trace("on-tulle", INTERNET), 60)
+
+
+def test_replaced_connection_marks_and_a_rule_for_only_ipv6(site: HardenedSite) -> None:
+    host = site.host
+    host.nft("table inet admin { chain c { type filter hook input priority mangle; ct mark set 0x100; }; }")
+    wait_until(lambda: site.working("tulle") == PATHS, 30, "all paths work")
+
+    rules = "fib saddr . iif oif missing drop; tcp dport 25 drop"
+    host.nft(f"table ip6 admin {{ chain c {{ type filter hook prerouting priority raw; {rules}; }}; }}")
+    line = wait_until(lambda: site.working("tulle") and provoked(Code.PACKETS_LOST, host.report()), 60)
+    assert re.search("over IPv6.*exempt the interface tulle.*ip6 admin c", line)

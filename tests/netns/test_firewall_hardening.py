@@ -6,6 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from lab.container import PATIENCE
 from lab.namespace import Namespace
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
 from netns.support import Run
@@ -29,8 +30,8 @@ def iptables(*rules: str, program: str = "iptables-nft") -> str:
     return "; ".join(f"{program} {rule}" for rule in rules)
 
 
-def nftables(hook: str, rules: str) -> str:
-    return f"nft 'table inet admin {{ chain c {{ type filter hook {hook}; {rules}; }}; }}'"
+def nftables(hook: str, rules: str, table: str = "admin") -> str:
+    return f"nft 'table inet {table} {{ chain c {{ type filter hook {hook}; {rules}; }}; }}'"
 
 
 @pytest.fixture
@@ -103,3 +104,39 @@ def test_a_later_drop_keeps_its_port(host: Namespace, run: Run, boxes: Boxes) ->
     serve(run)
     assert is_allowed(boxes["front"], OUTSIDE, 80)
     assert attempt(boxes["front"], OUTSIDE, 80, udp=True) != ANSWERED
+
+
+WG_QUICK = "-t mangle -A PREROUTING -p udp -j CONNMARK --restore-mark"
+BY_MARK = "-t mangle -A PREROUTING -m rpfilter --validmark --invert -j DROP"
+FIB_BY_MARK = "fib saddr . mark . iif oif missing drop"
+
+
+@pytest.mark.usefixtures("servers")
+@pytest.mark.parametrize(
+    "script",
+    [
+        iptables(WG_QUICK, BY_MARK),
+        iptables(WG_QUICK, BY_MARK, program="iptables-legacy"),
+        f"{iptables(WG_QUICK)}; {nftables('prerouting priority mangle + 10', FIB_BY_MARK)}",
+        f"{iptables(WG_QUICK)}; {nftables('prerouting priority 10', FIB_BY_MARK, 'firewalld_like')}",
+    ],
+    ids=["iptables", "legacy", "NixOS", "firewalld"],
+)
+def test_a_reverse_path_rule_after_restored_marks(
+    host: Namespace, run: Run, boxes: Boxes, script: str
+) -> None:
+    async def publish_udp(firewall: Firewall) -> None:
+        table = PublishedPortsTable(firewall, "tulle")
+        await table.publish({Port("udp", 8080): frozenset({Backend(BACKEND, 80)})}, {})
+        assert await firewall.differences(complete=True) == []
+        program = script.split()[0]
+        host.run(f"{program}-restore", "-w", text=host.run(f"{program}-save", "-t", "mangle").stdout)
+
+    host.run("sh", "-ec", script)
+    serve(run, during=publish_udp)
+    for client, server in (("front", (OUTSIDE, 80)), ("outside", (HERE, 8080))):
+        with boxes[client].socket() as end:
+            end.settimeout(PATIENCE)
+            for _ in range(2):  # the first packet has no mark to restore
+                end.sendto(b"?", server)
+                assert end.recv(1) == b"?"

@@ -57,14 +57,16 @@ class ExternalProbes:
         """Where containers' connections to external networks have stopped on this host."""
         return await self._dropped(Traffic.EGRESS)
 
-    async def _dropped(self, *traffic: Traffic, since: Counts | None = None) -> list[Dropped]:
+    async def _dropped(
+        self, *traffic: Traffic, since: Counts | None = None, version: int = 4
+    ) -> list[Dropped]:
         """``since``: the counters before the trace's own packets, of which even one shows a loss."""
         firewall = self._kernel.firewall
         counts = await firewall.count()
         seen = losses_between(since, counts) if since else []
         return [
             Dropped(text=loss.facts, advice=loss.remedy, may_be_intended=loss.code is Code.PACKETS_FILTERED)
-            for loss in firewall.losses(*traffic, seen=seen)
+            for loss in firewall.losses(*traffic, seen=seen, versions=[version])
         ]
 
     async def ingress(self, body: object) -> IngressState:
@@ -98,15 +100,15 @@ class ExternalProbes:
             return IngressState(problem="no backend has an IPv6 address, so IPv6 clients are refused")
         before = await self._kernel.firewall.count()
         answer = await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS)
-        dropped = await self._dropped(Traffic.PUBLISHED)
+        dropped = await self._dropped(Traffic.PUBLISHED, version=address.version)
         if not dropped and (protocol, answer) == ("tcp", "silent"):
-            dropped = await self._dropped(Traffic.HOST, since=before)
+            dropped = await self._dropped(Traffic.HOST, since=before, version=address.version)
         return IngressState(
             containers=len(found.service.targets),
             has_route=True,
             answer=answer,
             conflict=self._ports.conflict(found.service, ip_address(client)),
-            dropped=dropped if address.version == 4 else [],
+            dropped=dropped,
         )
 
     async def reach(self, probe: Probe) -> Replies:

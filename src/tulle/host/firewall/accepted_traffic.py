@@ -58,6 +58,20 @@ class AcceptedTraffic:
             return [_accept(f"from {link}", _from(link), _mark(marks.FOR_HOST)) for link in links]
         return [_accept(f"to {link}", _to(link), _mark(marks.FOR_HOST)) for link in links]
 
+    def restored_marks(self) -> list[ForeignRule]:
+        """The rules before a reverse-path check that uses marks.
+
+        wg-quick copies the marks of connections to their packets. With these marks, the route back to any
+        other machine is the bridge. The WireGuard device's name begins with the bridge's name.
+        """
+        if not self.routed or self.has_pods:
+            return []
+        external = Condition(Field.INCOMING, (f"{self.bridge}*",), negated=True)
+        return [
+            ForeignRule((external, _mark(mark)), Verdict.NONE, comment=f"{COMMENT_PREFIX}restored mark")
+            for mark in (marks.ROUTED, marks.PUBLISHED)
+        ]
+
     def after_docker_user(self) -> list[ForeignRule]:
         """Stands in for Docker's own rules for published ports: see ``docker_user``."""
         return [_accept("Docker ports", _to(GWBRIDGE), _mark(marks.DOCKER_PORT))] if self.docker_ports else []

@@ -25,6 +25,7 @@ from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
     LOOPBACK,
+    NOT_TRANSLATED,
     RETURN,
     TRANSLATED,
     Expression,
@@ -59,17 +60,22 @@ def rules(
     published = marks.has(marks.CONNECTION, marks.PUBLISHED)
     external = match(meta("iifname"), gateway.bridge, "!=")
     is_forwarded = marks.has(marks.PACKET, marks.PUBLISHED)
+    is_egress, is_routed = (marks.has(where, marks.ROUTED) for where in (marks.CONNECTION, marks.PACKET))
     awaits_routing = marks.give(marks.PACKET, marks.AWAITS_ROUTING)
     to_outside = match(field("ip", "daddr"), f"@{ROUTED}", "!=")
     leaving = match(meta("oifname"), gateway.bridge, "!=")
     unpublished = [marks.has(where, marks.PUBLISHED, "!=") for where in (marks.CONNECTION, marks.PACKET)]
     found: list[Rule] = [
-        # For speed, both chains first accept the packets of external clients' connections.
+        # For speed, both chains first accept the packets of external clients' connections, and of egress.
         ("translated", "external clients", [external, begun, published, TRANSLATED, awaits_routing, ACCEPT]),
         ("translated", "answers", [arriving, reply, away, to_outside, ACCEPT]),
+        ("translated", "egress", [arriving, begun, NOT_TRANSLATED, is_egress, ACCEPT]),
+        # For firewalld's reverse-path rule: see ``AcceptedTraffic.restored_marks``.
+        ("translated", "restored marks", [is_routed, external, is_egress, marks.give(marks.PACKET, 0)]),
         ("translated", "ports of other bridges", [external, *unpublished, to_outside, ACCEPT]),
         ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
         ("forward", "replies to external clients", [arriving, reply, published, leaving, ACCEPT]),
+        ("forward", "replies to egress", [external, reply, is_routed, ACCEPT]),
         *_clients_in_container_networks(gateway),
         ("translated", "published ports", [begun, published, forwarded]),
         ("input", "published ports never reach local processes", [begun, published, DROP]),
@@ -113,7 +119,7 @@ def rules(
             ("hidden", "clients of UDP ports of others", [*to_bridge, *unknown, {"snat": own}]),
         ]
     postponed = [external, is_forwarded, TRANSLATED, awaits_routing]
-    is_awaiting, is_routed = (marks.has(marks.PACKET, mark) for mark in (marks.AWAITS_ROUTING, marks.ROUTED))
+    is_awaiting = marks.has(marks.PACKET, marks.AWAITS_ROUTING)
     return [
         *found,
         *([] if routed.networks else [neighbour_rule(gateway)]),  # else it is among the gateway's rules

@@ -104,6 +104,8 @@ def _accepts(
     for source in accepted.sources:
         for place, rules in reverse_path.exemptions(table, checks, source):
             yield from ((place, rule) for rule in rules)
+    for place in reverse_path.using_marks(table, checks):
+        yield from ((place, rule) for rule in accepted.restored_marks())
     if first.position and (base.hook, table.family) == ("forward", "ip"):
         targets = list(enumerate(rule.target for rule in table.rules(base.name)))[first.position :]
         position = next((index for index, target in targets if target in _DOCKER_PORT_CHAINS), first.position)

@@ -39,6 +39,7 @@ ROUTED_6, UNROUTED_6 = "routed6", "unrouted6"
 """The IPv6 addresses of the same containers."""
 HOST_SOURCES = IPv4Network("169.254.64.0/18")
 """The addresses under which containers see hosts. The metadata of clouds have others."""
+HOST_SOURCES_6 = IPv6Network((PREFIX[1 << 16], PREFIX.prefixlen + HOST_SOURCES.prefixlen))
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +113,7 @@ def _marking(gateway: Gateway) -> list[Rule]:
         passing = [*arriving, match(field(protocol, "daddr"), str(own), "!=")]
         rules += [
             ("marked", "networks without a gateway", [*passing, match(source, f"@{unrouted}"), RETURN]),
-            ("marked", "from containers", [*passing, match(source, f"@{routed}"), begun, *given]),
+            ("marked", "from containers", [*passing, match(source, f"@{routed}"), begun, *given, RETURN]),
         ]
     routed_connection = marks.has(marks.CONNECTION, marks.ROUTED)
     return [

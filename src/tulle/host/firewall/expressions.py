@@ -59,7 +59,7 @@ def prefix(network: IPv4Network | IPv6Network) -> Expression:
     return {"prefix": {"addr": str(network.network_address), "len": network.prefixlen}}
 
 
-def span(subnet: IPv4Network) -> Expression:
+def span(subnet: IPv4Network | IPv6Network) -> Expression:
     """For the addresses of a connection, of which the kernel cannot load a prefix."""
     return {"range": [str(subnet[0]), str(subnet[-1])]}
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from tulle.host.firewall import chain_policy, nft
+from tulle.host.firewall import chain_policy, marks, nft
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.chain_policy import ChainPlan
 from tulle.host.firewall.expressions import Expression, bits, field, match, meta, prefix
@@ -21,6 +21,7 @@ from tulle.host.firewall.foreign_rules import (
     ForeignRule,
     ForeignTable,
     Mark,
+    Verdict,
     subnet_of,
 )
 from tulle.host.firewall.legacy_iptables import SYSTEM_PATH
@@ -196,7 +197,7 @@ def _requests(plan: ChainPlan) -> Iterator[Message]:
             continue
         uses_xt = isinstance(table, NftTable) and table.needs_xt_marks
         expressions = [_expression(condition, uses_xt) for condition in rule.conditions]
-        expressions += [_COUNTER, {rule.verdict: None}]
+        expressions += [_COUNTER, _action(rule.verdict, uses_xt)]
         body = place + nft.encode_accept(table.family, rule.comment, expressions)
         following = next((later for later in plan.rules[index:] if not later.is_ours), None)
         if following is None:
@@ -209,6 +210,14 @@ def _requests(plan: ChainPlan) -> Iterator[Message]:
 
 def _handle(kind: int, handle: str) -> bytes:
     return attribute(kind, int(handle).to_bytes(8))
+
+
+def _action(verdict: Verdict, uses_xt: bool) -> Expression:
+    if verdict is not Verdict.NONE:
+        return {verdict: None}
+    if uses_xt:
+        return {"xt MARK": (marks.AWAITS_ROUTING, marks.MASK)}
+    return marks.give(marks.PACKET, marks.AWAITS_ROUTING)
 
 
 def _expression(condition: Condition, uses_xt: bool) -> Expression:

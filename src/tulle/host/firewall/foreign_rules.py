@@ -30,13 +30,17 @@ class Field(StrEnum):
     MARK = "mark"
     REVERSE_PATH = "fib saddr . iif"
     """It is "valid" if the route back to the source uses the incoming interface."""
+    REVERSE_PATH_BY_MARK = "fib saddr . mark . iif"
     UNSELECTIVE = "unselective"
     """Such as a rate limit, or "for this host": it selects neither clients nor services."""
     OTHER = "other"
 
 
 class Verdict(StrEnum):
-    """``DROP`` includes rejects. ``NONE``: the rule has another action, or none."""
+    """``DROP`` includes rejects. ``NONE``: the rule has another action, or none.
+
+    tulle's own rules have only one other action: they set the mark ``AWAITS_ROUTING``.
+    """
 
     ACCEPT = auto()
     DROP = auto()
@@ -100,10 +104,12 @@ class Condition(NamedTuple):
 
 
 UNKNOWN, UNSELECTIVE = Condition(Field.OTHER), Condition(Field.UNSELECTIVE)
+REVERSE_PATHS = Field.REVERSE_PATH, Field.REVERSE_PATH_BY_MARK
 
 
-def reverse_path(is_valid: bool) -> Condition:
-    return Condition(Field.REVERSE_PATH, ("valid",), negated=not is_valid)
+def reverse_path(is_valid: bool, uses_mark: bool) -> Condition:
+    field = Field.REVERSE_PATH_BY_MARK if uses_mark else Field.REVERSE_PATH
+    return Condition(field, ("valid",), negated=not is_valid)
 
 
 def _covers(value: Value, actual: Value) -> bool | None:

@@ -21,11 +21,12 @@ from collections.abc import Iterable, Iterator, Set
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from tulle.host.firewall import marks, nft
-from tulle.host.firewall.default_gateway import HOST_SOURCES, Gateway
+from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway
 from tulle.host.firewall.expressions import (
     HAS_SNAT,
     IS_FIRST,
     IS_LOCAL,
+    NOT_TRANSLATED,
     RETURN,
     TCP_UDP,
     any_of,
@@ -48,10 +49,9 @@ from tulle.host.netlink.reserved_subnets import add_routes, set_routes
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
-from tulle.networks.ipv6 import PREFIX, with_prefix
+from tulle.networks.ipv6 import with_prefix
 
 TABLE = "tulle-host"
-_SOURCES_6 = PREFIX[1 << 16]
 _SETS = {4: "containers", 6: "containers6"}
 _ADMITTED, _MACHINES = "admitted", "machines"
 _MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
@@ -61,6 +61,7 @@ _NAT = 0x30
 _CHAINS = (
     nft.Chain("first_packets"),
     nft.Chain("from_range"),
+    nft.Chain("lost_marks"),
     nft.Chain("chosen", "output", "route", -149),  # after the mangle table, which may change marks
     nft.Chain("source", "postrouting", "nat", 98),
     nft.Chain("answers", "prerouting", "filter", -150),
@@ -176,18 +177,26 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     yield "chosen", "new connections", [IS_FIRST, {"jump": {"target": "first_packets"}}]
     yield "source", "other traffic", [marks.has(marks.CONNECTION, marks.OF_HOST, "!="), RETURN]
     yield "first_packets", "other hosts", [*tunnels, RETURN]
-    for protocol, own, shared in (
-        ("ip", HOST_SOURCES[number], gateway.address),
-        ("ip6", _SOURCES_6 + number, RESOLVER_6),
+    chosen = marks.give(marks.CONNECTION, marks.OF_HOST)
+    for protocol, sources, shared in (
+        ("ip", HOST_SOURCES, gateway.address),
+        ("ip6", HOST_SOURCES_6, RESOLVER_6),
     ):
-        to_container = match(field(protocol, "daddr"), f"@{_SETS[own.version]}")
+        to_container = match(field(protocol, "daddr"), f"@{_SETS[sources.version]}")
         new = [to_container, match(meta("oifname"), gateway.bridge, "!=")]
-        yield "first_packets", "to containers", [*new, marks.give(marks.CONNECTION, marks.OF_HOST)]
-        for source, only in ((own, [match(meta("l4proto"), "tcp")]), (shared, [])):
+        yield "first_packets", "to containers", [*new, chosen]
+        for source, only in ((sources[number], [match(meta("l4proto"), "tcp")]), (shared, [])):
             replaced = {"snat": {"family": protocol, "addr": str(source)}}
             yield "source", "the address of this host", [ours, to_container, *only, replaced]
-    has_own_source = HAS_SNAT, match(tracked_destination("ip", "reply"), span(HOST_SOURCES))
-    yield "chosen", "lost marks", [*has_own_source, marks.give(marks.CONNECTION, marks.OF_HOST)]
+        seen_as = tracked_destination(protocol, "reply")
+        yield "lost_marks", "TCP", [match(seen_as, span(sources)), chosen]
+        yield (
+            "lost_marks",
+            "other protocols",
+            [match(seen_as, str(shared)), NOT_TRANSLATED, to_container, chosen],
+        )
+    is_lost = HAS_SNAT, marks.has(marks.CONNECTION, marks.OF_HOST, "!=")
+    yield "chosen", "lost marks", [*is_lost, {"jump": {"target": "lost_marks"}}]
     yield "chosen", "to the bridge", [*marks.SENT_BY_HOST, marks.give(marks.PACKET, marks.ROUTED)]
     arriving = match(meta("iifname"), gateway.bridge)
     yield "answers", "for reverse path filters", [ours, arriving, marks.give(marks.PACKET, marks.ROUTED)]

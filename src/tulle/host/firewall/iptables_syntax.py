@@ -15,6 +15,7 @@ from tulle.host.firewall.foreign_rules import (
     reverse_path,
     subnet_of,
 )
+from tulle.host.firewall.marks import AWAITS_ROUTING, MASK
 from tulle.host.firewall.nft_rules import XT_TARGETS
 from tulle.host.firewall.xt_matches import tcp_flags
 
@@ -26,6 +27,7 @@ _OPTIONS = {field: option for option, field in (_NAMED | _ADDRESSES).items()}
 _KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state"
 _RPFILTER_OPTIONS = "--invert", "--validmark", "--accept-local"
 _WHOLE_MARK = "0xffffffff"
+_SET_MARK = f"MARK --set-xmark {AWAITS_ROUTING:#x}/{MASK:#x}"
 
 
 def parse(text: str, chains: Collection[str]) -> ForeignRule:
@@ -57,7 +59,7 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
         if option in _RPFILTER_OPTIONS:
             continue
         if [option, *arguments[:1]] == ["-m", "rpfilter"] and "--loose" not in words:
-            yield reverse_path(is_valid="--invert" not in words)
+            yield reverse_path(is_valid="--invert" not in words, uses_mark="--validmark" in words)
             continue
         try:
             yield _condition(option, arguments, negated=index > 0 and words[index - 1] == "!")
@@ -86,7 +88,8 @@ def _condition(option: str, arguments: Sequence[str], negated: bool) -> Conditio
 
 def format_rule(rule: ForeignRule) -> str:
     """One of tulle's rules."""
-    action = f'-m comment --comment "{rule.comment}" -j {rule.verdict.upper()}'
+    target = _SET_MARK if rule.verdict is Verdict.NONE else rule.verdict.upper()
+    action = f'-m comment --comment "{rule.comment}" -j {target}'
     return " ".join([*map(_format, rule.conditions), action])
 
 

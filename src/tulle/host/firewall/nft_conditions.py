@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from tulle.host.firewall import xt_matches
 from tulle.host.firewall.foreign_rules import (
+    REVERSE_PATHS,
     UNKNOWN,
     UNSELECTIVE,
     Condition,
@@ -46,7 +47,7 @@ _LIMIT_FLAGS, _LIMIT_OVER = 5, 1
 _DYNSET_STATEMENTS = frozenset({7, 10})
 _FIB_RESULT, _FIB_FLAGS = 2, 3
 _FIB_INTERFACE = 1
-_FIB_DESTINATION, _FIB_SOURCE_AND_INCOMING = 2, 1 | 8
+_FIB_DESTINATION, _FIB_MARK, _FIB_SOURCE_AND_INCOMING = 2, 4, 1 | 8
 _NETWORK, _TRANSPORT = 1, 2
 _ANONYMOUS = "__"
 _LOADS = "meta", "ct", "payload", "fib"
@@ -54,7 +55,7 @@ _ACTIONS = frozenset({"counter", "log", "immediate", "reject", "target"})
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 64: "untracked"}
 _NAMES = {Field.PROTOCOL: {6: "tcp", 17: "udp"}, Field.FAMILY: {2: "ipv4", 10: "ipv6"}}
 _NUMERIC = Field.SOURCE, Field.DESTINATION, Field.PORT
-_WITHOUT_SETS = Field.OTHER, Field.TCP_FLAGS, Field.REVERSE_PATH
+_WITHOUT_SETS = Field.OTHER, Field.TCP_FLAGS, *REVERSE_PATHS
 _INDEX_SIZE = 4
 
 
@@ -166,7 +167,7 @@ def _load(kind: str, found: Attributes, is_ipv6: bool) -> _Loaded:
     if kind == "fib":
         flags, result = number_of(found[_FIB_FLAGS]), number_of(found[_FIB_RESULT])
         if (flags & _FIB_SOURCE_AND_INCOMING, result) == (_FIB_SOURCE_AND_INCOMING, _FIB_INTERFACE):
-            return _Loaded(Field.REVERSE_PATH)
+            return _Loaded(Field.REVERSE_PATH_BY_MARK if flags & _FIB_MARK else Field.REVERSE_PATH)
         return _Loaded(Field.UNSELECTIVE) if flags == _FIB_DESTINATION else _OTHER
     if kind != "payload":
         return _KEYS.get((kind, number_of(found[_KEY])), _OTHER)
@@ -196,8 +197,8 @@ def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Conditi
     value: Value
     if field is Field.UNSELECTIVE:
         return UNSELECTIVE
-    if field is Field.REVERSE_PATH:
-        return reverse_path(is_valid=bool(number) != negated)
+    if field in REVERSE_PATHS:
+        return reverse_path(is_valid=bool(number) != negated, uses_mark=field is Field.REVERSE_PATH_BY_MARK)
     if field is Field.TCP_FLAGS:
         return xt_matches.tcp_flags(xt_matches.SYN & bits == number, negated)
     if field is Field.STATE:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from tulle.host.firewall.checkpoints import PASSAGES, REPLIES_ARRIVE, REQUESTS_ARRIVE, Passage
-from tulle.host.firewall.foreign_rules import BaseChain, ForeignTable, Verdict
+from tulle.host.firewall.foreign_rules import FAMILIES_OF, BaseChain, ForeignTable, Verdict
 from tulle.host.firewall.marks import MASK
 from tulle.problems import Code, Problem
 
@@ -80,30 +80,33 @@ def describe(
 ) -> Problem:
     """``reverse_path_rule``: the name of such a rule that tulle could not exempt its packets from."""
     hooks = f"the {' or '.join(passage.hooks)} hook"
+    packets = f"{passage.packets} over IPv6" if passage.version == 6 else passage.packets
     if passage.needs_mark:
-        chains = _chains(tables, passage.hooks, Verdict.NONE)
-        facts = f"all {passage.packets} fail, because a firewall rule at {hooks} changes their mark"
+        chains = _chains(tables, passage, Verdict.NONE)
+        facts = f"all {packets} fail, because a firewall rule at {hooks} changes their mark"
         return Problem(
             Code.PACKETS_LOST, facts, f"let the rules in {chains} keep the bits {MASK:#x} of marks"
         )
     if not passage.hooks:
-        facts = f"this host's routing has dropped all recent {passage.packets}"
+        facts = f"this host's routing has dropped all recent {packets}"
         remedy = "unless you intend that, check `ip rule list`, rp_filter, and the rules that change marks"
         return Problem(Code.PACKETS_FILTERED, facts, remedy)
-    facts = f"this host's firewall has dropped all recent {passage.packets}, at {hooks}"
-    if reverse_path_rule and passage in (REQUESTS_ARRIVE, *REPLIES_ARRIVE):
+    facts = f"this host's firewall has dropped all recent {packets}, at {hooks}"
+    is_reply = passage in (each.over(passage.version) for each in REPLIES_ARRIVE)
+    if reverse_path_rule and (is_reply or passage == REQUESTS_ARRIVE.over(passage.version)):
         remedy = f"exempt the interface {bridge} from the reverse-path check, {reverse_path_rule}"
         return Problem(Code.PACKETS_LOST, facts, remedy)
-    remedy = f"accept them in {_chains(tables, passage.hooks, Verdict.DROP)}"
-    if passage in REPLIES_ARRIVE:  # the firewall has accepted the requests
+    remedy = f"accept them in {_chains(tables, passage, Verdict.DROP)}"
+    if is_reply:  # the firewall has accepted the requests
         return Problem(Code.PACKETS_LOST, facts, remedy)
     if "output" in passage.hooks:
         remedy += ", by their destination: output chains see the uplink as their interface"
     return Problem(Code.PACKETS_FILTERED, facts, f"unless you intend that, {remedy}")
 
 
-def _chains(tables: Iterable[ForeignTable], hooks: Sequence[str], verdict: Verdict) -> str:
-    """The IPv4 chains at these hooks that have this verdict."""
+def _chains(tables: Iterable[ForeignTable], passage: Passage, verdict: Verdict) -> str:
+    """The chains of a passage that have this verdict."""
+    families = FAMILIES_OF[f"ipv{passage.version}"]
 
     def has_verdict(table: ForeignTable, base: BaseChain) -> bool:
         by_policy = base.has_drop_policy and verdict is Verdict.DROP
@@ -113,6 +116,6 @@ def _chains(tables: Iterable[ForeignTable], hooks: Sequence[str], verdict: Verdi
         table.chain_name(base.name)
         for table in tables
         for base in table.base_chains
-        if table.family in ("ip", "inet") and base.hook in hooks and has_verdict(table, base)
+        if table.family in families and base.hook in passage.hooks and has_verdict(table, base)
     ]
     return " or ".join(names) or "that hook's chains (`nft list ruleset`)"

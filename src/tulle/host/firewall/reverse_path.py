@@ -13,6 +13,7 @@ from tulle.host.firewall import default_deny
 from tulle.host.firewall.foreign_rules import (
     COMMENT_PREFIX,
     FAMILIES_OF,
+    REVERSE_PATHS,
     BaseChain,
     Condition,
     Field,
@@ -44,7 +45,7 @@ class Source(NamedTuple):
         return {
             Field.FAMILY: self.family,
             Field.INCOMING: self.link,
-            Field.REVERSE_PATH: "valid" if passes else "invalid",
+            **dict.fromkeys(REVERSE_PATHS, "valid" if passes else "invalid"),
             **dict.fromkeys(ends, addresses(self.subnet)),
         }
 
@@ -56,8 +57,16 @@ def checks(table: ForeignTable, base: BaseChain) -> list[Place]:
     return [
         place
         for place, rule in table.reachable(base.name)
-        if any(condition.field is Field.REVERSE_PATH for condition in rule.conditions)
+        if any(condition.field in REVERSE_PATHS for condition in rule.conditions)
     ]
+
+
+def using_marks(table: ForeignTable, places: list[Place]) -> Iterator[Place]:
+    """The ``checks`` that look for the route with the packet's mark, if tulle may add rules before them."""
+    for place in places:
+        fields = (condition.field for condition in table.rules(place.chain)[place.position].conditions)
+        if Field.REVERSE_PATH_BY_MARK in fields and default_deny.is_editable(place.chain):
+            yield place
 
 
 def exemptions(
@@ -74,11 +83,13 @@ def exemptions(
         yield place, _stand_ins(table, place, source) if default_deny.is_editable(place.chain) else []
 
 
-def without_exemption(tables: Iterable[ForeignTable], sources: Sequence[Source]) -> Iterator[str]:
-    """The names of the reverse-path rules that still see the IPv4 packets of these sources."""
+def without_exemption(
+    tables: Iterable[ForeignTable], sources: Sequence[Source], version: int
+) -> Iterator[str]:
+    """The names of the reverse-path rules that still see these sources' packets of an IP version."""
     for table in tables:
         places = [place for base in table.base_chains for place in checks(table, base)]
-        for source in (source for source in sources if source.subnet.version == 4):
+        for source in (source for source in sources if source.subnet.version == version):
             yield from (
                 table.rule_name(place) for place, rules in exemptions(table, places, source) if not rules
             )

@@ -246,15 +246,16 @@ class Firewall:
             self._outcome.record(counts, self.foreign.fingerprint, asyncio.get_running_loop().time())
             return counts
 
-    def losses(self, *traffic: Traffic, seen: Sequence[outcome.Loss] = ()) -> list[Problem]:
+    def losses(
+        self, *traffic: Traffic, seen: Sequence[outcome.Loss] = (), versions: Collection[int] = (4, 6)
+    ) -> list[Problem]:
         """Where this traffic has not passed lately, or was just ``seen`` to stop."""
-        passages = [loss.passage for loss in (*seen, *self._outcome.losses())]
-        passages = [passage for passage in dict.fromkeys(passages) if passage.traffic in traffic]
-        if not passages:
-            return []
-        tables = self.foreign.tables
-        rule = next(reverse_path.without_exemption(tables, self._accepted().sources), "")
-        return [outcome.describe(passage, tables, self.config.bridge, rule) for passage in passages]
+        tables, found = self.foreign.tables, []
+        for passage in dict.fromkeys(loss.passage for loss in (*seen, *self._outcome.losses())):
+            if passage.traffic in traffic and passage.version in versions:
+                checks = reverse_path.without_exemption(tables, self._accepted().sources, passage.version)
+                found.append(outcome.describe(passage, tables, self.config.bridge, next(checks, "")))
+        return found
 
     def _blocked_host_services(self) -> list[Problem]:
         if not self._lacks_zone or not self.routed.networks or self.config.has_pods:

@@ -15,7 +15,7 @@ _CONNTRACK = struct.Struct("=146x3H")
 _ONLY_STATE, _STATE_ALIAS = 1, 1 << 13
 _STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
 _NAT_STATES = 64 | 128
-_RPFILTER_LOOSE, _RPFILTER_INVERT = 1, 8
+_RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8
 
 
 def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
@@ -40,7 +40,7 @@ def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
         is_known = compared & ~_STATE_ALIAS == _ONLY_STATE and not bits & _NAT_STATES
         yield Condition(Field.STATE, states, bool(inverted)) if is_known else UNKNOWN
     elif name == "rpfilter" and not info[0] & _RPFILTER_LOOSE:
-        yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT)
+        yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
     else:
         yield UNKNOWN
 
