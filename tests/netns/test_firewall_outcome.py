@@ -21,10 +21,13 @@ from netns.test_firewall_hardening import (
 )
 from netns.test_gateway import OUTSIDE, Boxes, boxes, serve
 from testlib.problem_codes import provoked, provoked_alone
+from tulle.config.options import parse_options
+from tulle.core.kernel_plan import kernel_plan
 from tulle.host.firewall import lost_marks, reverse_path
 from tulle.host.firewall.checkpoints import Traffic
 from tulle.host.firewall.outcome import MIN_LOST, losses_between
 from tulle.host.firewall.table import Firewall
+from tulle.mesh.peername import PeerName
 from tulle.problems import Code, Problem
 
 __all__ = ["boxes", "servers"]
@@ -129,6 +132,28 @@ def test_an_allowlist_for_the_mesh_port(
         assert is_allowed(boxes["outside"], HERE, 6783)
         assert problems(remedy(line)) == []
         assert attempt(boxes["outside"], HERE, 6783) != ANSWERED
+
+
+@pytest.mark.parametrize("flag", ["http_addr", "metrics_addr"])
+def test_a_listener_on_the_port_of_the_tunnel_stays_reachable(
+    host: Namespace, run: Run, boxes: Boxes, flag: str
+) -> None:
+    async def start(address: str) -> list[Problem]:
+        firewall = Firewall(kernel_plan(parse_options({flag: address}), PeerName(1)).firewall)
+        await firewall.start()
+        await firewall.differences(complete=True)
+        await firewall.stop()
+        return firewall.problems()
+
+    host.run("sh", "-ec", iptables("-P INPUT DROP"))
+    with Echo(host, 6784):
+        assert run(start("127.0.0.1:6784")) == []
+        assert attempt(boxes["outside"], HERE, 6784) != ANSWERED
+        line = provoked_alone(Code.MESH_PORT_UNRESTRICTED, run(start("0.0.0.0:6784")))
+        assert is_allowed(boxes["outside"], HERE, 6784)
+        host.run("sh", "-ec", remedy(line))
+        assert run(start("0.0.0.0:6784")) == []
+        assert attempt(boxes["outside"], HERE, 6784) != ANSWERED
 
 
 def test_a_rate_limit_on_the_uplink_is_no_allowlist(problems: Problems) -> None:

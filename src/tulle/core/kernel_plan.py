@@ -34,6 +34,12 @@ def kernel_plan(
             wireguard=device_name(options.bridge) if wireguard.has_device else "",
             has_pods=options.kubernetes,
             non_masquerade_subnets=options.non_masquerade_subnets,
+            http_on_tunnel_port=any(
+                isinstance(address, TcpAddress)
+                and address.port == options.port + 1
+                and not address.local_only
+                for address in (options.http_addr, options.status_addr, options.metrics_addr)
+            ),
         ),
         veth=VethConfig(
             bridge=options.bridge,

@@ -69,17 +69,35 @@ class Allowlists:
         port, listing, commands = self._config.port, "", list[str]()
         for protocol in default_deny.PROTOCOLS if not self._config.private_only else ():
             lists = list(self._lists_for(protocol))
-            for version, address in _UNLISTED.items() if lists else ():
-                client = {Field.SOURCE: _address(address), Field.INCOMING: self._uplink}
-                for opening in self._openings("input", {**new_connection(protocol, port, version), **client}):
-                    table, place = lists[0]
-                    listing = table.chain_name(place.chain)
-                    commands.append(_closing(opening, place.chain, port, protocol))
+            for opening in self._openings_to_all(protocol, port) if lists else ():
+                table, place = lists[0]
+                listing = table.chain_name(place.chain)
+                commands.append(_closing(opening, place.chain, port, protocol))
         if not commands:
             return []
         facts = f"{listing} allows port {port} for some sources, but tulle opens it to all"
         remedy = f"to close it, allow all your hosts, and then run `{' && '.join(dict.fromkeys(commands))}`"
         return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, remedy)]
+
+    def for_http_port(self) -> list[Problem]:
+        """See ``FirewallConfig.http_on_tunnel_port``."""
+        if not self._config.http_on_tunnel_port:
+            return []
+        port, commands = self._config.port + 1, list[str]()
+        for opening in self._openings_to_all("tcp", port):
+            called = (place.chain for place, _ in opening.table.reachable(opening.base.name))
+            ufw_chain = next((chain for chain in called if chain.startswith("ufw")), "")
+            commands.append(_closing(opening, ufw_chain, port, "tcp"))
+        if not commands:
+            return []
+        facts = f"tulle opens the firewall for its unauthenticated HTTP listener on port {port}"
+        remedy = f"to close it, allow its clients, and then run `{' && '.join(dict.fromkeys(commands))}`"
+        return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, remedy)]
+
+    def _openings_to_all(self, protocol: str, port: int) -> Iterator[_Opening]:
+        for version, address in _UNLISTED.items():
+            client = {Field.SOURCE: _address(address), Field.INCOMING: self._uplink}
+            yield from self._openings("input", {**new_connection(protocol, port, version), **client})
 
     def _lists_for(self, protocol: str) -> Iterator[tuple[ForeignTable, Place]]:
         """The rules that accept the mesh port for some addresses or interfaces.

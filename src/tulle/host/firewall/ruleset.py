@@ -56,7 +56,8 @@ class FirewallConfig:
     These ports and ``closed_ports`` (HTTP) are blocked for containers, also on Docker's bridge. ``resolver``:
     the DNS server's address, where containers can use DNS and ping. ``gateway`` None: the host cannot be a
     gateway. ``wireguard``: the name of the WireGuard device; "": none. ``private_only``: other firewalls are
-    opened for the mesh's ports only to ``PRIVATE_SUBNETS``.
+    opened for the mesh's ports only to ``PRIVATE_SUBNETS``. ``http_on_tunnel_port``: an HTTP listener for
+    other machines has the number of the tunnel's port.
     """
 
     bridge: str
@@ -68,6 +69,7 @@ class FirewallConfig:
     has_pods: bool = False
     non_masquerade_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
     private_only: bool = False
+    http_on_tunnel_port: bool = False
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -315,7 +317,9 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
 
 
 def _from_other_hosts(config: FirewallConfig) -> list[Rule]:
-    """Over TCP, the number of the tunnel's port is the usual port of the API, which must not be opened."""
+    """Up to 0.12, the tunnel's port was open for TCP too. Clients of tulle's own listeners rely on that."""
+    udp = any_of([config.port, config.port + 1])
+    tcp = udp if config.http_on_tunnel_port else config.port
     sources: dict[str, list[Expression]] = {"other hosts": []}
     if config.private_only:
         sources = {
@@ -327,7 +331,7 @@ def _from_other_hosts(config: FirewallConfig) -> list[Rule]:
     return [
         ("input", f"{name}, {protocol}", [*source, match(field(protocol, "dport"), ports), _FOR_HOST])
         for name, source in sources.items()
-        for protocol, ports in (("udp", any_of([config.port, config.port + 1])), ("tcp", config.port))
+        for protocol, ports in (("udp", udp), ("tcp", tcp))
     ]
 
 

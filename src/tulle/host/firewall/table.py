@@ -307,7 +307,8 @@ class Firewall:
 
     def _find_allowlists(self, routes: bool) -> list[Problem]:
         lists = Allowlists(self.foreign.tables, self.foreign.obstacles, self.config)
-        return [*lists.for_mesh_port(), *(lists.for_egress() if routes and not self.config.has_pods else ())]
+        egress = lists.for_egress() if routes and not self.config.has_pods else []
+        return [*lists.for_mesh_port(), *lists.for_http_port(), *egress]
 
     def _blocked(self) -> list[Difference]:
         """The chains that drop packets between containers before tulle's rule accepts them."""
