@@ -18,8 +18,6 @@ UNAUTHENTICATED = (
     "note: the cluster is unauthenticated: any machine that reaches this host can join, and traffic is not"
     " encrypted; `tulle cluster encrypt` changes that"
 )
-LEFT_ENCRYPTED = "left-encrypted-cluster"
-"""A file in the service's state directory: its options are not meant for an unauthenticated cluster."""
 
 
 def wait_for_admission(session: Session) -> str:

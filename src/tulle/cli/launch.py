@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli.admission import LEFT_ENCRYPTED, UNAUTHENTICATED
+from tulle.cli.admission import UNAUTHENTICATED
 from tulle.cli.flags import TOPICS, launch_options
 from tulle.cli.launch_password import add_password, variable_of
 from tulle.cli.program_name import WEAVE, Personality
@@ -107,6 +107,7 @@ def _guarded(personality: Personality) -> Callable[..., None]:
     ) -> None:
         from tulle.api.listen import TcpAddress
         from tulle.config.options import FlagError, parse_options
+        from tulle.host.state.safeguards import departure_file
 
         session = ctx.find_object(Session)
         assert session is not None
@@ -124,7 +125,7 @@ def _guarded(personality: Personality) -> Callable[..., None]:
         if docker := _docker_of_this_shell():
             flags = {"docker_api": docker, **flags}
         is_weave_command = personality is WEAVE or (ctx.info_name == "launch" and not foreground)
-        has_left = "TULLE_SETTINGS" in os.environ and os.path.exists(f"{session.state_dir}/{LEFT_ENCRYPTED}")
+        has_left = "TULLE_SETTINGS" in os.environ and os.path.exists(departure_file(session.state_dir))
         if (has_left or flags.keys() <= _NOT_ABOUT_CLUSTER) and not is_weave_command:
             flags["unconfigured"] = True
         flags = {**session.launch_flags, **flags}

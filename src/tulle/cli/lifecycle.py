@@ -1,14 +1,12 @@
 """The commands ``daemon stop`` and ``cluster leave``."""
 
 import os
-from pathlib import Path
 
 import click
 
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import service, service_settings, systemctl
-from tulle.cli.admission import LEFT_ENCRYPTED
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.interruptions import despite_hangup
 from tulle.cli.session import (
@@ -68,6 +66,8 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
 
     Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
+    from tulle.host.state.safeguards import departure_file
+
     service.adopt_settings(session)
     password = os.path.join(session.state_dir, "password")
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
@@ -79,8 +79,11 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
     )
     would_be_open = is_enabled and loses_password
     with despite_hangup(), text_output(as_json):
-        if would_be_open:  # first, because the daemon deletes the password
+        # Both come first, because the daemon deletes the password.
+        if would_be_open:
             systemctl.set_enabled(False)
+        if loses_password and os.path.isdir(session.state_dir):
+            departure_file(session.state_dir).touch()
         try:
             modified = _leave(session, force)
         except Refused:
@@ -89,8 +92,6 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
             raise
         if is_service and service_settings.variables().get("TULLE_PASSWORD_FILE") == password:
             service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
-        if loses_password and os.path.isdir(session.state_dir):
-            Path(session.state_dir, LEFT_ENCRYPTED).touch()
     if would_be_open:
         note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
     elif is_enabled:

@@ -126,9 +126,19 @@ def enable(
             note(f"no host has admitted this host yet, and the daemon keeps trying: {reason}")
         else:
             service_settings.change_settings({"TULLE_INVITATION": None})
-    elif service.is_unauthenticated(session) and not targets(session.client):
-        session.client.post("connect", replace="true")  # the user has chosen no peers, so the host is set up
+    elif service.is_unauthenticated(session):
+        _confirm_unauthenticated(session)
     _tell_running(session, as_json)
+
+
+def _confirm_unauthenticated(session: Session) -> None:
+    """The user has chosen the current peers, or none, so the host is set up."""
+    departure = safeguards.departure_file(session.state_dir)
+    if not (peers := targets(session.client)):
+        session.client.post("connect", replace="true")
+    elif departure.exists():
+        session.client.request("POST", ["connect"], {"peer": list(peers)})
+    departure.unlink(missing_ok=True)
 
 
 def _tell_running(session: Session, as_json: bool) -> None:

@@ -109,6 +109,17 @@ def test_the_options_of_a_cluster_that_was_left_set_no_host_up(machine: Debian) 
     assert "not set up" in machine.sh("tulle status").stdout
 
 
+@pytest.mark.parametrize("by_api", [False, True])
+def test_the_peers_of_a_cluster_that_was_left_set_no_host_up(lab: Lab, machine: Debian, by_api: bool) -> None:
+    machine.sh(lab.cluster(1)[0].tulle("host", "invite"))
+    request = "from tulle.api.client import Client; Client('/run/tulle/tulle.sock').post('reset', wait=True)"
+    machine.sh(f'/usr/lib/tulle/bin/python3 -I -c "{request}"' if by_api else "tulle cluster leave")
+    wait_until(lambda: not succeeds(machine, "systemctl is-active tulle"), 60, "the daemon exits")
+    for verb in ("start", "restart"):
+        assert "not set up" in machine.sh(f"systemctl {verb} tulle; tulle status").stdout
+    assert "not set up" not in machine.sh("tulle enable; tulle status").stdout
+
+
 def test_a_full_disk_uses_up_no_join_token(lab: Lab, machine: Debian) -> None:
     join = lab.cluster(1)[0].tulle("host", "invite")
     machine.sh("mkdir /var/lib/tulle; mount -t tmpfs -o size=128k full /var/lib/tulle")
