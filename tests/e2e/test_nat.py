@@ -20,7 +20,12 @@ from lab.nat import Kind, Nat, move
 
 TIMEOUT = 60
 PINGS = 200
-"""Many more than what else passes the open host in that time: other hosts' ARP."""
+"""Many more than the other datagrams of their size that reach the open host in that time."""
+PING_SIZE = 300
+COUNT_PINGS = (
+    "table ip pings { chain seen { type filter hook prerouting priority 0;"
+    f" udp length {PING_SIZE}-{PING_SIZE + 200} counter; }}; }}"
+)
 PINGS_A_MOMENT = 20
 """A ping stream sends so many in a second."""
 PASSWORD = "of all sites"
@@ -54,7 +59,7 @@ class Sites:
     def talk(self, one: str, other: str) -> int:
         """Many pings, one after the other; how many frames for others the open host passes on meanwhile."""
         before = self.relayed()
-        command = ("ping", "-n", "-q", "-c", PINGS, "-A", self.addresses[other].ip)
+        command = ("ping", "-n", "-q", "-c", PINGS, "-s", PING_SIZE, "-A", self.addresses[other].ip)
         self.boxes[one].run(*map(str, command), timeout=TIMEOUT)
         return self.relayed() - before
 
@@ -72,8 +77,9 @@ class Sites:
         return str(states[0]) if states else ""
 
     def relayed(self) -> int:
-        """Frames for others that the open host has passed on."""
-        return int(self.hosts["hub"].report()["Router"]["Counters"]["relayed"])
+        """Counted on the open host's wire, because its daemon does not see a kernel relay's packets."""
+        listed = self.hosts["hub"].run("nft", "list table ip pings").stdout
+        return int(listed.partition(" packets ")[2].split()[0])
 
     def stream(self, one: str, other: str) -> PingStream:
         log = Path(self.lab.directory) / f"ping-{one}-{other}"
@@ -117,6 +123,7 @@ def lab() -> Generator[Lab]:
 def sites(lab: Lab) -> Sites:
     made = build(lab)
     hub, *others = made.hosts.values()
+    hub.nft(COUNT_PINGS)
     hub.launch("--password", PASSWORD)
     for some in (others[:4], others[4:]):
         for host in some:
