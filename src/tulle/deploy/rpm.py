@@ -3,6 +3,7 @@
 Hosts have no rpmbuild, but each must be able to send an RPM to another host. Releases use the same code.
 """
 
+import base64
 import gzip
 import hashlib
 import io
@@ -46,6 +47,14 @@ _FORMAT_FEATURES = {
     "PayloadFilesHavePrefix": "4.0-1",
 }
 
+# No file of the package exists yet, so the scriptlet carries preinst's archive.
+_BEFORE_UPGRADE = """\
+[ -x /usr/bin/tulle ] && RPM_FIREWALL_CHECK=$(mktemp) || exit 0
+trap 'rm -f "$RPM_FIREWALL_CHECK"' EXIT
+base64 -d >"$RPM_FIREWALL_CHECK" <<'END' || exit 0
+{archive}END
+set -- upgrade unknown-version
+"""
 # Not %post: that runs while the former version's files are still there, and Python could import them.
 _AFTER_TRANSACTION = f"""\
 # Files of an unpacked installation, which rpm does not know.
@@ -188,11 +197,15 @@ def _dependency_tags(identity: Identity) -> dict[int, Value]:
 def _scriptlet_tags(contents: Mapping[str, bytes]) -> dict[int, Value]:
     """Each prologue translates rpm's arguments to dpkg's arguments."""
     tags: dict[int, Value] = {}
-    for tag, interpreter_tag, prologue, script in (
+    scriptlets = [
         (Tag.POSTTRANS, Tag.POSTTRANSPROG, _AFTER_TRANSACTION, "postinst"),
         (Tag.PREUN, Tag.PREUNPROG, _ON_REMOVAL, "prerm"),
         (Tag.POSTUN, Tag.POSTUNPROG, _ON_REMOVAL, "postrm"),
-    ):
+    ]
+    if check := contents.get(f"{_METADATA}/firewall-check"):  # since 0.13
+        prologue = _BEFORE_UPGRADE.format(archive=base64.encodebytes(check).decode())
+        scriptlets.append((Tag.PREIN, Tag.PREINPROG, prologue, "preinst"))
+    for tag, interpreter_tag, prologue, script in scriptlets:
         tags[tag] = string(prologue + contents[f"{_METADATA}/{script}"].decode())
         tags[interpreter_tag] = string("/bin/sh")
     return tags

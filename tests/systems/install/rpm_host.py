@@ -25,7 +25,7 @@ mkdir -p %{buildroot}/usr/bin %{buildroot}/usr/lib
 """
 """The directories have the modes of RHEL."""
 SWITCH_TO_RPM = """
-mkdir -p /opt/hidden /etc/rpm /etc/yum.repos.d
+mkdir -p /opt/hidden /etc/rpm /etc/dnf /etc/yum.repos.d
 mv /usr/bin/dpkg* /usr/bin/apt* /opt/hidden
 echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
 echo assumeyes=1 >>/etc/dnf/dnf.conf
@@ -34,7 +34,7 @@ echo assumeyes=1 >>/etc/dnf/dnf.conf
 
 @cache
 def switch_script() -> str:
-    """The shell script that converts a machine with the package dnf."""
+    """The shell script that converts a machine with the package rpm or dnf."""
     with tempfile.TemporaryDirectory() as directory:
         spec = Path(directory, "glibc.spec")
         spec.write_text(BASE_SYSTEM)
