@@ -61,7 +61,7 @@ def adapt_packet_functions(bpf_object: int) -> None:
     def parameters(function: int) -> "ctypes.Array[_Parameter]":
         prototype = type_of(type_of(function).type)
         end = ctypes.addressof(prototype) + ctypes.sizeof(prototype)
-        return (_Parameter * prototype.vlen).from_address(end)
+        return (_Parameter * int(prototype.vlen)).from_address(end)
 
     packet_arguments = [
         (number, position)
