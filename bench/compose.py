@@ -1,6 +1,7 @@
 """How long Compose's commands take on a tulle network, against a bridge, and what containers cost the daemon.
 
 All commands run on the second host of an encrypted cluster. Every fourth service has ``ports``.
+The floor is ``minimal_plugin``, because Docker itself does more for any plugin than for a bridge.
 """
 
 import json
@@ -16,7 +17,7 @@ import dns.exception
 import dns.message
 import dns.query
 
-from bench import ROOT
+from bench import ROOT, minimal_plugin
 from bench.dns_in_containers import cpu_time
 from bench.effort import effort
 from bench.load import summarize
@@ -29,13 +30,13 @@ from tulle.host.dns.container_probes import NEW_FOR
 
 FEW, MANY = effort((20, 100), (2, 3))
 """The numbers of services."""
-MAX_ROUNDS, TIME_LIMIT = effort(3, 1), 12 * 60
+MAX_ROUNDS, TIME_LIMIT = effort(3, 1), 18 * 60
 """The small project is repeated as long as the part stays within so many seconds."""
 RESTARTS = effort(3, 1)
 SETTLE_SECONDS, IDLE_SECONDS = effort((NEW_FOR, 60), (1, 1))
 """New containers get more probes. The rarest checks of an idle daemon come once a minute."""
 COMMANDS = {"up": "up -d", "restart": "restart", "recreate": "up -d --force-recreate", "down": "down"}
-DRIVERS = {"creating": "tulle", "bridge": "bridge", "joining": "tulle"}
+DRIVERS = {"creating": "tulle", "bridge": "bridge", "minimal": minimal_plugin.DRIVER, "joining": "tulle"}
 """By project. The first host has created the network of "joining"."""
 LOOKUP_PAUSE = 0.02
 rivals = docker_version
@@ -57,14 +58,17 @@ def run() -> dict[str, Any]:
     use_newest_docker()
     with Lab(mode=Mode.README) as lab:
         first, second = joined_engines(lab, 2)
+        minimal_plugin.start(second)
         Project(first, "joining", 1, prefix="remote").run("up")
         for command in ("up", "down"):  # creates docker_gwbridge, and warms the caches
             Project(second, "joining", 1).run(command)
+        for command in ("up", "down"):  # Docker activates the plugin
+            Project(second, "minimal", 1).run(command)
         began = time.monotonic()
         small = [_round(second, FEW, DRIVERS)]
         round_seconds = time.monotonic() - began
 
-        large = _round(second, MANY, ["creating", "bridge"])
+        large = _round(second, MANY, ["creating", "bridge", "minimal"])
         project = Project(second, "joining", MANY)
         large["joining"] = {command: project.run(command) for command in ("up", "restart", "recreate")}
         hosts = _measure_hosts(first, second)
@@ -110,10 +114,15 @@ def _compare(count: int, rounds: Sequence[Round]) -> dict[str, Any]:
     def seconds(name: str, command: str) -> list[float]:
         return [costs[name][command].seconds for costs in rounds]
 
-    durations = {
-        name: {command: summarize(seconds(name, command), seconds("bridge", command)) for command in COMMANDS}
-        for name in ("creating", "joining")
-    }
+    def against(rival: str) -> dict[str, Any]:
+        return {
+            name: {
+                command: summarize(seconds(name, command), seconds(rival, command)) for command in COMMANDS
+            }
+            for name in ("creating", "joining")
+        }
+
+    durations = against("bridge") | {"against_plugin": against("minimal")}
     cpu_ms = {
         name: round(1000 * statistics.median(costs[name]["up"].cpu_seconds for costs in rounds) / count)
         for name in DRIVERS

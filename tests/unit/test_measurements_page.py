@@ -93,10 +93,12 @@ def test_compose_is_on_the_page_and_in_the_readme() -> None:
     others = {"down": 0.9, "restart": 1.1, "recreate": 1.4}
     durations = {"creating": ratios(up=1.2, **others), "joining": ratios(up=1.3, **others)}
     project = {"services": 20, "cpu_ms": {"creating": 40, "bridge": 5}, **durations}
+    project["against_plugin"] = dict.fromkeys(durations, ratios(up=1.01, **others))
     host = {"containers": 100, "cpu_percent": 1.5, "restart_s": 2}
     entries = {"compose": entry({"projects": [project], "hosts": [host]})}
     assert "100 containers | 1.50 % | 2.0 s |" in page(entries)
     assert "| 20 services | **1.20× as long** | 0.90× as long |" in page(entries)
+    assert "against a minimal plugin | 1.01× as long |" in page(entries)
     assert "takes up to 30 % longer" in with_headlines(f"{BEGIN}\n{END}", entries)
 
 
