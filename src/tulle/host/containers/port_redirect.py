@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import replace
-from functools import cached_property
+from functools import cache, cached_property
 from importlib.resources import files
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, NamedTuple
@@ -191,17 +191,19 @@ class _Sandbox:
         A container that was set up before may have deleted its default route.
         """
         deadline = time.monotonic() + _SETUP_TIMEOUT
+        was_set_up = cache(lambda: _is_set_up(self.links()))  # its requests compete with Docker's for a lock
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
             changes.bind((0, 1 << ROUTES - 1))
             while True:
                 routes, moved = self._routes(), {veth.peer for veth, _ in self._veths()}
                 ready = {route.get_attr("RTA_OIF") for route in routes if _reaches(route, resolver)}
                 has_default = not all(route["dst_len"] for route in routes)
-                if len(ready & moved) == len(self._endpoints) and (has_default or _is_set_up(self.links())):
+                if len(ready & moved) == len(self._endpoints) and (has_default or was_set_up()):
                     return True
                 if not ready_sockets([changes], deadline - time.monotonic()):
                     return False
-                changes.recv(1)
+                while ready_sockets([changes], 0):  # each address brings several routes
+                    changes.recv(1)
 
     def reconcile(
         self, links: Sequence[_TulleLink], wanted: Redirect | None, ports: PortRanges, hide: bool
@@ -428,6 +430,9 @@ def _translate(redirect: Redirect, endpoint: Endpoint, ports: PortRanges) -> Non
         from_host = match(field("ip", "saddr"), str(IPv4Address(redirect.gateway)))
         snat = {"snat": {"family": "ip", "addr": str(host_address)}}
         rules.append((_INPUT.name, "local clients", [from_host, snat]))
-    nft.apply_here(nft.whole_table(TABLE, [_PREROUTING, _INPUT], rules, family="ip"))
+    # After a deletion, the kernel waits for an RCU grace period, and with it the container's start.
+    removal = nft.removal(TABLE, "ip") if nft.exists(TABLE, "ip") else []
+    contents = nft.contents(TABLE, [_PREROUTING, _INPUT], rules, family="ip")
+    nft.apply_here([*removal, nft.table("add", TABLE, "ip"), *contents])
     # A client that came before the rules would keep its conntrack entry for as long as it sends.
     forget_udp_to(published, unless_translated_to=own)
