@@ -2,10 +2,13 @@
 
 from ipaddress import IPv4Address
 
+import msgspec
 import pytest
 
 from lab import wait_until
 from lab.engines import Engine
+from tulle.runtimes.docker.client import Info
+from tulle.runtimes.docker.plugin.addresses.mounted_containers import mounted_containers
 
 
 def address(engine: Engine, container: str, network: str) -> str:
@@ -41,6 +44,20 @@ def test_only_the_same_container_gets_the_address(joined: list[Engine], network:
         assert restart.returncode == 0
     assert all(former.get(address(second, name, network), name) == name for name in names)
     second.docker("rm", "--force", *names)
+
+
+def test_only_running_containers_are_mounted(joined: list[Engine]) -> None:
+    """Otherwise each start of a recreate would inspect the rest of its project."""
+    engine = joined[0]
+    data_root = {"DockerRootDir": str(engine.host.private("/var/lib/docker"))}
+    info = msgspec.convert(engine.api("GET", "/info")[1] | data_root, Info)
+    engine.docker("create", "--name", "created", engine.image, "true")
+    engine.docker("run", "--name", "exited", "--network", "none", engine.image, "true")
+    engine.run("running", options=["--network", "none"])
+    running = set(engine.docker("ps", "--quiet", "--no-trunc").stdout.split())
+    is_supported = info.has_containerd_images or info.driver == "overlay2"
+    wait_until(lambda: mounted_containers(info) == (running if is_supported else set()))
+    engine.docker("rm", "--force", "created", "exited", "running")
 
 
 def test_a_container_that_starts_with_its_engine_keeps_the_address(joined: list[Engine]) -> None:

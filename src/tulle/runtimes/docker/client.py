@@ -303,6 +303,7 @@ class Info(msgspec.Struct, frozen=True, rename="pascal"):
     server_version: str = ""
     docker_root_dir: str = ""
     default_address_pools: list[AddressPool] | None = None
+    driver: str = ""
     driver_status: list[list[str]] | None = None
     swarm: Swarm = Swarm()
 
@@ -417,6 +418,11 @@ class DockerClient:
     async def containers(self, timeout: float = TIMEOUT) -> list[Summary]:
         """All containers, running or not."""
         return await self.get("/containers/json", list[Summary], {"all": "1"}, timeout)
+
+    async def containers_among(self, container_ids: Iterable[str]) -> list[Summary]:
+        """Like ``containers``, for at least one ID."""
+        filters = json.dumps({"id": sorted(container_ids)})
+        return await self.get("/containers/json", list[Summary], {"all": "1", "filters": filters})
 
     async def startable_containers(self, name: str = "") -> list[Summary]:
         """The containers that do not run, including those that are starting. ``name`` is a pattern."""

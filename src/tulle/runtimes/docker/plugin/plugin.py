@@ -95,9 +95,9 @@ class Plugin:
         former = FormerAddresses(containers.inventory, containers.endpoints, records, keep, isolated.all)
         self.former_addresses = former
         containers.veths.events.changed.subscribe(Subscriber.DOCKER_FORMER_ADDRESSES, former.endpoint_changed)
-        requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
+        self._requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         on_idle = partial(self._rechecks.request, self._read_containers)
-        self._ipam = Ipam(containers, options.ipalloc_range, on_idle, former, requester)
+        self._ipam = Ipam(containers, options.ipalloc_range, on_idle, former, self._requester)
         self.repair = ContainerRepair(engine, name, containers.endpoints, store, records)
         self._isolated = None
         if containers.addresses.default_subnet is not None:
@@ -206,10 +206,11 @@ class Plugin:
 
     def on_engine_exit(self) -> None:
         self._gwbridge.forget_settings()
+        self._requester.engine_info = None
         self._driver.finisher.ports.set_engine_runs(False)
 
     async def _read_engine_info(self) -> None:
-        info = await self._engine.info()
+        self._requester.engine_info = info = await self._engine.info()
         self._driver.finisher.hosts_files.set_engine(info)
         self._driver.finisher.naming.set_engine(info)
         if self._isolated is not None:

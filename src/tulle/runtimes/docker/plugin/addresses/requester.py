@@ -4,6 +4,8 @@ Before version 29, Docker does not tell an IPAM driver for which container an ad
 container's lock until the driver has responded, and ``inspect`` needs the lock. So the requester is among the
 containers whose inspection does not finish. Containers that start concurrently on one network cannot be told
 apart then. They get new addresses, unless they are replicas of one service.
+
+Only mounted containers are considered, if these are known. So a start does not cost more in a large project.
 """
 
 import asyncio
@@ -16,8 +18,9 @@ from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
 from tulle.networks.endpoints import Endpoints
 from tulle.networks.network import Network
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, Summary
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info, Summary
 from tulle.runtimes.docker.plugin.addresses.former_addresses import Holder, without_number
+from tulle.runtimes.docker.plugin.addresses.mounted_containers import mounted_containers
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 
 TIMEOUT = 5.0
@@ -33,6 +36,8 @@ connects the containers of a network one by one, so only the first request of su
 MAX_CANDIDATES = 32
 """Only the successors of the latest holders are inspected, because each start of any container waits for
 that."""
+MAX_LISTED = 256
+"""Container IDs in the URL of one request."""
 
 log = logging.getLogger(__name__)
 
@@ -50,6 +55,7 @@ class Requester:
         """``is_connected``: whether the engine's events are being received."""
         self._engine, self._inventory, self._endpoints = engine, inventory, endpoints
         self._is_connected = is_connected
+        self.engine_info: Info | None = None
         self._crowds: dict[str, dict[asyncio.Task[None], Summary]] = {}
         """By network ID: the containers that an earlier request found locked, until their inspections end."""
 
@@ -63,16 +69,22 @@ class Requester:
         inspections = _Inspections(self._engine)
         try:
             async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
-                startable = await self._engine.startable_containers(name)
                 if name:
+                    startable = await self._engine.startable_containers(name)
                     named = [summary for summary in startable if summary.name == name]
                     return _common_predecessor(holders, named)
-                candidates = _candidates(holders, startable)
+                mounted = await self._mounted_outside(network)
+                listed = mounted or await self._engine.startable_containers()
+                candidates = _candidates(holders, [summary for summary in listed if not summary.alive])
             async with asyncio.timeout(TIMEOUT):
-                await inspections.locked(candidates, LOCKED_AFTER, at_most=1)
-                if not await inspections.locked(candidates, LAST_LOCKED_AFTER, at_most=0):
+                if not mounted:  # then most candidates are not starting
+                    await inspections.locked(candidates, LOCKED_AFTER, at_most=1)
+                    candidates = await inspections.locked(candidates, LAST_LOCKED_AFTER, at_most=0)
+                if not candidates:
                     return None
-                return _common_predecessor(holders, await self._possible_requesters(network, inspections))
+                containers = mounted or await self._engine.containers()
+                requesters = await self._possible_requesters(network, containers, inspections)
+                return _common_predecessor(holders, requesters)
         except (UserError, TimeoutError) as error:
             log.info("a container that starts gets a new address, because it is not identified: %r", error)
             return None
@@ -98,9 +110,20 @@ class Requester:
             return next(holder for holder in holders if holder.container_id in restarted)
         return None
 
-    async def _possible_requesters(self, network: Network, inspections: "_Inspections") -> list[Summary]:
+    async def _mounted_outside(self, network: Network) -> list[Summary]:
+        """The mounted containers that are not known to be on this network. Empty if they are unknown."""
+        if self.engine_info is None:
+            return []
+        mounted = await asyncio.to_thread(mounted_containers, self.engine_info)
+        if network.isolated:
+            endpoints = (one for one in self._endpoints.on(network) if one.engine.moves_interface)
+            mounted -= {self._inventory.id_of(one) for one in endpoints if one.container.reference}
+        return await self._engine.containers_among(mounted) if 0 < len(mounted) <= MAX_LISTED else []
+
+    async def _possible_requesters(
+        self, network: Network, containers: Sequence[Summary], inspections: "_Inspections"
+    ) -> list[Summary]:
         """The containers that stay locked, of all that could request an address on this network."""
-        containers = await self._engine.containers()
         veths = {endpoint.veth for endpoint in self._endpoints.on(network) if network.isolated}
         suspects = {summary.id: summary for summary in containers if _may_join(summary, network, veths)}
         while len(locked := await inspections.locked(suspects, CROWD_TIMEOUT, at_most=1)) > 1:

@@ -1,15 +1,16 @@
 """An address goes to a successor only if no other container can be the one that asks."""
 
 import asyncio
+from pathlib import Path
 from typing import Any, cast
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
-from tulle.core.containers.inventory import Inventory
+from tulle.core.containers.inventory import ContainerInfo, Interface, Inventory, Runtime
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint, Endpoints
 from tulle.networks.network import Network
-from tulle.runtimes.docker.client import EndpointSettings, NetworkSettings, Summary
+from tulle.runtimes.docker.client import EndpointSettings, Info, NetworkSettings, Summary
 from tulle.runtimes.docker.plugin.addresses import requester
 from tulle.runtimes.docker.plugin.addresses.former_addresses import Holder
 from tulle.runtimes.docker.plugin.addresses.requester import Requester
@@ -24,6 +25,18 @@ def container(name: str, network: str = "shop", state: str = "created") -> Summa
     return Summary(name, [f"/{name}"], state=state, network_settings=settings)
 
 
+def mount(root: Path, store: str, container_ids: set[str]) -> Info:
+    for ident in container_ids:
+        if store == "containerd":
+            (root / "rootfs" / store / ident).mkdir(parents=True)
+        else:
+            (root / store / f"layer-{ident}/merged").mkdir(parents=True)
+            (layer := root / "image" / store / "layerdb/mounts" / ident).mkdir(parents=True)
+            (layer / "mount-id").write_text(f"layer-{ident}")
+    status = [["driver-type", f"io.{store}.snapshotter.v1"]]
+    return Info(docker_root_dir=str(root), driver=store, driver_status=status)
+
+
 class Engine:
     """It has the new containers ``web`` and ``db``. Inspections of the ``locked`` ones never finish."""
 
@@ -33,6 +46,9 @@ class Engine:
 
     async def containers(self) -> list[Summary]:
         return list(self.all.values())
+
+    async def containers_among(self, container_ids: set[str]) -> list[Summary]:
+        return [self.all[ident] for ident in container_ids]
 
     async def startable_containers(self, name: str = "") -> list[Summary]:
         return [summary for summary in self.all.values() if not summary.alive]
@@ -55,8 +71,13 @@ class Engine:
         ([container("web"), container("guest", "blog")], WEB),
     ],
 )
+@pytest.mark.parametrize("store", ["unknown", "overlay2", "containerd"])
 async def test_who_asks(
-    locked: list[Summary], expected: Holder | None, monkeypatch: pytest.MonkeyPatch
+    locked: list[Summary],
+    expected: Holder | None,
+    store: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requester, "CROWD_TIMEOUT", 0.001)
     monkeypatch.setattr(requester, "LOCKED_AFTER", 0.001)
@@ -64,7 +85,25 @@ async def test_who_asks(
         monkeypatch.setattr(requester, "TIMEOUT", 0.1)
     endpoints = Endpoints()
     finder = Requester(cast(Any, Engine(locked)), Inventory(endpoints), endpoints, lambda: True)
+    # `docker cp` mounts a container too.
+    finder.engine_info = mount(tmp_path, store, {"web", *(summary.id for summary in locked)})
     assert await finder.predecessor(SHOP, [WEB, DB]) == expected
+
+
+@pytest.mark.parametrize("store", ["overlay2", "containerd"])
+async def test_a_start_in_a_large_project_takes_one_short_list(store: str, tmp_path: Path) -> None:
+    names = [f"{number}-web" for number in range(100)]
+    holders = [Holder(address=1, network_id=SHOP.id, container_id="", name=name) for name in names]
+    engine, endpoints = Engine([container(names[-1])]), Endpoints()
+    engine.all |= {name: container(name) for name in names}
+    inventory, spy = Inventory(endpoints), Mock(wraps=engine)
+    for name in names[:50]:
+        endpoints.put(Endpoint(Container("", name, name), SHOP, (), "", "", name, 1, DOCKER_NETWORK))
+        inventory.put(ContainerInfo(id=name, runtime=Runtime.DOCKER, interfaces=(Interface(veth=name),)))
+    finder = Requester(spy, inventory, endpoints, lambda: True)
+    finder.engine_info = mount(tmp_path, store, {*names[:50], names[-1]})
+    assert await finder.predecessor(SHOP, holders) == holders[-1]
+    assert spy.method_calls == [("containers_among", ({names[-1]},), {})]
 
 
 async def test_containers_that_run_on_the_network_are_not_inspected() -> None:
