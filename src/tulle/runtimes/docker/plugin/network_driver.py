@@ -454,11 +454,14 @@ class Driver:
         endpoint = self.containers.endpoints.at(veth_of(request.endpoint_id))
         if endpoint is None or resolver is None or not endpoint.has_egress:
             return {}
-        if sum(sibling.has_egress for sibling in veths.endpoints.beside(endpoint.container)) < 2:
+        siblings = veths.endpoints.beside(endpoint.container)
+        if len(siblings) < 2:
             return {}
         sandbox = await docker_routes.look(endpoint.container.reference)
         # Docker 27 and earlier call this before the start, too.
-        if sandbox.default_gateways == {str(resolver)}:
+        if sandbox.default_gateways != {str(resolver)}:
+            return {}
+        if sum(sibling.has_egress for sibling in siblings) > 1:
             await veths.complete(endpoint.veth)
             await veths.send_inside(
                 endpoint,
@@ -470,6 +473,7 @@ class Driver:
                     source=with_prefix(endpoint.addresses[0].ip),
                 ),
             )
+        await self.finisher.default_route_moved(endpoint)
         return {}
 
     async def leave(self, request: EndpointReference) -> Response:

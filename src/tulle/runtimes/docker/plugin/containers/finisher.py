@@ -13,7 +13,7 @@ from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.containers.renumbering import renumber
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import RETRY_DELAY
-from tulle.host.containers import netns_lookup, veth
+from tulle.host.containers import multicast_route, netns_lookup, veth
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.mac_change import change_mac
 from tulle.host.netlink.requests import on_link_route, prepend_route
@@ -39,10 +39,10 @@ class Finisher:
         names: EndpointNames | None,
     ) -> None:
         self._containers, self._veths, self._names = containers, containers.veths, names
-        self._resolver = resolver
+        self._networks, self._resolver = networks, resolver
         self.naming = InterfaceNaming(networks, prefix)
         self.hosts_files = MappedAddresses(containers.inventory, networks)
-        self.ports = PortRedirects(containers, resolver)
+        self.ports = PortRedirects(containers, resolver, self.default_route_moved)
         self.shared_routes: dict[str, IPv4Network] = {}
         """The routes to the host that Docker would refuse as duplicates, by host-side veth."""
         self._rechecks = Rechecks("the interface at")
@@ -69,6 +69,16 @@ class Finisher:
         self.hosts_files.correct(endpoint)
         await self.naming.finish(endpoint)
         await self.ports.wait_for(endpoint)
+
+    async def default_route_moved(self, endpoint: Endpoint) -> None:
+        """Only then does the multicast route move, so that a container can choose another interface."""
+        siblings = [
+            sibling
+            for sibling in self._veths.endpoints.beside(endpoint.container)
+            if (record := self._networks.find(sibling.engine_network)) is not None and record.multicast
+        ]
+        if len(siblings) > 1:
+            await multicast_route.follow_default_route(siblings)
 
     def finish_container(self, container: ContainerInfo | None) -> None:
         """Apply Docker's description. The first DNS query may be waiting for it, so the steps that enter the

@@ -6,7 +6,7 @@ may have chosen interfaces and addresses already.
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
@@ -38,10 +38,17 @@ START_TIMEOUT = 10.0
 class PortRedirects:
     """One check for each container. ``resolver``: the host's address on the bridge."""
 
-    def __init__(self, containers: Containers, resolver: IPv4Address | None) -> None:
+    def __init__(
+        self,
+        containers: Containers,
+        resolver: IPv4Address | None,
+        default_route_moved: Callable[[Endpoint], Awaitable[None]],
+    ) -> None:
         self._endpoints, self._inventory = containers.endpoints, containers.inventory
         self._veths, self._resolver = containers.veths, resolver
-        self._gwbridge = containers.gwbridge
+        self._gwbridge, self._default_route_moved = containers.gwbridge, default_route_moved
+        self._without_route: set[str] = set()
+        """The host-side veths that are new, or did not have the default route at their last check."""
         self._rechecks = Rechecks("the port redirection of")
         self._since: dict[str, float] = {}
         """When each endpoint with ports was joined or found, by host-side veth."""
@@ -63,6 +70,7 @@ class PortRedirects:
         self._since[veth] = time.monotonic()
         self._ports[veth] = ports
         self._joining.add(veth)
+        self._without_route.add(veth)
         self._ready[veth] = asyncio.Event()
         self._request(self._endpoints.at(veth))
 
@@ -90,6 +98,7 @@ class PortRedirects:
         if change.before is not None and change.after is None and change.before.veth in self._since:
             del self._since[change.before.veth], self._ports[change.before.veth]
             self._joining.discard(change.before.veth)
+            self._without_route.discard(change.before.veth)
             self._end_waits([change.before.veth])
             self._rechecks.request(_release_host_ports, change.before.addresses[0].ip)
 
@@ -126,6 +135,8 @@ class PortRedirects:
         try:
             served = await run_in_new_thread(work)
             is_pending = is_joining and served is None
+            if served and endpoints[0].veth in self._without_route:
+                await self._default_route_moved(endpoints[0])
         except BpfUnavailable as error:
             self._report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
             return None
@@ -145,6 +156,8 @@ class PortRedirects:
         if served is None:
             return 0.0 if is_joining else None
         self._joining -= veths
+        self._without_route |= veths & self._since.keys()
+        self._without_route.difference_update(served)
         turns = len(self._since) / SAMPLE if self._inventory.is_unprivileged(endpoints[0]) else 1
         return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL) * max(turns, 1)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from ipaddress import IPv4Address
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec import structs
@@ -23,7 +23,7 @@ async def test_a_record_of_0_11_does_not_close_all_ports(monkeypatch: pytest.Mon
     monkeypatch.setattr(port_redirect, "reconcile", reconcile)
     endpoints = [Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED)]
     containers.inventory.endpoints_of.return_value = containers.endpoints.beside.return_value = endpoints
-    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"))
+    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), AsyncMock())
 
     for container in (stored, inspected):
         containers.inventory.network_owner.return_value = containers.inventory.of.return_value = container
