@@ -41,7 +41,7 @@ CHANGES = {
 }
 
 STATE = """
-ip -o -4 addr | awk '{print $2, $4}'; ip rule; ip route show table 6783
+ip -o -4 addr | awk '{print $2, $4}' | sort; ip rule; ip route show table 6783
 ip -6 rule; ip -6 route show table 6783
 nft list tables | sort | while read -r table; do nft list $table; done
 cd /proc/sys/net/ipv4; cat ip_forward conf/tulle/arp_ignore conf/tulle/src_valid_mark conf/tulle/forwarding
