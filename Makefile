@@ -121,6 +121,10 @@ test-compose-files: ## compare the Compose files below DIR= with Docker's bridge
 	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m systems.compose_files \
 	  '$(or $(DIR),$(error specify a directory of Compose files with DIR=))' $(if $(LIMIT),--limit $(LIMIT)) $(if $(RESULTS),--results '$(RESULTS)')
 
+test-applications: ## real clustered servers on a bridge and on tulle, and the README's project in a browser; CASES=Consul; needs micromamba (as root)
+	@scripts/setup systems
+	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -v tests/systems/applications $(if $(CASES),-k '$(CASES)')
+
 test-nomad: ## jobs of a real Nomad on its bridge and on tulle; needs Nomad or micromamba (as root)
 	@scripts/setup test
 	@command -v nomad >/dev/null || test -x build/nomad/bin/nomad || \
