@@ -24,8 +24,9 @@ PINGS = 200
 PING_SIZE = 300
 COUNT_PINGS = (
     "table ip pings { chain seen { type filter hook prerouting priority 0;"
-    f" udp length {PING_SIZE}-{PING_SIZE + 200} counter; }}; }}"
+    f" udp length {PING_SIZE}-{PING_SIZE + 200} @th,64,16 0x0400 counter; }}; }}"
 )
+"""Only WireGuard's data messages: a datagram of the sleeve can have several frames."""
 PINGS_A_MOMENT = 20
 """A ping stream sends so many in a second."""
 PASSWORD = "of all sites"
@@ -77,9 +78,10 @@ class Sites:
         return str(states[0]) if states else ""
 
     def relayed(self) -> int:
-        """Counted on the open host's wire, because its daemon does not see a kernel relay's packets."""
+        """Frames for others that the open host has passed on. Its daemon does not count a kernel relay's."""
+        by_daemon = int(self.hosts["hub"].report()["Router"]["Counters"]["relayed"])
         listed = self.hosts["hub"].run("nft", "list table ip pings").stdout
-        return int(listed.partition(" packets ")[2].split()[0])
+        return by_daemon + int(listed.partition(" packets ")[2].split()[0])
 
     def stream(self, one: str, other: str) -> PingStream:
         log = Path(self.lab.directory) / f"ping-{one}-{other}"
