@@ -90,14 +90,14 @@ def set_up(
     """Wait for Docker's default route in a container that starts or is connected, and take it over.
 
     Returns None if Docker has not finished. ``resolver``: the address to which Docker adds a route on each
-    tulle interface. Otherwise like ``reconcile``.
+    tulle interface. Otherwise like ``reconcile``, but ``forget_early_clients`` must follow.
     """
     with _entered(endpoints, bridge_mac) as sandbox:
         sandbox.programs()  # the slowest step, while Docker is busy too
         if not sandbox.wait_for_docker(resolver):
             return None
         links = sandbox.links()
-        return sandbox.reconcile(links, sandbox.wanted(links), ports, hide=True)
+        return sandbox.reconcile(links, sandbox.wanted(links), ports, hide=True, is_starting=True)
 
 
 def reconcile(endpoints: Sequence[Endpoint], ports: PortRanges, bridge_mac: str, hide: bool) -> Served | None:
@@ -118,6 +118,14 @@ def reconcile(endpoints: Sequence[Endpoint], ports: PortRanges, bridge_mac: str,
         raise NotRedirected(
             "it was started under an earlier version of tulle, without eBPF, or while the daemon stopped"
         )
+
+
+def forget_early_clients(endpoint: Endpoint, published: IPv4Address) -> None:
+    """A client that came before the rules would keep its conntrack entry for as long as it sends.
+
+    The calling thread is in the container. This walks the kernel's whole table, so no start waits for it.
+    """
+    forget_udp_to(published, unless_translated_to=endpoint.addresses[0].ip)
 
 
 @contextmanager
@@ -206,7 +214,12 @@ class _Sandbox:
                     changes.recv(1)
 
     def reconcile(
-        self, links: Sequence[_TulleLink], wanted: Redirect | None, ports: PortRanges, hide: bool
+        self,
+        links: Sequence[_TulleLink],
+        wanted: Redirect | None,
+        ports: PortRanges,
+        hide: bool,
+        is_starting: bool = False,
     ) -> Served:
         for link in links:
             has_ports = wanted is not None and link is links[0]
@@ -239,6 +252,8 @@ class _Sandbox:
         self._hide_or_report(self._gwbridge, endpoint, hide, is_filtered)
         if is_first or former != wanted or not _has_rules():
             _translate(wanted, endpoint, ports)
+            if not is_starting:
+                forget_early_clients(endpoint, IPv4Address(wanted.address))
         for link in links:
             link.replies.verify()
         return {endpoint.veth: IPv4Address(wanted.address)}
@@ -424,7 +439,7 @@ def _inbound_rules(redirect: Redirect, own: IPv4Address, ports: PortRanges) -> I
 
 def _translate(redirect: Redirect, endpoint: Endpoint, ports: PortRanges) -> None:
     """Let sockets see only the tulle address, and local clients as the network's gateway, as on a bridge."""
-    published, own = IPv4Address(redirect.address), endpoint.addresses[0].ip
+    own = endpoint.addresses[0].ip
     rules = list(_inbound_rules(redirect, own, ports))
     if (host_address := endpoint.network.host_address) is not None:
         from_host = match(field("ip", "saddr"), str(IPv4Address(redirect.gateway)))
@@ -434,5 +449,3 @@ def _translate(redirect: Redirect, endpoint: Endpoint, ports: PortRanges) -> Non
     removal = nft.removal(TABLE, "ip") if nft.exists(TABLE, "ip") else []
     contents = nft.contents(TABLE, [_PREROUTING, _INPUT], rules, family="ip")
     nft.apply_here([*removal, nft.table("add", TABLE, "ip"), *contents])
-    # A client that came before the rules would keep its conntrack entry for as long as it sends.
-    forget_udp_to(published, unless_translated_to=own)

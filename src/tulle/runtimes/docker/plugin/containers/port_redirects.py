@@ -158,8 +158,21 @@ class PortRedirects:
         self._joining -= veths
         self._without_route |= veths & self._since.keys()
         self._without_route.difference_update(served)
+        for veth, published in served.items() if is_joining else ():
+            self._rechecks.request(self._forget_early_clients, veth, published)
         turns = len(self._since) / SAMPLE if self._inventory.is_unprivileged(endpoints[0]) else 1
         return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL) * max(turns, 1)
+
+    async def _forget_early_clients(self, veth: str, published: IPv4Address) -> None:
+        endpoint = self._endpoints.at(veth)
+        if endpoint is None or not endpoint.container.reference:
+            return
+        try:
+            work = partial(port_redirect.forget_early_clients, endpoint, published)
+            await netns_lookup.run_inside(endpoint.container, work)
+        except UserError as error:
+            if not netns_lookup.means_gone(error):
+                raise
 
     def _report(self, endpoint: Endpoint, code: Code, cause: Exception, remedy: str) -> None:
         container = self._inventory.of(endpoint)

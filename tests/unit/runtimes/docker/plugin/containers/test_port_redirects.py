@@ -1,6 +1,7 @@
 """Which ports the redirect of a running container leaves open."""
 
 import asyncio
+from collections.abc import Callable
 from ipaddress import IPv4Address
 from unittest.mock import AsyncMock, Mock
 
@@ -9,7 +10,7 @@ from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.host.concurrency.waiting import wait_until
-from tulle.host.containers import port_redirect
+from tulle.host.containers import netns_lookup, port_redirect
 from tulle.networks.endpoints import DOCKER_NETWORK
 from tulle.networks.network import SHARED
 from tulle.networks.port_ranges import port_ranges
@@ -32,3 +33,28 @@ async def test_a_record_of_0_11_does_not_close_all_ports(monkeypatch: pytest.Mon
     await wait_until(lambda: reconcile.called, 30, 0.01)
     await redirects.stop()
     assert {call.args[1] for call in reconcile.call_args_list} == {inspected.bound_ports}
+
+
+async def test_a_start_does_not_wait_for_the_conntrack_walk(monkeypatch: pytest.MonkeyPatch) -> None:
+    published, own = IPv4Address("172.18.0.2"), IPv4Address("10.32.0.2")
+    endpoint = Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED, addresses=[Mock(ip=own)])
+    containers, forget, has_started = Mock(), Mock(), asyncio.Event()
+    containers.endpoints.at.return_value, containers.endpoints.beside.return_value = endpoint, [endpoint]
+    containers.inventory.of.return_value = None
+
+    async def run_inside(_container: object, work: Callable[[], None]) -> None:
+        await has_started.wait()
+        work()
+
+    for step in ("set_up", "reconcile"):
+        monkeypatch.setattr(port_redirect, step, Mock(return_value={"te1": published}))
+    monkeypatch.setattr(port_redirect, "forget_udp_to", forget)
+    monkeypatch.setattr(netns_lookup, "run_inside", run_inside)
+    monkeypatch.setattr(f"{PortRedirects.__module__}.START_TIMEOUT", None)
+    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), AsyncMock())
+    redirects.join("te1", port_ranges([("udp", 53)]))
+    await asyncio.wait_for(redirects.wait_for(endpoint), 30)
+    has_started.set()
+    await wait_until(lambda: forget.called, 30, 0.01)
+    await redirects.stop()
+    forget.assert_called_once_with(published, unless_translated_to=own)
