@@ -138,7 +138,10 @@ class DnsViews:
         return VisibleNames(names.directory, wire_form(names.domain), view, networks.subnets)
 
     def of_containers(self) -> list[View]:
-        return [self._view(self._endpoints.beside(one.container) or [one]) for one in self._endpoints]
+        return [
+            self._view(self._endpoints.beside(endpoint.container) or [endpoint])
+            for endpoint in self._endpoints
+        ]
 
     def zones(self) -> list[str]:
         """The labels of all networks in the cluster."""
@@ -148,9 +151,11 @@ class DnsViews:
     def may_pass_through(self, container: Container) -> bool:
         """Whether a container may resolve external names, and its queries do not wait for its links."""
         endpoints = self._endpoints.beside(container)
-        if not self._started or all(one.network.internal or one.lacks_network for one in endpoints):
+        is_internal = all(endpoint.network.internal or endpoint.lacks_network for endpoint in endpoints)
+        if not self._started or is_internal:
             return False
-        return all(one.veth not in self._starting for one in endpoints) or not self._view(endpoints).starting
+        is_starting = any(endpoint.veth in self._starting for endpoint in endpoints)
+        return not (is_starting and self._view(endpoints).starting)
 
     def has_chosen_dns(self, endpoint: Endpoint) -> bool:
         """Whether a Docker container has ``--dns``."""

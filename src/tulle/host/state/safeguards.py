@@ -68,7 +68,7 @@ def forget_encryption(state_dir: str) -> None:
 
 
 def departure_file(state_dir: str) -> Path:
-    """Exists if the service's options and peers are those of an encrypted cluster that the host has left."""
+    """Exists if the service's options and peers belong to an encrypted cluster that the host has left."""
     return Path(state_dir, "left-encrypted-cluster")
 
 
