@@ -19,7 +19,7 @@ import msgspec
 
 from tulle.host.concurrency import failures
 from tulle.host.dns import redirect_rules
-from tulle.host.dns.redirect_rules import MARK, TABLE, Scope
+from tulle.host.dns.redirect_rules import MARK, TABLE, PassTo, Scope
 from tulle.host.dns.resolv_conf import read
 from tulle.host.firewall import nft
 from tulle.host.firewall.nfnetlink import Message
@@ -133,6 +133,8 @@ def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
     """One transaction with the passthrough, unless the kernel or an earlier version's table refuses that."""
     if scope is not None:
         try:
+            if scope.passthrough is not PassTo.NONE:
+                _load_bpf_match(program)
             nft.send([*changes, *redirect_rules.passthrough(scope.passthrough, program)])
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL):
@@ -141,6 +143,14 @@ def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
         else:
             return
     nft.send(changes)
+
+
+@cache
+def _load_bpf_match(program: int) -> None:
+    """The kernel loads the module on demand for a table of the family ``ip``, but not ``inet``."""
+    name, chain = f"{TABLE}-probe", nft.Chain("probe")
+    table = nft.whole_table(name, [chain], [(chain.name, "", [{"xt bpf": program}])], family="ip")
+    nft.apply_here([*table, *nft.removal(name, "ip")])
 
 
 @cache
