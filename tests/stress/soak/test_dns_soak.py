@@ -6,7 +6,6 @@ Docker 28 or later: on an overloaded host, earlier versions can start a process 
 
 import itertools
 import os
-import re
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -101,8 +100,12 @@ def make_sites(lab: Lab, clients: Path) -> tuple[Site, Site]:
 
 def start_clients(site: Site, resolvers: list[str], names: str) -> Iterator[Outcomes]:
     for resolver in resolvers:
+        yield site.start_client(f"{site.host.short}-{resolver}", f"{resolver} 0 {PAUSE_MS} {names}")
+
+
+def start_tcp_clients(site: Site, resolvers: list[str], names: str) -> Iterator[Outcomes]:
+    for resolver in resolvers:
         command = f"{resolver} 0 {PAUSE_MS} {names}"
-        yield site.start_client(f"{site.host.short}-{resolver}", command)
         if resolver != "musl":  # it has no such option
             yield site.start_client(f"{site.host.short}-{resolver}-tcp", command, "--dns-option", "use-vc")
 
@@ -136,7 +139,7 @@ def restart(host: EngineHost, end: str, clients: list[Outcomes], names: Iterable
 
 def check_passthrough(host: EngineHost, clients: list[Outcomes]) -> None:
     """The host's UDP clients resolve external names while its daemon hangs, within the lease."""
-    over_udp = [one for one in clients if re.fullmatch(rf"{host.short}-\w+", one.log.stem)]
+    over_udp = [client for client in clients if client.log.stem.startswith(f"{host.short}-")]
     assert over_udp
     for outcomes in over_udp:
         outcomes.wait_for_answers([EXTERNAL_NAME])
@@ -171,6 +174,8 @@ def test_no_answer_is_wrong(lab: Lab) -> None:
 
     for site in sites:
         check_passthrough(site.host, steady)
+    # Only now: a frozen daemon's TCP connection would block the lab's external server for all clients.
+    steady += [outcomes for site in sites for outcomes in start_tcp_clients(site, resolvers, names)]
     ends = itertools.cycle([(site.host, end) for end in ("stop", "kill") for site in sites])
     began, restarts, late_restarts = time.monotonic(), 0, 0
     for number, resolver in enumerate(itertools.cycle(resolvers)):
