@@ -116,8 +116,11 @@ class Requester:
             return []
         mounted = await asyncio.to_thread(mounted_containers, self.engine_info)
         if network.isolated:
-            endpoints = (one for one in self._endpoints.on(network) if one.engine.moves_interface)
-            mounted -= {self._inventory.id_of(one) for one in endpoints if one.container.reference}
+            mounted -= {
+                self._inventory.id_of(endpoint)
+                for endpoint in self._endpoints.on(network)
+                if endpoint.engine.moves_interface and endpoint.container.reference
+            }
         return await self._engine.containers_among(mounted) if 0 < len(mounted) <= MAX_LISTED else []
 
     async def _possible_requesters(
