@@ -16,7 +16,7 @@ COMMANDS = {
     "ip link del veth0123456": PERIODIC,
     f"ip link add {VETH} type veth peer name ti0123456789ab": PERIODIC,
     f"ip link set {VETH} mtu 1400": PERIODIC,
-    f"ip address add fe80::1/64 dev {VETH} nodad": PERIODIC,
+    f"ip address add fe80::1/64 dev {VETH}": PERIODIC,  # with nodad, the kernel would report it later
     f"ip address add 192.0.2.1/24 dev {VETH}": IMMEDIATE,
     f"echo 1 >/proc/sys/net/ipv4/conf/{VETH}/proxy_arp": IMMEDIATE,
     f"tc qdisc add dev {VETH} clsact": PERIODIC,
