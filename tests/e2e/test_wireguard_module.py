@@ -61,7 +61,6 @@ def test_without_the_module_frames_leave_by_the_sleeve_or_not_at_all(lab: Lab) -
         one.kill()
         with without_module():
             one.relaunch()
-            lab.wait_connected(hosts)
             wait_until(lambda: transports(one) == transports(two) == {"sleeve"}, 60)
             wait_until(lambda: f"wireguard: {NO_MODULE}" in one.view("connections"))
             assert goes_on()
