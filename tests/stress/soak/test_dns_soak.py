@@ -24,8 +24,7 @@ from lab.lookups import (
     use_name_server,
 )
 from lab.podman import NewPodmanHost
-from tulle.host.dns.redirect_rules import LEASE
-from tulle.host.dns.redirects import RENEWAL_INTERVAL
+from tulle.host.dns.redirect_rules import TABLE
 from tulle.host.firewall.resolver_port import GRACE_PERIOD
 
 pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)  # so that the AAAA queries have answers too
@@ -78,6 +77,11 @@ class Site:
             lambda: self.host.knows(f"{name}.tulle.internal"), what=f"{self.host.short} knows {name}"
         )
         return str(address)
+
+    def has_lease(self, name: str) -> bool:
+        pid = self("inspect", "--format", "{{.State.Pid}}", name).strip()
+        timer = self.host.run("nsenter", "-t", pid, "-n", "nft", "list", "set", "inet", TABLE, "alive")
+        return "expires" in timer.stdout
 
 
 def alias_of(name: str) -> str:
@@ -137,18 +141,30 @@ def restart(host: EngineHost, end: str, clients: list[Outcomes], names: Iterable
     return False
 
 
-def check_passthrough(host: EngineHost, clients: list[Outcomes]) -> None:
-    """The host's UDP clients resolve external names while its daemon hangs, within the lease."""
-    over_udp = [client for client in clients if client.log.stem.startswith(f"{host.short}-")]
-    assert over_udp
-    for outcomes in over_udp:
-        outcomes.wait_for_answers([EXTERNAL_NAME])
-    host.freeze()
-    began = time.monotonic()
-    for outcomes in over_udp:
-        outcomes.wait_for_answers([EXTERNAL_NAME])
-    host.thaw()
-    assert time.monotonic() - began < LEASE - RENEWAL_INTERVAL
+def check_passthrough(site: Site, clients: list[Outcomes], names: Iterable[str]) -> None:
+    """The site's UDP clients resolve external names while its daemon hangs.
+
+    After the lease, all queries skip the daemon. So an attempt that outlasts it is repeated.
+    """
+    local = [client for client in clients if client.log.stem.startswith(f"{site.host.short}-")]
+    assert local
+    for outcomes in local:
+        outcomes.wait_for_answers(names)
+
+    def resolves_within_lease() -> bool:
+        site.host.freeze()
+        for outcomes in local:
+            outcomes.wait_for_answers([EXTERNAL_NAME])
+        is_leased = all(site.has_lease(outcomes.log.stem) for outcomes in local)
+        site.host.thaw()
+        if is_leased:
+            assert not wrong_answers(local)
+        for outcomes in local:  # the lease can also expire just after it was read
+            outcomes.wait_for_answers(names)
+            outcomes.forget_wrong()
+        return is_leased
+
+    wait_until(resolves_within_lease, 600, "external names resolve without the daemon")
 
 
 def wrong_answers(clients: list[Outcomes]) -> str:
@@ -173,7 +189,7 @@ def test_no_answer_is_wrong(lab: Lab) -> None:
         return sum(outcomes.update().total(outcome) for outcomes in steady + guests)
 
     for site in sites:
-        check_passthrough(site.host, steady)
+        check_passthrough(site, steady, expected)
     # Only now: a frozen daemon's TCP connection would block the lab's external server for all clients.
     steady += [outcomes for site in sites for outcomes in start_tcp_clients(site, resolvers, names)]
     ends = itertools.cycle([(site.host, end) for end in ("stop", "kill") for site in sites])
