@@ -78,15 +78,19 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
         and not service_settings.has_password(except_file=password)
     )
     would_be_open = is_enabled and loses_password
+    departure = departure_file(session.state_dir)
+    marks_departure = loses_password and os.path.isdir(session.state_dir) and not os.path.exists(departure)
     with despite_hangup(), text_output(as_json):
         # Both come first, because the daemon deletes the password.
         if would_be_open:
             systemctl.set_enabled(False)
-        if loses_password and os.path.isdir(session.state_dir):
-            departure_file(session.state_dir).touch()
+        if marks_departure:
+            departure.touch()
         try:
             modified = _leave(session, force)
         except Refused:
+            if marks_departure:
+                departure.unlink(missing_ok=True)
             if would_be_open:
                 systemctl.set_enabled(True)
             raise

@@ -49,3 +49,9 @@ async def test_an_empty_variable_removes_no_rules(policy: Policy, rule: str) -> 
     assert policy.rules.stored.get(DB).command == "web"
     await policy._commands.change(RulesBody("db", add=["Nobody"]))
     assert policy.rules.stored.get(DB).command == "nobody"
+
+
+@pytest.mark.parametrize("rule", ["nobody", ""])
+async def test_removing_no_rule_advises_the_current_command(policy: Policy, rule: str) -> None:
+    with pytest.raises(UserError, match="`tulle policy reset db`"):
+        await policy._commands.change(RulesBody("db", remove=[rule]))
