@@ -106,6 +106,21 @@ async def test_a_start_in_a_large_project_takes_one_short_list(store: str, tmp_p
     assert spy.method_calls == [("containers_among", ({names[-1]},), {})]
 
 
+@pytest.mark.parametrize(("count", "is_filtered"), [(256, True), (257, False)])
+async def test_too_many_ids_for_a_url_take_the_full_list(
+    count: int, is_filtered: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(requester, "TIMEOUT", None)
+    engine, endpoints = Engine([container("db")]), Endpoints()
+    others = [f"other{number}" for number in range(count - 1)]
+    engine.all |= {name: container(name, "blog", "running") for name in others}
+    spy = Mock(wraps=engine)
+    finder = Requester(spy, Inventory(endpoints), endpoints, lambda: True)
+    finder.engine_info = mount(tmp_path, "containerd", {"db", *others})
+    assert await finder.predecessor(SHOP, [WEB, DB]) == DB
+    assert (spy.containers_among.called, spy.containers.called) == (is_filtered, not is_filtered)
+
+
 async def test_containers_that_run_on_the_network_are_not_inspected() -> None:
     engine, endpoints = Engine([container("web")]), Endpoints()
     for name, endpoint_id in ("connected", "a" * 12), ("disconnected", "b" * 12):
