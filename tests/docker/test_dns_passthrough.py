@@ -74,17 +74,17 @@ def address_of(host: EngineHost, name: str) -> str:
 
 def test_aliases_links_and_search_domains_reach_each_daemon(hosts: Hosts) -> None:
     engine, other = hosts
-    other.start_container("db", "--network", "tulle", "--network-alias", "sql.example.org")
+    other.start_container("db", "--network", "tulle", "--network-alias", "sql.example.com")
     search = "--dns-search", "corp.example", "--dns-option", "ndots:1"
     client = start(engine, "app", "--network", "tulle", "--link", "db:link.example.org", *search)
     for end in ("kill", "stop"):
-        address = address_of(engine.host, "sql.example.org")
-        for name in ("SQL.exAmple.org", "link.example.org", "db.corp.example", "db.tulle", "tasks.db"):
+        address = address_of(engine.host, "sql.example.com")
+        for name in ("SQL.exAmple.com", "link.example.org", "db.corp.example", "db.tulle", "tasks.db"):
             wait_until(lambda name=name, address=address: client.resolve(name) == address, what=name)
         getattr(engine.host, end)()
-        other.tulle("dns", "add", "-h", f"{end}.example.org.tulle.internal", "192.0.2.9")
+        other.tulle("dns", "add", "-h", f"www.{end}.org.tulle.internal", "192.0.2.9")
         engine.host.relaunch()
-        assert address_of(engine.host, f"{end}.example.org") == client.resolve(f"{end}.example.org")
+        assert address_of(engine.host, f"www.{end}.org") == client.resolve(f"www.{end}.org")
         wait_until(client.needs_no_daemon, 90, "external names pass through again")
 
 

@@ -32,7 +32,8 @@ def of_view(view: View) -> set[bytes]:
 def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
     """The forms with dots of a registered name, ready or not, unless their last label is a ``known`` suffix.
 
-    Clients can omit the domain, and also the label before it, which may be a network.
+    Clients can omit the domain, and also the label before it, which may be a network. A form stands for
+    its parent domain, unless that is top-level: another host may add a sibling while this daemon is down.
     """
     if registered == domain or not is_inside(registered, domain):
         return set()
@@ -43,6 +44,6 @@ def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
         if not (endings := parents(name, b"\0")):
             break
         if endings[-1] not in known:
-            forms.add(name)
+            forms.add(endings[0] if len(endings) > 1 else name)
         name = name[: -len(endings[-1])] + b"\0"
     return forms
