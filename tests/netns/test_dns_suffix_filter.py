@@ -8,9 +8,12 @@ from contextlib import ExitStack, closing, contextmanager
 from unittest.mock import patch
 
 import dns.message
+import pytest
 
 from lab import Lab, wait_until
+from testlib.problem_codes import provoked_alone
 from tulle.host.bpf.map import RawMap
+from tulle.host.concurrency import failures
 from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.host.dns import redirect_setup
 from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER
@@ -18,9 +21,11 @@ from tulle.host.dns.original_destination import unredirected_socket
 from tulle.host.dns.redirect_rules import PROBE, PassTo, Scope
 from tulle.host.dns.suffix_filter import SuffixFilter
 from tulle.host.firewall import encoder
+from tulle.host.firewall.resolver_port import FOR_HOST
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.names import suffixes
+from tulle.problems import Code
 
 OWN_SERVER = str(DOCKER_RESOLVER), 53
 LONG = f"{'a' * 63}.{'b' * 63}.org"
@@ -47,6 +52,13 @@ class Client:
         with closing(SuffixFilter(self.applied)) as kernel:
             kernel.replace(SUFFIXES)
             self.space.inside(lambda: redirect_setup.install(DEFAULT_RESOLVER, None, scope, kernel.program))
+
+    def set_scope(self) -> None:
+        """Let external names pass through to all servers."""
+        scope = Scope(ALWAYS, passthrough=PassTo.ALL)
+        with closing(SuffixFilter(self.applied)) as kernel:
+            kernel.replace(SUFFIXES)
+            self.space.inside(lambda: redirect_setup.set_scope(scope, kernel.program))
 
     def passes(self, query: str | bytes) -> bool:
         self.socket.sendto(query_for(query) if isinstance(query, str) else query, OWN_SERVER)
@@ -116,6 +128,30 @@ def test_a_server_gets_queries_from_its_first_reply_until_it_is_unreachable(lab:
         assert not client.passes("example.org")
 
 
-def test_without_the_match_the_daemon_gets_all_queries(lab: Lab) -> None:
-    with patch.object(encoder, "_XT_BPF_MODE_FD_ELF", 99), client_in(lab) as client:
+def test_tulles_loopback_address_is_always_redirected(lab: Lab) -> None:
+    """A container has it if it mounts the host's resolv.conf."""
+    with client_in(lab) as client:
+        client.socket.connect((FOR_HOST, 53))
+        client.socket.send(query_for("example.org"))
+        assert select.select([client.socket, client.daemon], [], [], 30)[0] == [client.daemon]
+
+
+def test_without_the_match_the_daemon_gets_all_queries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failures, "_failures", {})
+    with ExitStack() as cleanup:
+        with patch.object(encoder, "_XT_BPF_MODE_FD_ELF", 99):
+            client = Client(lab, PassTo.ALL, cleanup)
         assert not client.passes("example.org")
+        assert "xt_bpf" in provoked_alone(Code.DNS_PASSTHROUGH_OFF, failures.problems())
+        client.set_scope()
+        assert client.passes("example.org")
+        assert not failures.problems()
+
+
+def test_an_earlier_versions_table_is_no_problem(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failures, "_failures", {})
+    with client_in(lab, PassTo.NONE) as client:
+        client.space.run("nft", "flush chain inet tulle-dns zones; delete chain inet tulle-dns passthrough")
+        client.set_scope()
+        assert not client.passes("example.org")
+        assert not failures.problems()

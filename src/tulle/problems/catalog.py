@@ -377,6 +377,11 @@ class Code(Enum):
         "The kernel lacks conntrack zones, so a few lookups of other hosts' containers fail.",
         "Use a kernel with `CONFIG_NF_CONNTRACK_ZONES`.",
     )
+    DNS_PASSTHROUGH_OFF = (
+        Severity.INFO,
+        "Lookups of external names pass the daemon, so they are slower, and wait while it restarts.",
+        "Install the kernel modules `nft_compat` and `xt_bpf`, and restart the daemon.",
+    )
     DNS_BYPASSED = (
         Severity.WARNING,
         "A container cannot reach tulle's DNS server, so it resolves no names of other hosts.",

@@ -42,7 +42,7 @@ from tulle.host.firewall.expressions import (
 )
 from tulle.host.firewall.nfnetlink import Message
 from tulle.host.firewall.nft import Chain, Rule
-from tulle.host.firewall.resolver_port import GRACE_PERIOD
+from tulle.host.firewall.resolver_port import FOR_HOST, GRACE_PERIOD
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 
@@ -251,7 +251,8 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
         return _replace({_PASSTHROUGH: [], _REPLIES: []})
     exempt = [*_OVER_UDP, {"xt bpf": program}, put(_ZONE, _OWN_ZONE), ACCEPT]
     if servers is PassTo.ALL:
-        return _replace({_PASSTHROUGH: [[match(meta("nfproto"), "ipv4"), *exempt]], _REPLIES: []})
+        is_real_server = match(field("ip", "daddr"), FOR_HOST, "!=")  # only the redirection serves that one
+        return _replace({_PASSTHROUGH: [[is_real_server, *exempt]], _REPLIES: []})
     answering = f"@{_ANSWERING.name}"
     quoted_server, quoted_port = transport(8 * 24, 32), transport(8 * 30, 16)
     add = {"set": {"op": "update", "elem": field("ip", "saddr"), "set": answering}}

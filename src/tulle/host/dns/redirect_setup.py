@@ -131,18 +131,28 @@ def set_scope(scope: Scope, program: int) -> None:
 
 def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
     """One transaction with the passthrough, unless the kernel or an earlier version's table refuses that."""
-    if scope is not None:
-        try:
-            if scope.passthrough is not PassTo.NONE:
-                _load_bpf_match(program)
-            nft.send([*changes, *redirect_rules.passthrough(scope.passthrough, program)])
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL):
-                raise
-            _log_no_passthrough(error.strerror)
-        else:
-            return
-    nft.send(changes)
+    if scope is None:
+        nft.send(changes)
+    elif _try_send(changes, scope.passthrough, program):
+        if scope.passthrough is not PassTo.NONE:
+            failures.cured(Code.DNS_PASSTHROUGH_OFF)
+    elif _try_send(changes, PassTo.NONE, program):  # so the table has the chains
+        _report_missing_match()
+    else:
+        nft.send(changes)
+
+
+def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:
+    try:
+        if servers is not PassTo.NONE:
+            _load_bpf_match(program)
+        nft.send([*changes, *redirect_rules.passthrough(servers, program)])
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL):
+            raise
+        log.debug("the rules for external DNS names were refused: %s", error.strerror)
+        return False
+    return True
 
 
 @cache
@@ -153,9 +163,11 @@ def _load_bpf_match(program: int) -> None:
     nft.apply_here([*table, *nft.removal(name, "ip")])
 
 
-@cache
-def _log_no_passthrough(reason: str) -> None:
-    log.info("queries for external names pass the daemon; nft_compat or xt_bpf may be missing: %s", reason)
+def _report_missing_match() -> None:
+    effect = "lookups of external names are slower, and wait while the daemon restarts"
+    cause = "this kernel refuses the rule that lets them skip the daemon"
+    remedy = "install the kernel modules nft_compat and xt_bpf, and restart the daemon"
+    failures.report(Code.DNS_PASSTHROUGH_OFF, Code.DNS_PASSTHROUGH_OFF, effect, cause, remedy)
 
 
 def state() -> State:
