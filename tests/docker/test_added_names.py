@@ -12,6 +12,7 @@ def test_an_added_name_lasts_as_long_as_the_address(lab: Lab) -> None:
         web, client = f"{network}-web", host.container(f"{network}-client")
         host.attach(client, *(["--network", network] if network == "shop" else []))
         engine.run(web, options=["--network", network])
+        wait_until(lambda web=web: web in host.view("dns"), what="Docker has reported the container")
         host.tulle("dns", "add", "-h", "www", web)
         address = engine.inspect(web)["NetworkSettings"]["Networks"][network]["IPAddress"]
         assert set(map(str, host.knows("www"))) == {address}

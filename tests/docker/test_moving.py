@@ -32,7 +32,7 @@ def test_containers_of_docker_move_with_their_host(lab: Lab) -> None:
     (new,) = one.host.knows("attached")
     assert f"{new}\tattached" in one.inside("attached", "cat", "/etc/hosts")
     assert [one.pid(name) for name in ("web", "attached", "alias")] == pids
-    wait_until(lambda: "no problems" in one.host.view("status"), what="no address is used twice")
+    wait_until(lambda: "no problems" in one.host.view("status"), 60, "no address is used twice")
     one.docker("restart", "--time", "0", "attached", "web")
     for name in ("web", "attached"):
         wait_until(lambda name=name: pings(two, name), what=f"a ping to {name} after its restart")

@@ -46,9 +46,9 @@ def test_a_host_is_cut_off_until_its_daemon_returns(lab: Lab) -> None:
     (creator,) = engines(lab, 1)
     home, other = creator.host, lab.host()
     home.launch()
+    create_network(creator)  # if another host confirmed too late, tulle would choose the addresses
     other.launch(home)
     lab.wait_connected([home, other])
-    create_network(creator)
     server = server_on(other)
     wait_until(lambda: creator.inside("app", "ping", "-c1", "-W1", server), what="app reaches it")
     other.kill()

@@ -12,6 +12,7 @@ def test_the_advice_for_aliases_works(joined: list[Engine]) -> None:
         engine.docker("network", "create", "--driver", "tulle", network)
         engine.run(f"{network}-{alias}-1", options=["--network", network, "--network-alias", alias])
     one.wait_network("store")
+    wait_until(lambda: "store-db-1" in two.host.view("dns"), what="Docker has reported the container")
 
     def advised_command(end: str) -> list[str]:
         def commands() -> list[str]:

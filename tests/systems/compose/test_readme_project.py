@@ -6,7 +6,7 @@ from pathlib import Path
 
 from lab import Lab, machine, run, wait_until
 from lab.engine_image import image_archive
-from lab.engines import Engine
+from lab.engines import Engine, EngineHost
 from lab.wait import SLOWNESS
 
 ROOT = Path(__file__).parents[3]
@@ -15,10 +15,16 @@ PORTS = {"postgres:17": 5432, "adminer": 8080}
 """By image. Their stand-ins serve the container's host name there."""
 
 
+class ContainerdHost(EngineHost):
+    """To delay containers while it replaces a new network, the daemon must find containerd's settings."""
+
+    places = (*EngineHost.places, "/etc/containerd")
+
+
 def start_engine(lab: Lab) -> Engine:
     """With a separate containerd, as on Debian: dockerd does not wait long enough for an emulated CPU."""
-    engine = Engine(lab)
-    settings = engine.host.directory / "containerd.toml"
+    engine = Engine(lab, kind=ContainerdHost)
+    settings = engine.host.private("/etc/containerd") / "config.toml"
     settings.write_text(
         f'version = 2\nroot = "{engine.host.directory}/containerd"\n'
         'disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n'
