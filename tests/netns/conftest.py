@@ -9,6 +9,7 @@ import itertools
 import os
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 import pytest
 
@@ -17,9 +18,21 @@ from lab.namespace import Namespace
 from netns.support import MAC, Run
 from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge
 from tulle.host.containers.veth import VethConfig
+from tulle.host.firewall import legacy_iptables
 
 Result = TypeVar("Result")
 _numbers = itertools.count(1)
+
+
+@pytest.fixture(autouse=True)
+def _own_xtables_lock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """All namespaces share the usual lock, and a check skips the legacy tables while any test holds it."""
+    lock = tmp_path_factory.getbasetemp() / "xtables.lock"
+    with (
+        patch.dict(os.environ, XTABLES_LOCKFILE=str(lock)),
+        patch.object(legacy_iptables, "_LOCK_FILE", lock),
+    ):
+        yield
 
 
 @pytest.fixture
