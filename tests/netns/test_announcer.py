@@ -8,7 +8,8 @@ from ipaddress import IPv4Address, IPv4Interface, ip_address
 
 from lab import wait_until
 from lab.container import Container
-from netns.support import Run
+from lab.namespace import Namespace
+from netns.support import Run, wait_for_links
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, attach
 from tulle.host.netlink.arp import _PAUSE, Announcer, announcement
@@ -18,10 +19,11 @@ ARP = 0x0806
 
 
 def test_one_announcement_is_enough_also_directly_after_another(
-    run: Run, wiring: VethConfig, make_container: Callable[[], Container]
+    host: Namespace, run: Run, wiring: VethConfig, make_container: Callable[[], Container]
 ) -> None:
     box = make_container()
     run(attach(run(find_container(box.reference)), [IPv4Interface("10.32.0.1/12")], wiring))
+    wait_for_links(host, box)
     moved = [ip_address("10.32.0.9"), ip_address("fe80::9")]
     box.ip(*(f"neigh replace {one} lladdr 02:00:00:00:00:01 dev tulle0 nud reachable" for one in moved))
 
@@ -37,10 +39,11 @@ def test_one_announcement_is_enough_also_directly_after_another(
 
 
 def test_many_announcements_take_one_thread_and_keep_their_order(
-    run: Run, wiring: VethConfig, make_container: Callable[[], Container]
+    host: Namespace, run: Run, wiring: VethConfig, make_container: Callable[[], Container]
 ) -> None:
     box = make_container()
     run(attach(run(find_container(box.reference)), [IPv4Interface("10.32.0.1/12")], wiring))
+    wait_for_links(host, box)
     addresses = [IPv4Address("10.33.0.0") + number for number in range(50)]
     with box.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ARP)) as wire:
         wire.settimeout(60)

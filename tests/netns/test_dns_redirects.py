@@ -20,7 +20,7 @@ import pytest
 from lab import wait_until
 from lab.container import Container as Space
 from lab.namespace import NETNS_CONFIGURATION, Namespace
-from netns.support import Run, setting
+from netns.support import Run, setting, wait_for_ipv6, wait_for_links
 from testlib.problem_codes import provoked_alone
 from tulle.host.concurrency import failures
 from tulle.host.containers.bridge_endpoints import Veths
@@ -297,12 +297,17 @@ def test_questions_for_a_server_that_is_not_there_stay_inside(
 
 
 def test_the_engine_gets_only_names_of_neighbours_from_internal_networks(
-    serve: Serve, container: Space, asks: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
+    serve: Serve,
+    host: Namespace,
+    container: Space,
+    asks: Callable[[str], None],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its resolver runs on the host, and may ask others."""
 
     async def work(veths: Veths, _queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        wait_for_links(host, container)
         for way in ("+notcp", "+tcp"):
             ask = ("dig", way, "+tries=1", "+time=60", f"@{ENGINES}")
             for name, expected in (("web", str(WEB)), ("neighbour", str(OWN)), ("www.example", "SERVFAIL")):
@@ -373,10 +378,11 @@ def test_the_containers_of_all_hosts_are_found_where_docker_knows_those_of_one(
 
 
 def test_names_with_dots_are_found_while_other_servers_do_not_answer(
-    serve: Serve, container: Space, asks: Callable[[str], None]
+    serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None]
 ) -> None:
     async def work(veths: Veths, _queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        wait_for_links(host, container)
         for way in ("+notcp", "+tcp"):
             ask = ("dig", "+short", "+tries=1", "+time=60", way, f"@{ENGINES}", "web.1")
             assert (await asyncio.to_thread(container.run, *ask)).stdout == f"{WEB}\n"
@@ -390,7 +396,11 @@ def test_names_with_dots_are_found_while_other_servers_do_not_answer(
 
 
 def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
-    serve: Serve, container: Space, make_container: Callable[[], Space], asks: Callable[[str], None]
+    serve: Serve,
+    host: Namespace,
+    container: Space,
+    make_container: Callable[[], Space],
+    asks: Callable[[str], None],
 ) -> None:
     loud = make_container()
     query = dns.message.make_query("www.example", "A").to_wire()
@@ -398,6 +408,7 @@ def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
     async def work(veths: Veths, _queries: RedirectedQueries) -> None:
         for number, box in enumerate((container, loud), start=5):
             await veths.connect(await find_container(box.reference), [IPv4Interface(f"10.32.0.{number}/12")])
+        wait_for_links(host, container, loud)
         with loud.socket() as client:
             client.connect((ENGINES, 53))
             client.setblocking(False)
@@ -440,7 +451,7 @@ def test_queries_that_wait_for_other_hosts_displace_no_external_name(
 
 @pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
 def test_once_the_daemon_is_dead_queries_wait_and_then_go_to_the_other_server(
-    serve: Serve, container: Space, asks: Callable[[str], None], transport: str
+    serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None], transport: str
 ) -> None:
     def dig(seconds: int) -> str:
         words = "dig", transport, "+tries=1", f"+time={seconds}", f"@{ENGINES}", "web"
@@ -448,6 +459,7 @@ def test_once_the_daemon_is_dead_queries_wait_and_then_go_to_the_other_server(
 
     async def work(veths: Veths, queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        wait_for_links(host, container)
         await queries.stop()  # as the kernel does when it ends the process
         assert is_running(container, "alive")
         said = await asyncio.to_thread(dig, 1)
@@ -482,7 +494,7 @@ def test_rules_that_another_program_removed_are_restored(
 @pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
 @pytest.mark.parametrize("server", [ENGINES, OVER_IPV6])
 def test_a_query_does_not_inherit_the_path_of_an_earlier_flow_with_its_port(
-    serve: Serve, container: Space, server: str, transport: str
+    serve: Serve, host: Namespace, container: Space, server: str, transport: str
 ) -> None:
     """The earlier flow is a query that the daemon has forwarded to a silent server."""
     family = socket.AF_INET6 if ":" in server else socket.AF_INET
@@ -490,6 +502,8 @@ def test_a_query_does_not_inherit_the_path_of_an_earlier_flow_with_its_port(
 
     async def work(veths: Veths, _queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        wait_for_links(host, container)
+        wait_for_ipv6(host, container)
         with container.socket(family, kind) as forwarded, suppress(TimeoutError):
             forwarded.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
             forwarded.settimeout(0.05)
@@ -622,7 +636,7 @@ def test_a_kill_switch_that_follows_the_manual_leaks_no_query(
 
 
 def test_replies_to_containers_that_are_gone_do_not_block_others(
-    serve: Serve, container: Space, make_container: Callable[[], Space]
+    serve: Serve, host: Namespace, container: Space, make_container: Callable[[], Space]
 ) -> None:
     """Replies that wait for ARP take up the server's send buffer, and a lost reply fails a probe, too."""
     gone = [make_container(), make_container()]
@@ -631,6 +645,7 @@ def test_replies_to_containers_that_are_gone_do_not_block_others(
     async def work(veths: Veths, queries: RedirectedQueries) -> None:
         for number, box in enumerate((container, *gone), start=5):
             await veths.connect(await find_container(box.reference), [IPv4Interface(f"10.32.0.{number}/12")])
+        wait_for_links(host, container, *gone)
         queries.udp.pause()
         for box in gone:
             with box.socket() as client:

@@ -11,7 +11,7 @@ from lab import receive_all, wait_until
 from lab.container import PATIENCE
 from lab.container import Container as Space
 from lab.namespace import Namespace
-from netns.support import Run, summed
+from netns.support import Run, summed, wait_for_links
 from tulle.errors import UserError
 from tulle.host.containers.bridge import Bridge
 from tulle.host.containers.expose import Exposure
@@ -41,9 +41,10 @@ def stranger(host: Namespace, make_container: Callable[[], Space]) -> Space:
 
 
 @pytest.fixture
-def inside(run: Run, container: Space, wiring: VethConfig) -> Space:
+def inside(host: Namespace, run: Run, container: Space, wiring: VethConfig) -> Space:
     """A container, attached to the host."""
     run(attach(run(find_container(container.reference)), [IPv4Interface("10.32.0.1/12")], wiring))
+    wait_for_links(host, container)
     return container
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from lab import Lab
 from lab.namespace import Namespace
+from netns.support import wait_for_ipv6
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.host.sleeve.control_messages import Source
 from tulle.host.sleeve.udp import UdpSocket
@@ -20,6 +21,7 @@ def space(lab: Lab) -> Namespace:
     made.ip("link set lo up")
     for number in (1, 2):
         made.ip(f"address add 192.0.2.{number}/32 dev lo", f"address add fd00::{number}/128 dev lo nodad")
+    wait_for_ipv6(made)
     return made
 
 
