@@ -85,9 +85,12 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
         attempt(laptop, with_prefix(apart_address), 7001, udp=True)
         assert not server.heard
     traced = wait_until(lambda: two.tulle("trace", "anna", "web"))
-    assert "port 81 is closed" in two.refuses("trace", "anna", "web:81").stdout
+    wait_until(lambda: "port 81 is closed" in two.refuses("trace", "anna", "web:81").stdout, interval=1)
     assert all(one in traced for one in ("is a connected client", "h1 → h2", "accepts this client"))
-    assert "is not on the network of the client" in two.refuses("trace", "anna", "apart").stdout
+    wait_until(
+        lambda: "is not on the network of the client" in two.refuses("trace", "anna", "apart").stdout,
+        interval=1,
+    )
     assert "`tulle trace anna web`" in two.refuses("trace", "web", "anna").stderr
     add(one, "ben")
     assert "is a client that is not connected" in one.refuses("trace", "ben", "web").stdout

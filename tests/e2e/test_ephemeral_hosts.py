@@ -65,7 +65,8 @@ def test_the_life_of_ephemeral_hosts(lab: Lab) -> None:
     client_address = permanent.attach(client).ip
     abandoned.launch("--invitation", invite(permanent, "--lease", "30s"), *IN_KERNEL, permanent)
     forgotten_address = abandoned.attach(forgotten).ip
-    wait_until(lambda: abandoned.kernel_transports() and client.pings(forgotten_address), 60)
+    wait_until(lambda: abandoned.kernel_transports() and permanent.kernel_transports(), 60)
+    wait_until(lambda: client.pings(forgotten_address), 60)
     abandoned.kill()
     assert client.pings(forgotten_address), "the lease outlasts the daemon"
     wait_until(lambda: "Missing ephemeral hosts" in permanent.view("status") and not problems(permanent), 60)

@@ -92,7 +92,10 @@ def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:
     isolate(first, "bystander", "Egress")
     wait_until(lambda: "protect-bystander" in first.run("nft", "list", "ruleset").stdout)
     first.delete_pod("job")
-    packets = {entry["port"]: entry["packets"] for entry in denied(second, "-n", "default", "job")}
+    entries = wait_until(
+        lambda: denied(second, "-n", "default", "job"), what="the other node replies in time"
+    )
+    packets = {entry["port"]: entry["packets"] for entry in entries}
     assert (packets["53/udp"], packets["1000/udp"], packets["icmp"]) == (3, 1, 1)
     assert len(packets) < 2 * NEW_FLOWS_BURST
     assert egress_total() == before + 3003
@@ -102,9 +105,14 @@ def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:
     first.api.put(("pods", "default", "agent"), spec={"nodeName": "n1", "hostNetwork": True})
     isolate(second, "db", "Ingress", "web", "agent")
     wait_until(lambda: not denied(first, "default/web"))
-    trace = " ".join(second.refuses("trace", "default/agent", "default/db:5432").stdout.split())
-    assert "uses hostNetwork" in trace
-    assert "default/protect-db blocks" in trace
+
+    def is_explained() -> bool:
+        trace = " ".join(second.refuses("trace", "default/agent", "default/db:5432").stdout.split())
+        assert "uses hostNetwork" in trace
+        assert "default/protect-db blocks" in trace
+        return True
+
+    wait_until(is_explained, interval=1)  # pods and policies arrive by separate watches
 
 
 def test_other_nodes_forget_the_connections_of_a_former_pod(nodes: Nodes) -> None:
@@ -123,10 +131,11 @@ def test_other_nodes_forget_the_connections_of_a_former_pod(nodes: Nodes) -> Non
         for client in (leaving, staying):
             for destination in (address, ipv6_of(address)):
                 wait_until(partial(ask, client, destination, PORT))
-        assert tracked_versions(released) == {4, 6}
+        # A listing can skip entries while other namespaces change the shared hash table.
+        wait_until(lambda: tracked_versions(released) == {4, 6})
         first.delete_pod("leaving")
         wait_until(lambda: not tracked_versions(released))
-        assert tracked_versions(kept) == {4, 6}
+        wait_until(lambda: tracked_versions(kept) == {4, 6})
 
 
 def test_a_pod_does_not_inherit_connections_with_its_address(lab: Lab) -> None:

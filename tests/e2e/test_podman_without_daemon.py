@@ -41,7 +41,7 @@ def test_the_next_daemon_keeps_only_the_endpoints_that_podman_has(lab: Lab, kind
     host.relaunch()
     wait_until(lambda: not host.knows("web") and not host.knows("api"), what="the names are gone")
     wait_until(lambda: interfaces("db") == 1, what="db has left one network")
-    assert (interfaces("sidecar"), interfaces("infra")) == (0, 0)
+    wait_until(lambda: interfaces("sidecar") == interfaces("infra") == 0, what="the other veths are gone")
     wait_until(lambda: host.knows("db") and not host.knows("old"), what="db has its first name again")
     host.podman("network", "connect", "shop", "db")
     assert interfaces("db") == 2

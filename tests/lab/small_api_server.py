@@ -193,7 +193,10 @@ class SmallNode(PluginHost):
 
     def first_network(self) -> Any:
         """The network that a runtime would use."""
-        return json.loads(min(self.private("/etc/cni").glob("net.d/*.conflist")).read_text())
+        for file in sorted(self.private("/etc/cni").glob("net.d/*.conflist")):
+            with contextlib.suppress(FileNotFoundError):  # the daemon has just removed it
+                return json.loads(file.read_text())
+        raise AssertionError(f"{self.short} has no CNI network")
 
     def pod(self, name: str, is_reported: bool = True, **capabilities: Any) -> tuple[Container, str]:
         """A sandbox and its IPv4 address. The chain of the node's network is called with ``capabilities``."""

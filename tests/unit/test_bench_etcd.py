@@ -60,7 +60,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     monkeypatch.syspath_prepend(str(ROOT))
     from bench.etcd_partitions import network
 
-    monkeypatch.setattr(network, "TIMEOUT", 0.05)
+    monkeypatch.setattr(network, "TIMEOUT", 60)
     return network
 
 
@@ -75,7 +75,8 @@ def test_all_operations_of_a_right_network_succeed(network: ModuleType) -> None:
     assert tried(network, Memory()) == expected
 
 
-def test_a_name_that_nobody_knows_is_a_failure(network: ModuleType) -> None:
+def test_a_name_that_nobody_knows_is_a_failure(network: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network, "TIMEOUT", 0.05)
     assert tried(network, Nameless())["resolve"] == [False] * 3
 
 

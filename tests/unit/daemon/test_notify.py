@@ -62,6 +62,7 @@ async def test_a_daemon_whose_threads_hang_says_nothing(
 ) -> None:
     monkeypatch.setenv("WATCHDOG_USEC", "200000")
     monkeypatch.setattr(notify, "PATIENCE", 0.01)
+    monkeypatch.setattr(notify, "_extend_on_slow_machine", lambda *_, **__: None)  # or a stall sends a report
     workers, go_on, ready = Workers(1), threading.Event(), asyncio.Event()
     ready.set()
     begun = threading.Event()

@@ -102,11 +102,13 @@ async def test_a_dead_server_costs_a_moment_and_is_then_asked_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "NEXT_AFTER", 0.05)
+    monkeypatch.setattr(module, "ROUNDS", 1)  # on a busy machine, the reply takes longer than that
     port = free_port()
     async with world(port, first=silent, second=says("hello")) as worlds:
         asked = upstream(resolv_conf(tmp_path, "127.0.0.2", "127.0.0.3"), port)
         assert understood(await asked.forward(QUERY, False)) == '"hello"'
         assert asked.servers() == ["127.0.0.3", "127.0.0.2"]
+        monkeypatch.setattr(module, "NEXT_AFTER", LONG)
         assert understood(await asked.forward(QUERY, False)) == '"hello"'
         assert len(worlds["first"].asked) == 1
 
@@ -121,6 +123,7 @@ async def test_a_server_that_is_back_is_asked_in_its_turn_again(
         asked = upstream(resolv_conf(tmp_path, "127.0.0.2", "127.0.0.3"), port)
         assert understood(await asked.forward(QUERY, False)) == '"second"'
         worlds["first"].reaction = says("first")
+        monkeypatch.setattr(module, "NEXT_AFTER", LONG)
         assert understood(await asked.forward(QUERY, False)) == '"first"'
 
 

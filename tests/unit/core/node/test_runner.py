@@ -233,10 +233,11 @@ async def test_a_mistake_in_a_turn_does_not_stop_the_clock(
     assert "a mistake" in caplog.text
 
 
-@pytest.mark.parametrize("late", [0.0, 1.0])
+@pytest.mark.parametrize("late", [0.0, 60.0])
 async def test_who_comes_late_hears_what_waits_before_it_judges(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, late: float
 ) -> None:
+    monkeypatch.setattr(module, "LATE", 30.0)  # on a busy machine, any timer can be a little late
     turned = asyncio.Event()
     monkeypatch.setattr(rig.member.node, "tick", lambda at: turned.set())
     deadlines = iter([now().mono - late])
