@@ -128,7 +128,8 @@ def test_ipv6_clients_of_ports_keep_their_address(engine_and_far: tuple[Engine, 
         fetch = "busybox", "timeout", "5", "wget", "-qO-", "http://[fd99::1]:8025/cgi-bin/who"
         return client.run(*fetch, check=False).stdout.strip()
 
-    engine.docker("network", "create", "-d", "tulle", "--ipv6", "--subnet", "fd01:25::/64", "mail")
+    subnets = "--subnet", "172.30.0.0/24", "--subnet", "fd01:25::/64"  # the proxy appears as the gateway
+    engine.docker("network", "create", "-d", "tulle", "--ipv6", *subnets, "mail")
     script = (
         r"mkdir /cgi-bin; printf '#!/bin/sh\necho; echo $REMOTE_ADDR' >/cgi-bin/who; chmod +x /cgi-bin/who"
     )
