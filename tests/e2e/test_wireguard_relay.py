@@ -49,7 +49,10 @@ def test_a_relay_between_symmetric_nats_needs_no_daemon(lab: Lab) -> None:
     wait_until(lambda: here.pings(address) and uses_kernel_relay(left) and uses_kernel_relay(right), 90)
     assert "over hub, encrypted end to end" in left.view("connections")
     assert "relay hub" in left.tulle("host", "ls")
-    assert re.search(r"wireguard, .*; relayed by hub", left.tulle("trace", own_address, address))
+    wait_until(
+        lambda: re.search(r"wireguard, .*; relayed by hub", left.tulle("trace", own_address, address)),
+        interval=1,
+    )
 
     hub.kill()
     wait_until(
