@@ -2,7 +2,7 @@
 
 import pytest
 
-from lab import Host, Lab, Mode, wait_until
+from lab import Host, Lab, Mode, probe, wait_until
 
 
 def test_hosts_without_a_common_family_reach_each_other(lab: Lab) -> None:
@@ -84,6 +84,8 @@ def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:
 @pytest.mark.mode(Mode.KERNEL_PATH)
 def test_a_firewall_that_drops_by_default_lets_other_hosts_in(lab: Lab, program: str) -> None:
     one, two = hosts = [lab.host(families="6") for _ in range(2)]
+    if "Table does not exist" in one.run(program, "-S", check=False).stderr:
+        pytest.skip(f"{probe.KERNEL_LACKS}{program}")
     for host in hosts:
         host.run(program, "-A", "INPUT", "-p", "icmpv6", "-j", "ACCEPT")
         host.run(program, "-A", "INPUT", "-m", "conntrack", "--ctstate", "ESTABLISHED", "-j", "ACCEPT")
