@@ -14,7 +14,7 @@ from lab import wait_until
 from lab.container import Container as Space
 from lab.namespace import Namespace
 from lab.released import released_source
-from netns.support import MAC, Run
+from netns.support import MAC, Run, wait_for_links
 from tulle.core.containers.port_mappings import commands
 from tulle.core.requests import Published
 from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge, remove_bridge
@@ -67,6 +67,7 @@ def boxes(run: Run, host: Namespace, wiring: VethConfig, make_container: Callabl
     made["outside"].ip("link set wire up", f"addr add {OUTSIDE}/24 dev wire")
     host.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     host.nft(DOCKER_LIKE)
+    wait_for_links(host, *made.values())
     return made
 
 
