@@ -1,5 +1,6 @@
 """External names resolve without the daemon, and names that only look external still reach it."""
 
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -74,18 +75,31 @@ def address_of(host: EngineHost, name: str) -> str:
 
 def test_aliases_links_and_search_domains_reach_each_daemon(hosts: Hosts) -> None:
     engine, other = hosts
-    other.start_container("db", "--network", "tulle", "--network-alias", "sql.example.com")
+    other.start_container("db", "--network", "tulle", "--network-alias", "sql.example.org")
     search = "--dns-search", "corp.example", "--dns-option", "ndots:1"
     client = start(engine, "app", "--network", "tulle", "--link", "db:link.example.org", *search)
     for end in ("kill", "stop"):
-        address = address_of(engine.host, "sql.example.com")
-        for name in ("SQL.exAmple.com", "link.example.org", "db.corp.example", "db.tulle", "tasks.db"):
+        address = address_of(engine.host, "sql.example.org")
+        for name in ("SQL.exAmple.org", "link.example.org", "db.corp.example", "db.tulle", "tasks.db"):
             wait_until(lambda name=name, address=address: client.resolve(name) == address, what=name)
         getattr(engine.host, end)()
-        other.tulle("dns", "add", "-h", f"www.{end}.org.tulle.internal", "192.0.2.9")
+        other.tulle("dns", "add", "-h", f"{end}.example.org.tulle.internal", "192.0.2.9")
         engine.host.relaunch()
-        assert address_of(engine.host, f"www.{end}.org") == client.resolve(f"www.{end}.org")
+        assert address_of(engine.host, f"{end}.example.org") == client.resolve(f"{end}.example.org")
         wait_until(client.needs_no_daemon, 90, "external names pass through again")
+
+
+def test_an_alias_that_the_daemon_has_missed_reaches_no_outside_server(hosts: Hosts) -> None:
+    engine, other = hosts
+    client, alias = start(engine, "shop", "--network", "tulle"), "new.example.org"
+    engine.host.freeze()
+    try:
+        other.tulle("dns", "add", "-h", f"{alias}.tulle.internal", "192.0.2.9")
+        time.sleep(0.2)  # longer than the kernel trusts the suffixes
+        assert "timed out" in client.run("dig", "+tries=2", "+time=1", f"@{client.server}", alias)
+    finally:
+        engine.host.thaw()
+    assert address_of(engine.host, alias) == client.resolve(alias)
 
 
 def test_a_container_with_only_internal_networks_left_resolves_no_external_name(hosts: Hosts) -> None:

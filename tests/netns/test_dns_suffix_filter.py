@@ -15,7 +15,7 @@ from testlib.problem_codes import provoked_alone
 from tulle.host.bpf.map import RawMap
 from tulle.host.concurrency import failures
 from tulle.host.containers.applied_settings import AppliedSettings
-from tulle.host.dns import redirect_setup
+from tulle.host.dns import redirect_setup, suffix_filter
 from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER
 from tulle.host.dns.original_destination import unredirected_socket
 from tulle.host.dns.redirect_rules import PROBE, PassTo, Scope
@@ -32,6 +32,11 @@ LONG = f"{'a' * 63}.{'b' * 63}.org"
 SUFFIXES = suffixes.of_cluster("corp.example.", ["shop_default"]) | suffixes.of_domains(
     ["Api.Shop.com", LONG]
 )
+
+
+@pytest.fixture(autouse=True)
+def _lasting_confirmations(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suffix_filter, "CONFIRMED_NS", 3600 * 10**9)
 
 
 def query_for(name: str) -> bytes:
@@ -51,6 +56,7 @@ class Client:
         scope = Scope(ALWAYS, passthrough=servers)
         with closing(SuffixFilter(self.applied)) as kernel:
             kernel.replace(SUFFIXES)
+            kernel.confirm()
             self.space.inside(lambda: redirect_setup.install(DEFAULT_RESOLVER, None, scope, kernel.program))
 
     def set_scope(self) -> None:
@@ -58,6 +64,7 @@ class Client:
         scope = Scope(ALWAYS, passthrough=PassTo.ALL)
         with closing(SuffixFilter(self.applied)) as kernel:
             kernel.replace(SUFFIXES)
+            kernel.confirm()
             self.space.inside(lambda: redirect_setup.set_scope(scope, kernel.program))
 
     def passes(self, query: str | bytes) -> bool:
@@ -94,6 +101,16 @@ def test_only_external_names_pass_through(lab: Lab) -> None:
             assert not [*filter(client.passes, (*ours, LONG, "2.0.32.10.in-addr.arpa", "a." * 40, *unusual))]
 
 
+def test_a_new_name_passes_only_after_the_daemon_has_run(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suffix_filter, "CONFIRMED_NS", 0)
+    known, new = ([f"{letter}.org", f"{'x' * 63}.{letter}.{'y' * 63}.org"] for letter in "km")
+    with client_in(lab) as client:
+        assert not any(map(client.passes, known * 2)), "not even on a retry"
+        client.set_scope()  # as the next daemon, which has its own program
+        assert all(client.passes(name.upper()) for name in known)
+        assert not any(map(client.passes, new))
+
+
 def test_the_next_daemon_changes_the_map_of_existing_rules(lab: Lab) -> None:
     with client_in(lab) as client, closing(SuffixFilter(client.applied)) as kernel:
         kernel.replace(suffixes.of_domains(["new.org"]), keep_others=True)
@@ -106,8 +123,10 @@ def test_nothing_passes_while_a_suffix_is_missing(lab: Lab) -> None:
     with client_in(lab) as client, closing(SuffixFilter(client.applied)) as kernel:
         with patch.object(RawMap, "set_raw", side_effect=OSError(errno.ENOSPC, "full")):
             kernel.add(suffixes.of_domains(["new.org"]))
+        kernel.confirm()
         assert not client.passes("new.org")
         kernel.replace(SUFFIXES)
+        kernel.confirm()
         assert client.passes("new.org")
 
 

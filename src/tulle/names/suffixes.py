@@ -11,7 +11,7 @@ from tulle.names.visible import View
 _UNHEALTHY = wire_form(UNHEALTHY)
 _ALWAYS = "tulle", "dns.podman", "in-addr.arpa", "ip6.arpa"
 _PRIVATE = "internal", "local", "localhost", "localdomain", "lan", "test", "docker"
-"""Not in public DNS. Such a name may be an alias that another host creates while this daemon is down."""
+"""Not in public DNS. A client may be polling for an alias that appears while this daemon is down."""
 _NUMBERED = frozenset(b"%d\0" % digit for digit in range(10))
 """The same for names such as ``web.1``. These suffixes are only the end of a label."""
 
@@ -32,8 +32,7 @@ def of_view(view: View) -> set[bytes]:
 def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
     """The forms with dots of a registered name, ready or not, unless their last label is a ``known`` suffix.
 
-    Clients can omit the domain, and also the label before it, which may be a network. A form stands for
-    its parent domain, unless that is top-level: another host may add a sibling while this daemon is down.
+    Clients can omit the domain, and also the label before it, which may be a network.
     """
     if registered == domain or not is_inside(registered, domain):
         return set()
@@ -44,6 +43,6 @@ def of_name(registered: bytes, domain: bytes, known: Set[bytes]) -> set[bytes]:
         if not (endings := parents(name, b"\0")):
             break
         if endings[-1] not in known:
-            forms.add(endings[0] if len(endings) > 1 else name)
+            forms.add(name)
         name = name[: -len(endings[-1])] + b"\0"
     return forms

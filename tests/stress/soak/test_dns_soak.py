@@ -86,7 +86,7 @@ class Site:
 
 def alias_of(name: str) -> str:
     """Only the kernel's suffixes tell it from the external names, which pass through."""
-    return f"www.{name}.example.org"
+    return f"{name}.example.org"
 
 
 def make_sites(lab: Lab, clients: Path) -> tuple[Site, Site]:

@@ -54,20 +54,3 @@ def test_ordinary_names_need_no_suffix_of_their_own() -> None:
     common = suffixes.of_cluster(DOMAIN, ["shop"])
     for name in ("web", "db.shop"):
         assert not suffixes.of_name(wire_form(f"{name}.{DOMAIN}"), wire_form(DOMAIN), common)
-
-
-@pytest.mark.parametrize("registered", ["{}", "{}.shop", "_unhealthy.{}.shop"])
-@pytest.mark.parametrize(
-    ("alias", "name", "is_covered"),
-    [
-        ("db.example.com", "api.example.com.", True),
-        ("db.eu.example.com", "api.eu.example.com.", True),
-        ("db.eu.example.com", "www.example.com.", False),
-        ("example.com", "api.example.com.", True),
-        ("example.com", "other.com.", False),
-    ],
-)
-def test_an_alias_covers_its_siblings(registered: str, alias: str, name: str, is_covered: bool) -> None:
-    full = wire_form(f"{registered.format(alias)}.{DOMAIN}")
-    found = suffixes.of_name(full, wire_form(DOMAIN), suffixes.of_cluster(DOMAIN, ["shop"]))
-    assert wire_form(name).endswith(tuple(found)) == is_covered

@@ -39,6 +39,7 @@ class Passthrough:
     def close(self) -> None:
         self._names.directory.name_listeners.remove(self._name_changed)
         self._views.listeners.remove(self._view_changed)
+        self._redirects.suffix_filter = None  # the last queries are still being answered
         self._kernel.close()
 
     def _name_changed(self, name: bytes) -> None:

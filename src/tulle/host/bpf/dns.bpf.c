@@ -6,10 +6,12 @@
 #include <bpf/bpf_helpers.h>
 
 #define WORDS 5
+#define NAME_WORDS 32
 #define MAX_LABELS 16
 #define MAX_LABEL_LENGTH 63
 #define REPLY_AND_OPCODE 0xf800
 #define LOWER_CASE 0x2020202020202020ULL
+#define HASH_FACTOR 0x9e3779b97f4a7c15ULL /* 2^64 divided by the golden ratio */
 #define TASKS 0x257461736b73ULL /* the label "tasks" with its length, after LOWER_CASE */
 
 struct headers {
@@ -29,8 +31,16 @@ struct {
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__uint(max_entries, 65536);
 	__type(key, struct suffix);
-	__type(value, __u8);
+	__type(value, __u64);
 } tulle_suffixes SEC(".maps");
+
+/* By the hash of a name without such a suffix: the time of the first query for it. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 32768);
+	__type(key, __u64);
+	__type(value, __u64);
+} tulle_queried SEC(".maps");
 
 /* The offset of the zero that ends the name; 0 for a single label, and for a compressed or very long name. */
 static __always_inline __u32 end_of_name(struct __sk_buff *skb)
@@ -48,16 +58,38 @@ static __always_inline __u32 end_of_name(struct __sk_buff *skb)
 	return 0;
 }
 
+static __always_inline int was_queried_before(struct __sk_buff *skb, __u64 length, __u64 deadline)
+{
+	__u64 name[NAME_WORDS] = {}, hash = 0, now = bpf_ktime_get_boot_ns();
+	const __u64 *first_query;
+
+	barrier_var(length); /* the verifier must see the bounds of this very register */
+	if (length > sizeof(name))
+		return 0;
+	barrier_var(length);
+	if (length < 2 || bpf_skb_load_bytes(skb, sizeof(struct headers), name, length))
+		return 0;
+#pragma nounroll /* clang would spill each word to the stack */
+	for (int word = 0; word < NAME_WORDS; word++)
+		hash = __builtin_bswap64((hash ^ (name[word] | LOWER_CASE)) * HASH_FACTOR);
+	first_query = bpf_map_lookup_elem(&tulle_queried, &hash);
+	if (first_query)
+		return *first_query < deadline;
+	bpf_map_update_elem(&tulle_queried, &hash, &now, BPF_NOEXIST);
+	return now < deadline;
+}
+
 /* For netfilter's match "bpf", on UDP over IPv4. Returns 0 in case of doubt. */
 SEC("socket")
 int tulle_external(struct __sk_buff *skb)
 {
 	struct suffix key = { .bits = 8 * sizeof(key.reversed) };
+	const __u64 *complete_until = bpf_map_lookup_elem(&tulle_suffixes, &key); /* the key of zeros */
 	struct headers headers;
 	__u64 first, last[WORDS];
 	__u32 end;
 
-	if (!bpf_map_lookup_elem(&tulle_suffixes, &key)) /* the key of zeros says that the map is complete */
+	if (!complete_until)
 		return 0;
 	if (bpf_skb_load_bytes(skb, 0, &headers, sizeof(headers)) || headers.ip.ihl != 5 ||
 	    headers.flags & bpf_htons(REPLY_AND_OPCODE) || headers.questions != bpf_htons(1))
@@ -74,7 +106,7 @@ int tulle_external(struct __sk_buff *skb)
 
 		__builtin_memcpy(key.reversed + 8 * word, &reversed, 8);
 	}
-	return !bpf_map_lookup_elem(&tulle_suffixes, &key);
+	return !bpf_map_lookup_elem(&tulle_suffixes, &key) && was_queried_before(skb, end - sizeof(headers), *complete_until);
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

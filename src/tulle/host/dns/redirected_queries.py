@@ -114,12 +114,11 @@ class RedirectedQueries:
             return PROBE_REPLY
         source = address_of(client)
         member = self._locate(source)
-        if (
-            member is not None
-            and self._has_asked_docker(member, client)
-            and self._answers.is_external(query, source.packed)
-        ):
-            return self._relay.forward(member.container, query, send, client)
+        if member is not None and self._answers.is_external(query, source.packed):
+            if self.redirects.suffix_filter is not None:
+                self.redirects.suffix_filter.confirm()
+            if self._has_asked_docker(member, client):
+                return self._relay.forward(member.container, query, send, client)
         return self._enqueue(query, send, client)
 
     def _has_asked_docker(self, member: Endpoint, client: Address) -> bool:

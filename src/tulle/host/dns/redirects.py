@@ -76,6 +76,7 @@ class Redirects:
         self.scope = RedirectScope(self._set_scope)
         self._tasks = Tasks()
         self._lease: Lease | None = None
+        self.suffix_filter: SuffixFilter | None = None
         self._program = -1
         self._containers_known = asyncio.Event()
         self._containers_known.set()
@@ -85,7 +86,7 @@ class Redirects:
     ) -> asyncio.Event:
         """Let external names pass through. Set the returned event when ``may_pass_through`` knows all
         containers: until then, they keep the previous daemon's rules, so that no such query waits."""
-        self._program = kernel.program
+        self.suffix_filter, self._program = kernel, kernel.program
         self.scope.may_pass_through, self.scope.add_search_domains = may_pass_through, kernel.add
         if kernel.is_inherited:
             self._containers_known.clear()

@@ -3,12 +3,16 @@
 The rules of all containers share the map, and keep it alive without a daemon. The next daemon reopens it, so
 that its changes apply to the rules that it has not replaced yet. Keys are truncated, and fold more than case:
 a false match only sends a query to the daemon.
+
+Other hosts can create aliases while this daemon is down. So a name passes through only if the daemon has
+confirmed the suffixes since the first query for that name, or just before it.
 """
 
 import ctypes
 import logging
 import os
 import struct
+import time
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from importlib.resources import files
@@ -23,9 +27,12 @@ log = logging.getLogger(__name__)
 
 _LENGTH = 40
 _KEY = struct.Struct(f"=I{_LENGTH}s")
-_MAP = Layout("tulle_suffixes", Codec(_KEY.size, bytes, bytes), number("B", int))
+_MAP = Layout("tulle_suffixes", Codec(_KEY.size, bytes, bytes), number("Q", int))
+_KEPT_MAPS = _MAP.name, "tulle_queried"
 _COMPLETE = _KEY.pack(8 * _LENGTH, b"")
-"""Without this key, no query is external."""
+"""Its value says until when the suffixes count as complete. Without this key, no query is external."""
+CONFIRMED_NS = 50_000_000
+"""Gossip can take as long, so a running daemon would not know a newer alias either."""
 _RECORD = "dns-suffixes"
 
 
@@ -35,21 +42,23 @@ class SuffixFilter:
     def __init__(self, applied: AppliedSettings) -> None:
         """Raises BpfUnavailable and OSError."""
         host = str(os.stat("/proc/thread-self/ns/net").st_ino)  # hosts in containers share the kernel's IDs
-        stored_host, _, map_id = applied.get(_RECORD).partition(" ")
+        stored_host, *map_ids = applied.get(_RECORD).split(" ")
         compiled = (files("tulle.host.bpf") / "dns.bpf.o").read_bytes()
         with BpfObject(compiled) as programs, ExitStack() as descriptors:
             found = {}
-            with suppress(FileNotFoundError, ValueError):  # no rule uses it, or none was stored
-                fd = libbpf().call("bpf_map_get_fd_by_id", int(map_id))
-                descriptors.callback(os.close, fd)
-                if stored_host == host and _info(fd).name == _MAP.name.encode():
-                    found[_MAP.name] = FoundMap(fd, programs.shape(_MAP.name))
+            with suppress(FileNotFoundError, ValueError):  # no rule uses them, or the record is damaged
+                for name, map_id in zip(_KEPT_MAPS, map_ids, strict=False):
+                    fd = libbpf().call("bpf_map_get_fd_by_id", int(map_id))
+                    descriptors.callback(os.close, fd)
+                    if stored_host == host and _info(fd).name == name.encode():
+                        found[name] = FoundMap(fd, programs.shape(name))
             programs.load(found)
             self.program, self._map = os.dup(programs.program("tulle_external")), programs.map(_MAP)
+            map_ids = [str(_info(programs.raw_map(name).fd).id) for name in _KEPT_MAPS]
         self.is_inherited = bool(found)
         self._keys = set(self._map.keys()) - {_COMPLETE}
         with suppress(StorageError):  # then the next daemon gives all containers a new map
-            applied.put(_RECORD, f"{host} {_info(self._map.fd).id}")
+            applied.put(_RECORD, " ".join([host, *map_ids]))
 
     def add(self, suffixes: Iterable[bytes]) -> bool:
         """Returns False if that fails. Then the daemon gets all queries until ``replace`` succeeds."""
@@ -70,8 +79,16 @@ class SuffixFilter:
             self._map.delete(key)
             self._keys.remove(key)
         if is_complete and self._map.get(_COMPLETE) is None:
-            self._map.set(_COMPLETE, 1)
+            self._map.set(_COMPLETE, 0)
         return is_complete
+
+    def confirm(self) -> None:
+        """The daemon runs and knows the cluster's names, so those that were queried so far may pass."""
+        try:
+            if self._map.get(_COMPLETE) is not None:
+                self._map.set(_COMPLETE, time.clock_gettime_ns(time.CLOCK_BOOTTIME) + CONFIRMED_NS)
+        except OSError as error:
+            log.debug("new external names pass the daemon for now: %s", error.strerror)
 
     def close(self) -> None:
         self._map.close()
