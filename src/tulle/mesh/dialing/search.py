@@ -63,9 +63,10 @@ class Search:
     def update(self, lost: Set[PeerName], reached: Set[PeerName], needs_fallbacks: bool, now: float) -> None:
         if lost and not self._lost_at:
             self._jitter = self._rng.random()
+        # The news that a new host's links work must cross the cluster, or all hosts would dial it.
+        overdue_at = now + _START_DELAY + self._load.extra_exchange_timeout
         self._lost_at = {
-            host: self._lost_at.get(host, now if host in self._reached else now + _START_DELAY)
-            for host in lost
+            host: self._lost_at.get(host, now if host in self._reached else overdue_at) for host in lost
         }
         self._reached = reached
         self._last_loss = max(self._lost_at.values(), default=-math.inf)

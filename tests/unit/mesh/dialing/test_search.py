@@ -8,7 +8,7 @@ from tulle.mesh.dialing.search import Search
 from tulle.mesh.dialing.sites import nat_blocks_any
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.table import LinkTable
-from tulle.mesh.load import Load
+from tulle.mesh.load import MAX_SECONDS, Load
 from tulle.mesh.mesh_events import HostAddresses
 from tulle.mesh.peername import PeerName
 from tulle.sim.promises import FAILOVER, REDISCOVERY, REPAIR
@@ -49,3 +49,12 @@ def test_nat_blocks_neither_the_own_site_nor_a_forwarded_port() -> None:
 def test_each_lost_host_is_dialled_in_every_minute(lost: int) -> None:
     last_minute = {host for at, host in dials(100, lost, 400 + REDISCOVERY) if at > 400}
     assert len(last_minute) == lost
+
+
+def test_an_overloaded_host_waits_for_news_of_a_joining_hosts_links() -> None:
+    load, joining = Load(), PeerName(100)
+    load.extra_timeout = MAX_SECONDS
+    search = Search(LinkTable(), load, Random(0))
+    search.update({joining}, set(map(PeerName, range(1, 20))), False, 0)
+    target = DialTarget(("192.0.2.100", 6783), 0, joining)
+    assert load.extra_exchange_timeout < search.next_deadline([target], 0) < REDISCOVERY
