@@ -31,6 +31,9 @@ response."""
 LINGER_TIMEOUT = 1.0
 """Seconds for which the rest of a rejected body is read, so that the client can read the response."""
 
+STALL = 1.0
+"""A timer that is so many seconds late shows that the daemon was slow, so a request may be waiting unread."""
+
 MAX_CLIENTS = 512
 
 
@@ -182,7 +185,14 @@ class _Connection(asyncio.Protocol):
 
     def _wait(self, seconds: float) -> None:
         self._stop_waiting()
-        self._timer = asyncio.get_running_loop().call_later(seconds, self._drop)
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._time_out)
+
+    def _time_out(self) -> None:
+        assert self._timer is not None
+        if asyncio.get_running_loop().time() - self._timer.when() > STALL:
+            self._wait(REQUEST_TIMEOUT)
+        else:
+            self._drop()
 
     def _stop_waiting(self) -> None:
         if self._timer is not None:

@@ -84,3 +84,15 @@ async def test_what_is_not_http_costs_one_line(
     assert b" 400 " in head
     assert body.count(b"\n") <= 1
     assert [entry for entry in caplog.records if entry.levelno > logging.INFO or entry.exc_info] == []
+
+
+async def test_a_client_outlasts_a_stall_of_the_daemon(
+    ask: Ask, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait, overdue = http_listener._Connection._wait, iter([-5.0])
+    monkeypatch.setattr(
+        http_listener._Connection, "_wait", lambda self, seconds: wait(self, next(overdue, seconds))
+    )
+    client = await asyncio.open_unix_connection(path)
+    client[1].write(b"GET /status/targets HTTP/1.0\r\n\r\n")
+    assert b" 200 " in await ended(client)
