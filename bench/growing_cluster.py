@@ -20,7 +20,8 @@ from lab import Host, Lab, wait_until
 FLAGS = *PASSWORD, "--trusted-subnets", "10.99.0.0/24"
 """A kernel transport, as most clusters have, even if this kernel lacks WireGuard."""
 PATIENCE = 240
-MAX_LOAD, MIN_FREE_MB = 60, 1000
+MAX_LOAD, MIN_FREE_MB = 120, 1000
+"""A join wakes every daemon, so on slow cores the load approaches the number of hosts."""
 WATCH, OUTAGE, OBSERVERS = effort(30, 2), 10, 5
 BATCH, CALM_LOAD = 10, 28
 """Hosts that start together, and the load below which the next batch starts."""

@@ -157,7 +157,7 @@ Run `make bench` as root on an idle machine; it takes over an hour, and resumes 
 Each call adds one run to the results of the same source and machine. A timed run is discarded if the machine
 is busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
 daemons, and needs 10 GB. Before each measurement, it waits until the topology and the IPAM ring are stable.
-To compare the figures with those of another version on the same machine, run
+To compare with another version on the same machine, run
 `.venv/bin/python -m bench.large_cluster --commit COMMIT`, which saves nothing.
 
 {sources}{unrecorded}"""
