@@ -96,7 +96,7 @@ the runs.
 ## DNS
 
 A Docker container sends queries over UDP, on a tulle network and on a user-defined bridge: 50 concurrently
-for the rate, and one at a time for the latency.
+for the rate, and one at a time for the latency. Each case repeats one name.
 
 {dns}
 ## Compose
