@@ -15,6 +15,7 @@ from lab.lookups import (
     add_name_server,
     use_name_server,
 )
+from tulle.host.dns.suffix_filter import CONFIRMED_NS
 
 pytestmark = pytest.mark.skipif(bool(podman.missing()), reason=podman.missing())
 
@@ -89,17 +90,31 @@ def test_aliases_links_and_search_domains_reach_each_daemon(hosts: Hosts) -> Non
         wait_until(client.needs_no_daemon, 90, "external names pass through again")
 
 
-def test_an_alias_that_the_daemon_has_missed_reaches_no_outside_server(hosts: Hosts) -> None:
+def test_a_new_name_waits_for_a_hung_daemon_because_it_may_be_an_alias(hosts: Hosts) -> None:
     engine, other = hosts
     client, alias = start(engine, "shop", "--network", "tulle"), "new.example.org"
     engine.host.freeze()
     try:
-        other.tulle("dns", "add", "-h", f"{alias}.tulle.internal", "192.0.2.9")
-        time.sleep(0.2)  # longer than the kernel trusts the suffixes
+        time.sleep(CONFIRMED_NS / 1e9)
         assert "timed out" in client.run("dig", "+tries=2", "+time=1", f"@{client.server}", alias)
+        other.tulle("dns", "add", "-h", f"{alias}.tulle.internal", "192.0.2.9")
     finally:
         engine.host.thaw()
     assert address_of(engine.host, alias) == client.resolve(alias)
+
+
+def test_an_external_name_may_begin_with_the_name_of_a_container(hosts: Hosts) -> None:
+    engine, _ = hosts
+    client = start(engine, "api", "--network", "tulle")
+    address_of(engine.host, "api")
+    time.sleep(CONFIRMED_NS / 1e9)
+    dig = "dig", "+tries=1", f"@{client.server}", "api.example.org"
+    wait_until(lambda: "NXDOMAIN" in client.run(*dig))
+    engine.host.freeze()
+    try:
+        assert "NXDOMAIN" in client.run(*dig)
+    finally:
+        engine.host.thaw()
 
 
 def test_a_container_with_only_internal_networks_left_resolves_no_external_name(hosts: Hosts) -> None:

@@ -112,13 +112,16 @@ class RedirectedQueries:
     def _forward(self, query: bytes, send: Send, client: Address) -> bytes | None:
         if query == PROBE:
             return PROBE_REPLY
+        if self.redirects.suffix_filter is not None:
+            self.redirects.suffix_filter.confirm()
         source = address_of(client)
         member = self._locate(source)
-        if member is not None and self._answers.is_external(query, source.packed):
-            if self.redirects.suffix_filter is not None:
-                self.redirects.suffix_filter.confirm()
-            if self._has_asked_docker(member, client):
-                return self._relay.forward(member.container, query, send, client)
+        if (
+            member is not None
+            and self._has_asked_docker(member, client)
+            and self._answers.is_external(query, source.packed)
+        ):
+            return self._relay.forward(member.container, query, send, client)
         return self._enqueue(query, send, client)
 
     def _has_asked_docker(self, member: Endpoint, client: Address) -> bool:

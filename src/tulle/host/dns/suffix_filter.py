@@ -83,7 +83,7 @@ class SuffixFilter:
         return is_complete
 
     def confirm(self) -> None:
-        """The daemon runs and knows the cluster's names, so those that were queried so far may pass."""
+        """The daemon runs, and would only forward the names that were queried so far, so they may pass."""
         try:
             if self._map.get(_COMPLETE) is not None:
                 self._map.set(_COMPLETE, time.clock_gettime_ns(time.CLOCK_BOOTTIME) + CONFIRMED_NS)
