@@ -209,7 +209,7 @@ def test_an_empty_option_ends_the_trusted_subnets_of_the_command(lab: Lab) -> No
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGKILL], ids=["SIGHUP", "SIGKILL"])
-@pytest.mark.parametrize("step", [": stopping", "is ready on port"], ids=["stopping", "restarted"])
+@pytest.mark.parametrize("step", ["INFO stopping", "is ready on port"], ids=["stopping", "restarted"])
 def test_the_daemons_finish_without_the_command(lab: Lab, number: signal.Signals, step: str) -> None:
     hosts = one, _ = lab.cluster(2)
     before = one.log.read_text().count(step)
