@@ -61,8 +61,9 @@ def test_containers_of_all_kinds_keep_their_connection(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("released", "mixed_prefix"), [("f6e6405f", "10."), ("e9421b3d", "172.")])
 def test_isolated_networks_survive_an_upgrade_and_a_downgrade(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
+    released: str, mixed_prefix: str, lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each mix of versions adds a network. Version 0.11 confirms no subnet, so tulle chooses one then."""
     first, second = both = engines(lab, 2)
@@ -91,16 +92,16 @@ def test_isolated_networks_survive_an_upgrade_and_a_downgrade(
             host.relaunch()
 
     for host in lab.hosts:
-        use_released(host, "f6e6405f", monkeypatch)
+        use_released(host, released, monkeypatch)
     first.host.launch()
     second.host.launch(first.host)
     add_network_and_check_all("old", "172.")
     monkeypatch.undo()
     restart(first.host)
-    add_network_and_check_all("mixed", "10.")
+    add_network_and_check_all("mixed", mixed_prefix)
     restart(second.host)
     add_network_and_check_all("new", "172.")
     for host in lab.hosts:
-        use_released(host, "f6e6405f", monkeypatch)
+        use_released(host, released, monkeypatch)
     restart(*lab.hosts)
     add_network_and_check_all("back", "172.")

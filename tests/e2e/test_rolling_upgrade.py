@@ -6,12 +6,20 @@ from e2e.test_large_cluster import FLAGS, SIZE, Cluster, is_direct
 from e2e.test_released_version import released_host
 from lab import Lab, wait_until
 
-PREVIOUS_RELEASE = "f6e6405f"
+PREVIOUS_RELEASE = "e9421b3d"
+VERSION_0_11 = "f6e6405f"
 
 
-@pytest.mark.parametrize("size", [2, pytest.param(SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
-def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, size: int) -> None:
-    hosts = [released_host(lab, PREVIOUS_RELEASE) for _ in range(size)]
+@pytest.mark.parametrize(
+    ("release", "size"),
+    [
+        (PREVIOUS_RELEASE, 2),
+        (VERSION_0_11, 2),
+        pytest.param(PREVIOUS_RELEASE, SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)]),
+    ],
+)
+def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, release: str, size: int) -> None:
+    hosts = [released_host(lab, release) for _ in range(size)]
     cluster = Cluster(lab, hosts, {host: host.container("web") for host in hosts}, {})
     for host in hosts:
         host.launch(*FLAGS, *([] if host is hosts[0] else hosts[:1]))
