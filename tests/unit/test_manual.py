@@ -69,7 +69,7 @@ def test_the_readmes_services_start_again_after_a_reboot() -> None:
 def test_the_latest_release_has_its_upgrade_and_downgrade_commands() -> None:
     """The suites that run them are not part of CI."""
     changelog = ROOT / "CHANGELOG.md"
-    new, old, *_ = re.findall(r"^## \[([\d.]+)\]", changelog.read_text(), re.MULTILINE)
+    new, old, *_ = re.findall(r"^## \[?([\d.]+)", changelog.read_text(), re.MULTILINE)
     assert f"upgrade ./tulle_{new}_amd64.deb" in "".join(blocks(changelog, "sh"))
     assert f"./tulle_{old}_amd64.deb" in "".join(blocks(ROOT / "docs" / "upgrades.md", "sh"))
 

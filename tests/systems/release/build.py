@@ -15,8 +15,8 @@ NATIVE = run(["dpkg", "--print-architecture"]).stdout.strip()
 (FOREIGN,) = set(ARCHITECTURES) - {NATIVE}
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 CHANGELOG = (REPOSITORY / "CHANGELOG.md").read_text()
-VERSIONS: list[str] = re.findall(r"^## \[([\d.]+)\]", CHANGELOG, re.MULTILINE)
-"""Newest first."""
+VERSIONS: list[str] = re.findall(r"^## \[?([\d.]+)", CHANGELOG, re.MULTILINE)
+"""Newest first, including a version whose heading still says "(unreleased)"."""
 
 
 def released_package(version: str) -> Path:
