@@ -4,6 +4,7 @@ A host without the option asks a few hosts for theirs, once after each of their 
 """
 
 import asyncio
+from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 
 from tulle.config.flag_values import addresses_or_subnets
@@ -20,6 +21,8 @@ from tulle.problems import Code, Problem
 
 SUBJECT = "ingress-addresses"
 MAX_ASKED = 8
+MAX_REMEMBERED = 8 * MAX_ASKED
+"""Responses outlast an outage, so that the recovery causes no requests to the same hosts."""
 PACE, MAX_RETRY_DELAY = 2.0, 3600.0
 """Seconds between two checks: at least, and at most while a host does not respond, as before version 0.13."""
 
@@ -54,22 +57,22 @@ class UnrestrictedHost:
         # The next hosts by peer ID, so that no host gets the requests of all others.
         sample = sorted(hosts.others(), key=lambda peer: (peer < hosts.me, peer))[:MAX_ASKED]
         uids = {peer: peers[peer].uid for peer in sample}
-        self._subnets = {start: self._subnets[start] for start in self._subnets.keys() & uids.items()}
+        self._subnets = dict(list(self._subnets.items())[-MAX_REMEMBERED:])
         due = [
             peer for peer, _ in uids.items() - self._subnets.keys() if hosts[peer].supports(Capability.RPC)
         ]
         for peer, response in (await self._rpc.call_each(due, SUBJECT, None, str)).items():
             if isinstance(response, str):
                 self._subnets[peer, uids[peer]] = addresses_or_subnets(response)
-        self._problems = await self._compare()
-        if len(self._subnets) < len(sample):
+        self._problems = await self._compare(uids)
+        if uids.items() - self._subnets.keys():
             raise UserError("some hosts have not responded")
 
-    async def _compare(self) -> list[Problem]:
+    async def _compare(self, uids: Mapping[PeerName, int]) -> list[Problem]:
         limits = [
             (peer, subnet)
-            for (peer, _), subnets in self._subnets.items()
-            for subnet in subnets
+            for peer, uid in uids.items()
+            for subnet in self._subnets.get((peer, uid), ())
             if subnet.prefixlen
         ]
         if not limits:
