@@ -119,13 +119,16 @@ def test_the_next_daemon_changes_the_map_of_existing_rules(lab: Lab) -> None:
         assert [client.passes("new.org"), client.passes("api.shop.com")] == [False, True]
 
 
-def test_nothing_passes_while_a_suffix_is_missing(lab: Lab) -> None:
+def test_nothing_passes_while_a_suffix_is_missing(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failures, "_failures", {})
     with client_in(lab) as client, closing(SuffixFilter(client.applied)) as kernel:
         with patch.object(RawMap, "set_raw", side_effect=OSError(errno.ENOSPC, "full")):
             kernel.add(suffixes.of_domains(["new.org"]))
         kernel.confirm()
         assert not client.passes("new.org")
+        assert "full" in provoked_alone(Code.DNS_PASSTHROUGH_OFF, failures.problems())
         kernel.replace(SUFFIXES)
+        assert not failures.problems()
         kernel.confirm()
         assert client.passes("new.org")
 

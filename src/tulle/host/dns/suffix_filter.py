@@ -21,7 +21,9 @@ from tulle.errors import StorageError
 from tulle.host.bpf.libbpf import MapInfo, libbpf
 from tulle.host.bpf.loader import BpfObject, FoundMap
 from tulle.host.bpf.map import Codec, Layout, number
+from tulle.host.concurrency import failures
 from tulle.host.containers.applied_settings import AppliedSettings
+from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
@@ -67,8 +69,11 @@ class SuffixFilter:
                 self._map.set(key, 1)
                 self._keys.add(key)
         except OSError as error:
-            if self._map.delete(_COMPLETE):
-                log.warning("queries for external names pass the daemon for now: %s", error.strerror)
+            self._map.delete(_COMPLETE)
+            effect = "lookups of external names are slower, and wait while the daemon restarts"
+            cause = f"the kernel refuses further DNS suffixes ({error.strerror})"
+            remedy = "free memory, or remove unused networks and dotted aliases"
+            failures.report(_MAP.name, Code.DNS_PASSTHROUGH_OFF, effect, cause, remedy)
             return False
         return True
 
@@ -80,6 +85,7 @@ class SuffixFilter:
             self._keys.remove(key)
         if is_complete and self._map.get(_COMPLETE) is None:
             self._map.set(_COMPLETE, 0)
+            failures.cured(_MAP.name)
         return is_complete
 
     def confirm(self) -> None:
