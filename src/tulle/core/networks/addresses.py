@@ -148,7 +148,7 @@ class NetworkAddresses:
         is_ours = allocator.ring.owner(int(held.ip)) == allocator.config.peer
         if not is_ours or allocator.holder(held.ip) or not self._is_unused(network, wanted.ip):
             return False
-        await self._addresses.claim(ident, held)
+        await self._addresses.claim(ident, held, saved=held.ip == wanted.ip)  # otherwise ``_note`` saves both
         await self._note(ident, held, wanted, had=())
         return True
 

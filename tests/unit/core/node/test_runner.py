@@ -160,12 +160,21 @@ async def test_an_address_on_a_network_takes_exactly_one_commit(rig: Rig, subnet
     with patch.object(
         WriteAhead, "_start_write", autospec=True, side_effect=WriteAhead._start_write
     ) as write:
-        await addresses.allocate(network, "c2")
+        former = await addresses.allocate(network, "c2")
         assert write.call_count == 1
+        rig.addresses.release("c2", None)
+        await rig.runner.saved()
+        write.reset_mock()
+        assert await addresses.allocate_again(network, "c2", former)
+        assert write.call_count == 1
+    rig.addresses.release("c2", None)
+    await rig.runner.saved()
     rig.member.disk.broken = True
     with pytest.raises(UserError, match="disk full"):
+        await addresses.allocate_again(network, "c2", former)
+    with pytest.raises(UserError, match="disk full"):
         await addresses.allocate(network, "c3")
-    assert rig.addresses.held().keys() == {"c1", "c2"}
+    assert rig.addresses.held().keys() == {"c1"}
 
 
 async def test_a_name_that_was_there_survives_a_refusal(rig: Rig) -> None:
