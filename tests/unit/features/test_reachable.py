@@ -22,16 +22,21 @@ async def test_a_container_on_an_isolated_network_is_listed_by_its_ipv4_address(
     table.change.assert_awaited_once_with({int(address.ip)}, set())
 
 
-async def test_a_further_container_does_not_list_the_routes_of_all() -> None:
+async def test_a_start_or_a_stop_does_not_list_the_routes_of_all() -> None:
     table, network = AsyncMock(addresses=set()), Network(name="shop", subnet="172.20.0.0/24")
     table.change.side_effect = lambda reached, _gone: table.addresses.update(reached)
     reachable = ReachableContainers(table, IPv4Network("10.32.0.0/12"), Mock(), list)
     reachable.routes_seen([])
     for number in range(2, 12):
         address = IPv4Interface(f"172.20.0.{number}/24")
-        reachable.endpoint_changed(None, Endpoint(Mock(), network, (address,), "", "", "", 1, DOCKER_NETWORK))
+        endpoint = Endpoint(Mock(), network, (address,), "", "", "", 1, DOCKER_NETWORK)
+        reachable.endpoint_changed(None, endpoint)
         await reachable._update()
-    assert (table.route.await_count, table.add_routes.await_count) == (1, 9)
+    table.addresses.remove(int(address.ip))
+    reachable.endpoint_changed(endpoint, None)
+    await reachable._update()
+    assert (table.route.await_count, table.change_routes.await_count) == (1, 10)
+    table.change_routes.assert_awaited_with(set(), {int(address.ip)})
     reachable.routes_seen([])
     await reachable._update()
     table.route.assert_awaited_with(table.addresses)

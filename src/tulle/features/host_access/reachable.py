@@ -91,8 +91,8 @@ class ReachableContainers:
             wanted = set(self._reachable(compared, self._hidden))
             await self._table.change(wanted, compared - wanted)
             routed = self._table.addresses.intersection(self._isolated)
-            if isolated and isolated < routed and compared == wanted:  # further containers have started
-                await self._table.add_routes(isolated)
+            if isolated and routed - isolated and compared - wanted <= isolated:  # the others are unchanged
+                await self._table.change_routes(isolated & routed, isolated - routed)
             elif isolated or compared - wanted:
                 await self._table.route(routed)
 

@@ -45,7 +45,7 @@ from tulle.host.firewall.resolver_port import PRIVATE_PORTS
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import RESOLVER_6, bridge_index
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.netlink.reserved_subnets import add_routes, set_routes
+from tulle.host.netlink.reserved_subnets import change_routes, set_routes
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
@@ -125,10 +125,10 @@ class HostAccessTable:
         wanted = set(map(IPv4Address, addresses))
         await asyncio.to_thread(set_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, wanted)
 
-    async def add_routes(self, addresses: Iterable[int]) -> None:
+    async def change_routes(self, added: Iterable[int], removed: Iterable[int]) -> None:
         """Like ``route``, but other routes stay."""
-        added = list(map(IPv4Address, addresses))
-        await asyncio.to_thread(add_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, added)
+        changes = set(map(IPv4Address, added)), set(map(IPv4Address, removed))
+        await asyncio.to_thread(change_routes, bridge_index(self._gateway.bridge), _ROUTING_TABLE, *changes)
 
     async def _load(self) -> None:
         async with self._lock:

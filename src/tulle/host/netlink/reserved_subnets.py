@@ -60,15 +60,15 @@ def set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
             for route in rtnl.dump(netlink.list_routes(table))
             if route.get_attr("RTA_OIF") == bridge and route.get_attr("RTA_PRIORITY") == METRIC
         }
-        added = [_marker(netlink.NEWROUTE, bridge, table, address) for address in sorted(wanted - present)]
-        gone = [_marker(netlink.DELROUTE, bridge, table, address) for address in sorted(present - wanted)]
-        rtnl.send([*added, *gone])
+    change_routes(bridge, table, wanted - present, present - wanted)
 
 
-def add_routes(bridge: int, table: int, addresses: Iterable[IPv4Address]) -> None:
+def change_routes(bridge: int, table: int, added: set[IPv4Address], removed: set[IPv4Address]) -> None:
     """Like ``set_routes``, but other routes stay and are not read."""
+    requests = [_marker(netlink.NEWROUTE, bridge, table, address) for address in sorted(added)]
+    requests += [_marker(netlink.DELROUTE, bridge, table, address) for address in sorted(removed)]
     with Rtnl() as rtnl:
-        rtnl.send([_marker(netlink.NEWROUTE, bridge, table, address) for address in addresses])
+        rtnl.send(requests)
 
 
 def _marker(kind: int, bridge: int, table: int, address: IPv4Address) -> Request:
