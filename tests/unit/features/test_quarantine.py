@@ -109,6 +109,16 @@ async def test_a_slow_host_delays_only_one_start(monkeypatch: pytest.MonkeyPatch
     assert is_satisfied == [False, True]
 
 
+async def test_starts_do_not_wait_for_the_next_check_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    creator = Creator()
+    monkeypatch.setattr(feature, "time", Mock(monotonic=lambda: 0.0))
+    monkeypatch.setattr(feature, "wait_until", lambda *_: asyncio.gather(*creator.tasks))
+    for _ in range(2 * feature.BURST):
+        creator.reuse_address()
+        await creator.feature.before_start("veth")
+    assert creator.core.rpc.call.await_count == feature.BURST
+
+
 async def test_status_says_why_a_host_declines_and_whether_the_container_is_cut_off(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

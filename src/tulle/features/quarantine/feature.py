@@ -16,6 +16,7 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.token_bucket import TokenBucket
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.mac_address import mac_bytes
@@ -30,6 +31,8 @@ log = logging.getLogger(__name__)
 
 INTERVAL, PACE = 1.5, 0.15
 """Seconds between checks while a connected host has not confirmed, and at least: RPCs have a rate limit."""
+BURST = 8
+"""Requests by which starting containers may be ahead of that pace."""
 START_WAIT, _PAUSE = 2.0, 0.01
 """Seconds that the start of a container waits for the connected hosts, and between two looks."""
 REPORT_DELAY = 5.0
@@ -50,6 +53,7 @@ class Quarantine(Feature):
         self._reused = ReusedAddresses(core.records, self._node.keep)
         self._confirmation = Confirmation(self._node, core.rpc, update_policy, update_ports)
         self._check = Check("the list of quarantined containers", self._reconcile, pace=PACE)
+        self._rate = TokenBucket(BURST, 1 / PACE)
         self._asking: set[PeerName] = set()
         """The hosts whose response is awaited."""
         self._late: dict[PeerName, str] = {}
@@ -111,6 +115,9 @@ class Quarantine(Feature):
         def awaited() -> set[PeerName]:
             return able.difference(self._late, reuse.confirmed)
 
+        now = time.monotonic()
+        if awaited() and self._rate.ready_at(now) <= now:
+            self._ask()
         await wait_until(lambda: not awaited(), START_WAIT, _PAUSE)
         self._late |= dict.fromkeys(awaited(), "")
         self._write()
@@ -151,7 +158,7 @@ class Quarantine(Feature):
 
     def _ask(self) -> None:
         """Ask the connected hosts for their missing confirmations, and follow their short ids."""
-        connected = set(self._node.hosts.others())
+        connected, asked_before = set(self._node.hosts.others()), len(self._asking)
         late, self._late = self._late, {}
         for short_id, host in self._node.mesh.short_ids.items():
             missing = []
@@ -165,6 +172,8 @@ class Quarantine(Feature):
             if missing and host not in self._asking:
                 self._asking.add(host)
                 self._core.runner.spawn(self._ask_host(host, short_id, missing))
+        if len(self._asking) > asked_before:
+            self._rate.spend(time.monotonic(), 1)
 
     async def _ask_host(self, host: PeerName, short_id: int, reuses: list[Reuse]) -> None:
         try:
