@@ -5,13 +5,15 @@ import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import dns.message
 import pytest
 
 from lab import Lab, wait_until
 from testlib.problem_codes import provoked_alone
+from tulle.core.dns.server import _start_passthrough
+from tulle.host.bpf.loader import BpfObject
 from tulle.host.bpf.map import RawMap
 from tulle.host.concurrency import failures
 from tulle.host.containers.applied_settings import AppliedSettings
@@ -177,3 +179,10 @@ def test_an_earlier_versions_table_is_no_problem(lab: Lab, monkeypatch: pytest.M
         client.set_scope()
         assert not client.passes("example.org")
         assert not failures.problems()
+
+
+def test_a_program_that_the_kernel_refuses_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failures, "_failures", {})
+    with patch.object(BpfObject, "load", side_effect=OSError(errno.ENOMEM, "no memory")):
+        _start_passthrough(Mock(), Mock(), Mock(applied=AppliedSettings()), Mock())
+    assert "no memory" in provoked_alone(Code.DNS_PASSTHROUGH_OFF, failures.problems())

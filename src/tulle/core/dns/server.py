@@ -3,7 +3,6 @@
 This is only wiring: the sockets and the nftables rules inside containers are in ``host/dns``.
 """
 
-import logging
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
@@ -28,7 +27,7 @@ from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects, turn_off
 from tulle.host.dns.resolv_conf import MAX_FILE_SIZE, THIS_MACHINE, read_text
 from tulle.host.dns.server import DnsServer
-from tulle.host.dns.suffix_filter import SuffixFilter
+from tulle.host.dns.suffix_filter import SuffixFilter, report_unused
 from tulle.host.dns.tcp import TcpPort
 from tulle.host.dns.udp import UdpPort
 from tulle.host.firewall.resolver_port import ResolverPort
@@ -38,8 +37,6 @@ from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.networks.endpoints import Endpoint
 from tulle.node.node import Node
-
-log = logging.getLogger(__name__)
 
 STOP_TIMEOUT = 1.0
 """Seconds that pending queries get when the daemon stops."""
@@ -171,7 +168,7 @@ def _start_passthrough(
     try:
         passthrough = Passthrough(SuffixFilter(redirects.applied), names, views, redirects)
     except (BpfUnavailable, OSError) as error:
-        log.info("queries for external names pass the daemon: %s", error)
+        report_unused(SuffixFilter, error, "remove the cause, and restart the daemon")
         return
     tasks = Tasks()
     cleanup.callback(passthrough.close)

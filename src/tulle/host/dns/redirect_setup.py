@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from tulle.host.concurrency import failures
-from tulle.host.dns import redirect_rules
+from tulle.host.dns import redirect_rules, suffix_filter
 from tulle.host.dns.redirect_rules import MARK, TABLE, PassTo, Scope
 from tulle.host.dns.resolv_conf import read
 from tulle.host.firewall import nft
@@ -164,10 +164,9 @@ def _load_bpf_match(program: int) -> None:
 
 
 def _report_missing_match() -> None:
-    effect = "lookups of external names are slower, and wait while the daemon restarts"
     cause = "this kernel refuses the rule that lets them skip the daemon"
     remedy = "install the kernel modules nft_compat and xt_bpf, and restart the daemon"
-    failures.report(Code.DNS_PASSTHROUGH_OFF, Code.DNS_PASSTHROUGH_OFF, effect, cause, remedy)
+    suffix_filter.report_unused(Code.DNS_PASSTHROUGH_OFF, cause, remedy)
 
 
 def state() -> State:

@@ -13,7 +13,7 @@ import logging
 import os
 import struct
 import time
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from contextlib import ExitStack, suppress
 from importlib.resources import files
 
@@ -70,10 +70,8 @@ class SuffixFilter:
                 self._keys.add(key)
         except OSError as error:
             self._map.delete(_COMPLETE)
-            effect = "lookups of external names are slower, and wait while the daemon restarts"
             cause = f"the kernel refuses further DNS suffixes ({error.strerror})"
-            remedy = "free memory, or remove unused networks and dotted aliases"
-            failures.report(_MAP.name, Code.DNS_PASSTHROUGH_OFF, effect, cause, remedy)
+            report_unused(_MAP.name, cause, "free memory, or remove unused networks and dotted aliases")
             return False
         return True
 
@@ -99,6 +97,12 @@ class SuffixFilter:
     def close(self) -> None:
         self._map.close()
         os.close(self.program)
+
+
+def report_unused(work: Hashable, cause: object, remedy: str) -> None:
+    """Say in ``status`` why all queries reach the daemon. See ``failures.report``."""
+    effect = "lookups of external names are slower, and wait while the daemon restarts"
+    failures.report(work, Code.DNS_PASSTHROUGH_OFF, effect, cause, remedy)
 
 
 def _key(suffix: bytes) -> bytes:
