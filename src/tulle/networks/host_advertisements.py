@@ -172,7 +172,9 @@ class HostAdvertisements:
         self.ipv6_changes = 0
         """Increases whenever the results of ``has_ipv6`` may have changed."""
         self.name_changes = 0
-        """Increases whenever another host changes ``legacy_networks``, or a project that is also here."""
+        """Increases whenever another host changes ``legacy_networks``."""
+        self.project_changes = 0
+        """Increases whenever another host changes the ``project_words`` of a project that is also here."""
         self._engine_networks: frozenset[range] = frozenset()
         """The ``address_notes`` of each network of ``set_engine_networks``."""
         self._me = me
@@ -299,8 +301,10 @@ class HostAdvertisements:
             self._changed_needs.add(note.key.peer)
         elif note.number in note_numbers.WITH_CONTAINERS:
             self._changed_needs.add(note.key.peer)
-        elif note.number == note_numbers.LEGACY_NAMES or self._is_about_local_project(note.number):
+        elif note.number == note_numbers.LEGACY_NAMES:
             self.name_changes += 1
+        elif self._is_about_local_project(note.number):
+            self.project_changes += 1
         elif self._is_about_engine_network(note.number):
             self.address_changes += 1
 

@@ -78,6 +78,10 @@ class NetworksChanged(msgspec.Struct, frozen=True):
     """The isolated networks have changed."""
 
 
+class ProjectsChanged(msgspec.Struct, frozen=True):
+    """Another host has other names for a Compose project or Nomad job that is also on this host."""
+
+
 class ServicesChanged(msgspec.Struct, frozen=True):
     """Containers with names, or the settings of all hosts, may have changed."""
 
@@ -114,6 +118,7 @@ NodeEvent = (
     | AddressesGiven
     | NetworksChanged
     | NewPassword
+    | ProjectsChanged
     | ServicesChanged
     | RpcRequest
     | RefuseSenders

@@ -18,6 +18,7 @@ from tulle.node.node_events import (
     AddressesGiven,
     NetworksChanged,
     NodeEvent,
+    ProjectsChanged,
     ServicesChanged,
 )
 from tulle.node.parts import Parts
@@ -51,8 +52,7 @@ class SharedState:
         self._events = events
         self._networks_seen = () if parts.networks else self.networks.generation
         self._services_seen = -1, -1, -1
-        self._ipv6_seen = 0
-        self._members = parts.members
+        self._ipv6_seen = self._projects_seen = 0
         self._ephemeral: Mapping[PeerName, EphemeralHost] | None = None
         self._owners = parts.ipam.ring.owners if parts.ipam else frozenset()
         self._members = parts.members
@@ -99,6 +99,9 @@ class SharedState:
             self._events.append(NetworksChanged())
             if self._ipam is not None:
                 self._ipam.set_isolated(self.networks.subnets)
+        if self.networks.hosts.project_changes != self._projects_seen:
+            self._projects_seen = self.networks.hosts.project_changes
+            self._events.append(ProjectsChanged())
         ephemeral = self._members.view.ephemeral if self._members is not None else None
         if self._settings.generation != self._services_seen[0] or ephemeral is not self._ephemeral:
             self._ephemeral = ephemeral

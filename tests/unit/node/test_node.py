@@ -16,8 +16,9 @@ from tulle.ipam.election import ALL_VOTES_TIMEOUT
 from tulle.mesh.dialing.address_book import SAVE_SECONDS
 from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
+from tulle.networks.host_advertisements import project_has
 from tulle.node.host_states import HostStates
-from tulle.node.node_events import Frame, UseWireguard
+from tulle.node.node_events import Frame, NetworksChanged, ProjectsChanged, UseWireguard
 
 FOO = IPv4Address("10.40.0.77")
 
@@ -54,6 +55,19 @@ def test_a_name_reaches_the_other_node_and_goes_with_its_peer() -> None:
     world.pass_time(60)
     assert two.names.lookup("web") == ()
     assert PeerName(1) not in two.node.mesh.peers()
+
+
+def test_a_container_of_a_project_does_not_make_its_other_hosts_reconcile_all_networks() -> None:
+    world = World()
+    one, two = world.pair()
+    one.node.networks.hosts.tell("c1", [project_has("shop", "web")])
+    world.pass_time(1)
+    with patch.object(world, "_do", wraps=world._do) as execute:
+        two.node.networks.hosts.tell("c2", [project_has("shop", "db")])
+        world.pass_time(1)
+    events = [call.args[1] for call in execute.call_args_list if call.args[0] is one]
+    assert NetworksChanged() not in events
+    assert ProjectsChanged() in events
 
 
 def test_a_vote_that_cannot_be_stored_is_not_sent() -> None:

@@ -41,6 +41,7 @@ from tulle.node.node_events import (
     NetworksChanged,
     NewPassword,
     NodeEvent,
+    ProjectsChanged,
     RefuseSenders,
     RunSleeveCommand,
     ServicesChanged,
@@ -60,6 +61,7 @@ Announced = TypeVar(
     HostsChanged,
     NetworksChanged,
     NewPassword,
+    ProjectsChanged,
     ServicesChanged,
     RpcRequest,
 )
@@ -119,6 +121,7 @@ class NodeRunner:
             NetworksChanged: self._notify,
             Fence: self._notify,
             NewPassword: self._notify,
+            ProjectsChanged: self._notify,
             ServicesChanged: self._notify,
             AddressesGiven: self._notify,
             RpcRequest: self._notify,
