@@ -158,7 +158,8 @@ class PortRedirects:
         self._joining -= veths
         self._without_route |= veths & self._since.keys()
         self._without_route.difference_update(served)
-        for veth, published in served.items() if is_joining else ():
+        has_udp = any(port.protocol == "udp" for port in ports)
+        for veth, published in served.items() if is_joining and has_udp else ():
             self._rechecks.request(self._forget_early_clients, veth, published)
         turns = len(self._since) / SAMPLE if self._inventory.is_unprivileged(endpoints[0]) else 1
         return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL) * max(turns, 1)

@@ -58,3 +58,15 @@ async def test_a_start_does_not_wait_for_the_conntrack_walk(monkeypatch: pytest.
     await wait_until(lambda: forget.called, 30, 0.01)
     await redirects.stop()
     forget.assert_called_once_with(published, unless_translated_to=own)
+
+
+async def test_tcp_ports_need_no_conntrack_walk(monkeypatch: pytest.MonkeyPatch) -> None:
+    containers, rechecks = Mock(), Mock()
+    containers.endpoints.beside.return_value = [Mock(veth="te1", engine=DOCKER_NETWORK, network=SHARED)]
+    containers.inventory.of.return_value = None
+    monkeypatch.setattr(port_redirect, "set_up", Mock(return_value={"te1": IPv4Address("172.18.0.2")}))
+    redirects = PortRedirects(containers, IPv4Address("169.254.53.53"), AsyncMock())
+    monkeypatch.setattr(redirects, "_rechecks", rechecks)
+    redirects.join("te1", port_ranges([("tcp", 80)]))
+    assert await redirects._check("file", "namespace")
+    rechecks.request.assert_not_called()
