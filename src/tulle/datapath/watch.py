@@ -29,6 +29,8 @@ FAILED_AFTER = 13
 SUSPECT_FAILED_AFTER = 6
 """The same for a host whose transports have just missed their own probes for more than half a second.
 Together they outlast an interruption of one second by a round trip."""
+MAX_CATCH_UP = 3
+"""Overdue echoes that such a host gets together. Otherwise each would wait for a CPU on a busy machine."""
 REPORT_INTERVAL = 2.0
 """Seconds between reports that a host still answers. Each report wakes all parts of the node."""
 
@@ -47,6 +49,13 @@ class _Target(msgspec.Struct):
     def can_relay(self) -> bool:
         """Whether this is a neighbour whose kernel answers."""
         return not self.over_relays and not self.failed and self.reported_at > -math.inf
+
+    def echoes_due(self, now: float) -> int:
+        """Never ahead of the schedule, so the echoes still outlast a short interruption."""
+        if self.limit != SUSPECT_FAILED_AFTER or not self.missed:
+            return 1
+        overdue = int((now - self.probed_at) / RETRY)
+        return max(1, min(overdue, MAX_CATCH_UP, self.limit - self.missed))
 
 
 class FailureDetector:
@@ -93,11 +102,12 @@ class FailureDetector:
             if target.missed >= target.limit and not target.failed:
                 target.failed = True
                 self._events.append(Unanswered(short_id))
-            target.missed += 1
+            count = target.echoes_due(now)
+            target.missed += count
             target.probed_at = now
             self._due.plan(short_id, now + (failed_interval if target.failed else RETRY))
             if has_relay or not target.over_relays:
-                echoes.append((short_id, target.over_relays))
+                echoes += count * [(short_id, target.over_relays)]
         return echoes
 
     def answered(self, short_id: ShortId, now: float) -> None:
