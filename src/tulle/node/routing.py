@@ -101,7 +101,7 @@ class Routing:
         """Compute the tables if that is due, and prune their trees for multicast."""
         if self.stale:
             self._schedule(OWN_INTERVAL_PER_PEER * max(0, len(self._mesh.peers()) - PEERS_WITHOUT_DELAY))
-        if now.mono >= self._due:
+        if now.mono >= self._compute_at:
             self._compute(now)
         pruned = self.multicast.prune(self._forwarding.tables, self._forwarding.without_daemon(), now)
         if pruned is not None:
@@ -119,7 +119,15 @@ class Routing:
     def next_deadline(self) -> float:
         """When ``tick`` or ``update`` has something to do."""
         parts = (self._forwarding, self.multicast, self.former_neighbours, self._stale_routes)
-        return min(self._due, *[part.next_deadline() for part in parts])
+        return min(self._compute_at, *[part.next_deadline() for part in parts])
+
+    @property
+    def _compute_at(self) -> float:
+        """A late daemon in a large mesh waits longer for the other changes of an event. Tables for the first
+        reports of a failure would take the CPU from the remaining reports."""
+        if self.stale or len(self._mesh.peers()) <= PEERS_WITHOUT_DELAY:
+            return self._due
+        return self._due + min(self._mesh.load.extra_probe_timeout, MAX_TABLES_INTERVAL)
 
     @property
     def tables(self) -> Tables:
