@@ -151,6 +151,6 @@ def test_programs_that_the_kernel_refuses_are_noted(run: Run, monkeypatch: pytes
         broken = shipped.data.replace(b"\x85\0\0\0\x15\0\0\0", b"\x85\0\0\0\xff\x7f\0\0")  # no such helper
     monkeypatch.setattr(kernel_features, "BpfObject", lambda: loader.BpfObject(broken))
     first, *others = run(kernel_features.notes())
-    assert "does not take the data path's programs" in first
+    assert "does not take tulle's eBPF programs" in first
     assert first.endswith("no isolated networks, network policy or WireGuard")
     assert not any("WireGuard" in note for note in others)

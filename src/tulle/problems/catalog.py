@@ -380,7 +380,7 @@ class Code(Enum):
     DNS_PASSTHROUGH_OFF = (
         Severity.INFO,
         "Lookups of external names pass the daemon, so they are slower, and wait while it restarts.",
-        "Remove the cause, and restart the daemon. Mostly the module `nft_compat` or `xt_bpf` is missing.",
+        "Remove the cause, and restart the daemon. It needs eBPF, and the modules `nft_compat` and `xt_bpf`.",
     )
     DNS_BYPASSED = (
         Severity.WARNING,

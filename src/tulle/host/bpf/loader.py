@@ -85,7 +85,7 @@ class BpfObject:
             self._lib.call("bpf_object__load", self._object)
         except OSError as error:
             raise BpfUnavailable(
-                f"the kernel ({os.uname().release}) does not take the data path's programs: {error.strerror}:"
+                f"the kernel ({os.uname().release}) does not take tulle's eBPF programs: {error.strerror}:"
                 f" {_end_of_log(self._lib.warnings)}"
             ) from error
         for name in copied:
