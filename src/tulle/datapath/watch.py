@@ -3,8 +3,8 @@
 Such a host may only lack its daemon: then its kernel still forwards frames, and answers echoes. Otherwise it
 has failed, and DNS, published ports and gateways fail over to other hosts.
 
-Echoes are counted, not timed, so a daemon that was stalled raises no false alarm. Other hosts get no
-echoes from here: an idle cluster has no additional traffic.
+A failure takes unanswered echoes from several ticks, so a daemon that was stalled raises no false alarm.
+Other hosts get no echoes from here: an idle cluster has no additional traffic.
 """
 
 import math
