@@ -3,6 +3,9 @@
 Each ``Passage`` is a stretch of the host's IP stack in which tulle itself drops none of the counted packets.
 ``outcome`` compares its two counters, and `nft list counters table inet tulle` shows them. The rules are in
 base chains that exist anyway, and established connections fail their first conditions.
+
+Each new connection passes up to eight checkpoints, so the order matters for speed: the rules for published
+ports come first, and the status of a connection is compared before the names of interfaces.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,6 +34,7 @@ from tulle.host.firewall.expressions import (
     bits,
     connection,
     field,
+    goto,
     jump,
     match,
     meta,
@@ -118,7 +122,6 @@ _IS_OPENING = match(bits(connection("status"), _ASSURED), 0)
 _IS_FIRST_OR_ANSWERED = match(bits(connection("status"), _CONFIRMED | _SEEN_REPLY), _CONFIRMED, "!=")
 """A UDP stream without replies is never assured."""
 _IS_UDP = match(meta("l4proto"), "udp")
-_IS_LATER_DATAGRAM = _IS_UDP, match(bits(connection("status"), _CONFIRMED), _CONFIRMED)
 _LIKELY_FIRST = {
     "handshakes": match(bits(_FLAGS, _SYN), _SYN),
     "DNS queries": match(field("udp", "dport"), 53),
@@ -143,7 +146,7 @@ class _Family(NamedTuple):
 class Checkpoints:
     """Rules for the main table. ``forwards``: the host is a gateway, or publishes ports.
 
-    A base chain calls ``count_X``, which calls ``count_X4`` or ``count_X6``.
+    A base chain calls ``count_X``, which counts IPv4 and passes IPv6 on to ``count_X6``.
     """
 
     def __init__(self, gateway: Gateway, exposed: Sequence[IPv4Network], forwards: bool) -> None:
@@ -152,7 +155,7 @@ class Checkpoints:
         self._to_gateway = match(field("ether", "daddr"), gateway.mac)
         ipv4 = _Family("ip", ROUTED, UNROUTED, gateway.address, HOST_SOURCES, gateway.inside, exposed)
         ipv6 = _Family("ip6", ROUTED_6, UNROUTED_6, RESOLVER_6, HOST_SOURCES_6, PREFIX)
-        self._counters = [_Counters(gateway, family) for family in (ipv4, ipv6)]
+        self._counters = [_Counters(gateway, family) for family in (ipv6, ipv4)]  # the goto comes first
 
     def first(self) -> Iterator[Rule]:
         """The rules before the early exits, which rely on marks."""
@@ -161,11 +164,11 @@ class Checkpoints:
             # "untracked" counts the host's repeated SYNs, so "leaving" must too.
             opening = [_IS_OPENING] if chain == "leaving" else [_IS_OPENING, _IS_FIRST_OR_ANSWERED]
             yield chain, "count first packets", [*opening, jump(f"count_{chain}")]
-            yield f"count_{chain}", "", [*_IS_LATER_DATAGRAM, RETURN]
         yield "untracked", "count first packets", [_IS_SYN, jump("count_untracked")]
         yield "count_leaving", "", [match(meta("iif"), 0), _IS_SYN, jump("count_host")]
         if self._forwards:
-            redirected = _IS_UDP, self._from_bridge, TRANSLATED  # a DNS query may have another port by now
+            # A DNS query may have another port by now.
+            redirected = _IS_UDP, IS_FIRST, TRANSLATED, self._from_bridge
             yield "count_before_routing", "", [*redirected, jump("count_prerouted")]
         for counters in self._counters:
             yield from counters.rules(self._forwards)
@@ -200,17 +203,22 @@ class _Counters:
         self._from_bridge, self._to_bridge = (
             match(meta(key), gateway.bridge) for key in ("iifname", "oifname")
         )
+        self._external = match(meta("iifname"), gateway.bridge, "!=")
         self._outwards = self._from_bridge, match(meta("oifname"), gateway.bridge, "!=")
 
     def rules(self, forwards: bool) -> Iterator[Rule]:
         steps = [*self._arriving(), *self._of_host()]
         if forwards:
-            steps += [*self._egress(), *self._clients_and_replies()]
-        of_version = match(meta("nfproto"), f"ipv{self._version}")
-        for checkpoint in dict(steps):
-            yield f"count_{checkpoint}", "", [of_version, jump(f"count_{checkpoint}{self._version}")]
+            steps += [*self._published(), *self._egress(), *self._egress_replies()]
+        if self._version == 6:
+            for checkpoint in dict(steps):
+                yield (
+                    f"count_{checkpoint}",
+                    "",
+                    [match(meta("nfproto"), "ipv6"), goto(f"count_{checkpoint}6")],
+                )
         for checkpoint, expressions in steps:
-            yield f"count_{checkpoint}{self._version}", "", expressions
+            yield _name(f"count_{checkpoint}", self._version), "", expressions
 
     def _count(self, counter: str) -> Expression:
         return {"counter": _name(counter, self._version)}
@@ -227,6 +235,16 @@ class _Counters:
                 yield stage, [_IS_SYN_ACK, to_host, count(f"host_reply_{stage}"), RETURN]
             yield stage, [_IS_SYN_ACK, count(f"backend_{stage}"), RETURN]
             yield stage, [*self._has_egress, count(f"request_{stage}")]
+
+    def _published(self) -> Iterator[_Step]:
+        """Routing is left out, because the host may have no route to a client."""
+        count, is_published = self._count, marks.has(marks.CONNECTION, marks.PUBLISHED)
+        for chain, stage in (("translated", "arrived"), ("before_routing", "prerouted")):
+            yield chain, [IS_FIRST, is_published, self._external, count(f"client_{stage}"), RETURN]
+        inwards = match(meta("iif"), 0, "!="), self._external, self._to_bridge
+        for chain, stage in (("after_routing", "routed"), ("leaving", "left")):
+            yield chain, [IS_FIRST, TRANSLATED, *inwards, count(f"client_{stage}"), RETURN]
+            yield chain, [TRANSLATED, _IS_SYN_ACK, *self._outwards, count(f"backend_{stage}"), RETURN]
 
     def _egress(self) -> Iterator[_Step]:
         """Other bridges isolate their containers, so packets to them are not counted as accepted."""
@@ -247,26 +265,20 @@ class _Counters:
             yield "forward", [*egress, match(self._source, prefix(subnet)), count("egress_marked")]
             yield "leaving", [*leaving, match(_ORIGINAL_SOURCE, span(subnet)), count("egress_has_nat")]
 
-    def _clients_and_replies(self) -> Iterator[_Step]:
-        """Routing is left out for published ports, because the host may have no route to a client."""
-        external, count = match(meta("iifname"), self._gateway.bridge, "!="), self._count
-        masqueraded = NOT_TRANSLATED, HAS_SNAT, match(self._destination, self._routed)
-        egress_reply = _IS_SYN_ACK, external, match(connection("direction"), "reply"), *masqueraded
-        is_published = marks.has(marks.CONNECTION, marks.PUBLISHED)
+    def _egress_replies(self) -> Iterator[_Step]:
+        count, is_reply = self._count, match(connection("direction"), "reply")
+        to_container = match(self._destination, self._routed)
+        reply = HAS_SNAT, NOT_TRANSLATED, _IS_SYN_ACK, is_reply, self._external, to_container
         for chain, stage in (("translated", "arrived"), ("before_routing", "prerouted")):
-            yield chain, [*egress_reply, count(f"egress_reply_{stage}")]
-            yield chain, [IS_FIRST, external, is_published, count(f"client_{stage}")]
-        mangled, marked = (*egress_reply, self._to_bridge), count("egress_reply_marked")
+            yield chain, [*reply, count(f"egress_reply_{stage}")]
+        mangled, marked = (*reply, self._to_bridge), count("egress_reply_marked")
         is_egress = marks.has(marks.CONNECTION, marks.ROUTED)
         yield "after_routing", [*mangled, count("egress_reply_mangled"), is_egress, marked]
         for subnet in self._family.exposed:
             yield "after_routing", [*mangled, match(self._destination, prefix(subnet)), marked]
-        inwards = match(meta("iif"), 0, "!="), external, self._to_bridge
         to_any_bridge = match(meta("oifkind"), "bridge")  # Docker's bridges can have the same subnets
         for chain, stage in (("after_routing", "routed"), ("leaving", "left")):
-            yield chain, [IS_FIRST, *inwards, TRANSLATED, count(f"client_{stage}")]
-            yield chain, [*egress_reply, to_any_bridge, count(f"egress_reply_{stage}")]
-            yield chain, [_IS_SYN_ACK, *self._outwards, TRANSLATED, count(f"backend_{stage}")]
+            yield chain, [*reply, to_any_bridge, count(f"egress_reply_{stage}")]
 
     def _of_host(self) -> Iterator[_Step]:
         is_chosen, count = marks.has(marks.CONNECTION, marks.OF_HOST), self._count

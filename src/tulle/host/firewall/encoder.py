@@ -130,7 +130,7 @@ _FIELDS = {
 _CHECKSUMS = {"ip": 10, "ip6": 0, "udp": 6, "tcp": 16}
 """The offset of the checksum in each header; 0 if it has none."""
 _VERDICTS = {"drop": 0, "accept": 1, "return": 0xFFFFFFFB}
-_JUMP = 0xFFFFFFFD
+_CALLS = {"jump": 0xFFFFFFFD, "goto": 0xFFFFFFFC}
 _SET_CHANGES = {"update": 1, "delete": 2}
 _NAT = {"snat": 0, "dnat": 1}
 _HAS_PORTS = 2
@@ -209,8 +209,8 @@ class _Rule:
             self._append("objref", number(1, 1) + text(2, content))
         elif kind == "counter":
             self._append("counter", attribute(1, bytes(8)) + attribute(2, bytes(8)))
-        elif kind == "jump":
-            verdict = nested(2, nested(2, number(1, _JUMP) + text(2, content["target"])))
+        elif kind in _CALLS:
+            verdict = nested(2, nested(2, number(1, _CALLS[kind]) + text(2, content["target"])))
             self._append("immediate", number(1, 0) + verdict)
         elif kind in _VERDICTS:
             verdict = nested(2, nested(2, number(1, _VERDICTS[kind])))

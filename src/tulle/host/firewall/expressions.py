@@ -68,6 +68,11 @@ def jump(chain: str) -> Expression:
     return {"jump": {"target": chain}}
 
 
+def goto(chain: str) -> Expression:
+    """Like ``jump``, but the rest of the calling chain is skipped."""
+    return {"goto": {"target": chain}}
+
+
 def any_of(values: Sequence[object]) -> Expression:
     return {"set": list(values)}
 
