@@ -12,6 +12,7 @@ from lab.lookups import (
     DNSMASQ_WITH_EXTERNAL_NAME,
     EXTERNAL_ADDRESS,
     EXTERNAL_NAME,
+    NAME_SERVER,
     add_name_server,
     use_name_server,
 )
@@ -54,6 +55,7 @@ def hosts() -> Iterator[Hosts]:
         engine, other = Engine(lab), lab.host(kind=podman.NewPodmanHost)
         for host in (engine.host, other):
             use_name_server(host)
+        engine.options = ["--live-restore"]
         engine.start()
         engine.host.launch()
         other.launch(engine.host)
@@ -139,3 +141,26 @@ def test_the_hosts_server_replaces_a_server_that_has_stopped(hosts: Hosts) -> No
     server.kill()
     server.wait()
     wait_until(lambda: client.resolve(EXTERNAL_NAME) == EXTERNAL_ADDRESS, what="the host's answer")
+
+
+def start_with_podman(host: podman.NewPodmanHost, name: str, *options: str) -> Client:
+    host.start_container(name, "--network", "tulle", "--dns", NAME_SERVER, *options)
+    client = Client(host, host.inspect(name)["State"]["Pid"], NAME_SERVER)
+    wait_until(client.needs_no_daemon, 90, "external names pass through")
+    return client
+
+
+def test_no_query_leaves_a_container_without_a_route_to_its_server(hosts: Hosts) -> None:
+    """As in a VPN container whose tunnel has gone."""
+    _, host = hosts
+    client = start_with_podman(host, "vpn")
+    route = client.run("ip", "route", "show", "default").split()
+    client.run("ip", "route", "del", "default")
+    assert "SERVFAIL" in client.run("dig", f"@{client.server}", EXTERNAL_NAME)
+    for option in ("+norecurse", "+tcp"):
+        assert EXTERNAL_ADDRESS not in client.run(
+            "dig", "+tries=1", option, f"@{client.server}", EXTERNAL_NAME
+        )
+    assert address_of(host, "vpn") == client.resolve("vpn")
+    client.run("ip", "route", "add", *route)
+    wait_until(client.needs_no_daemon, 90, "external names pass through again")

@@ -52,6 +52,10 @@ MARK = 0x74756F
 """On packets of the daemon from inside containers, which are not redirected. They lose it when they leave the
 container."""
 
+NO_ROUTE = IPv4Address("127.0.53.54")
+"""The source of queries to servers for which the container has no route. Only redirected ones arrive: with
+the container's own address, its source routing would send the others through the host."""
+
 LEASE = 40
 """Seconds after which the redirection ends unless it is renewed. It outlasts the restart of a hung daemon."""
 
@@ -261,7 +265,8 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
         [match(field("udp", "sport"), _DNS), add],
         [match(field("icmp", "type"), "destination-unreachable"), match(quoted_port, _DNS), delete],
     ]
-    chains = {_PASSTHROUGH: [[match(field("ip", "daddr"), answering), *exempt]], _REPLIES: replies}
+    is_usable = match(field("ip", "daddr"), answering), match(field("ip", "saddr"), str(NO_ROUTE), "!=")
+    chains = {_PASSTHROUGH: [[*is_usable, *exempt]], _REPLIES: replies}
     return [*nft.encode(nft.contents(TABLE, (), (), [_ANSWERING])), *_replace(chains)]
 
 

@@ -11,6 +11,7 @@ import logging
 import os
 import socket
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
@@ -19,7 +20,7 @@ import msgspec
 
 from tulle.host.concurrency import failures
 from tulle.host.dns import redirect_rules, suffix_filter
-from tulle.host.dns.redirect_rules import MARK, TABLE, PassTo, Scope
+from tulle.host.dns.redirect_rules import MARK, NO_ROUTE, TABLE, PassTo, Scope
 from tulle.host.dns.resolv_conf import read
 from tulle.host.firewall import nft
 from tulle.host.firewall.nfnetlink import Message
@@ -194,7 +195,7 @@ def suspend(is_suspended: bool) -> State:
 def fingerprint(resolver: IPv4Address) -> str:
     """A text that changes with what ``install`` adds to containers."""
     rules = redirect_rules.rules(resolver, IPv6Address("fe80::1"))
-    routes = [_loopback_route(0), *_rules(0, socket.AF_INET), *_rules(0, socket.AF_INET6)]
+    routes = [NO_ROUTE, _loopback_route(0), *_rules(0, socket.AF_INET), *_rules(0, socket.AF_INET6)]
     return hashlib.sha256(repr((rules, routes)).encode()).hexdigest()[:16]
 
 
@@ -279,12 +280,23 @@ def _has_only_ipv6_servers(resolv_conf: Path | None) -> bool:
 def _add_last_routes(interface: str, families: list[int]) -> None:
     """Send DNS queries that have no other route by ``interface``."""
     index = socket.if_nametoindex(interface)
-    requests = []
-    for family in families:
-        route = netlink.on_link_route(index, _EVERYTHING[family], table=_LAST_TABLE)
-        requests += [route, *_rules(netlink.NEWRULE, family)]
     with Rtnl() as rtnl:
-        rtnl.send(requests)
+        for family in families:
+            route = netlink.on_link_route(index, _EVERYTHING[family], table=_LAST_TABLE)
+            if family == socket.AF_INET6 or not _add_with_loopback_source(rtnl, route):
+                rtnl.send([route])
+            rtnl.send(_rules(netlink.NEWRULE, family))
+
+
+def _add_with_loopback_source(rtnl: Rtnl, route: Request) -> bool:
+    """False if the loopback is down. That is so only in bare namespaces, where no query passes through."""
+    try:
+        rtnl.send([replace(route, attributes=(*route.attributes, ("RTA_PREFSRC", str(NO_ROUTE))))])
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        return False
+    return True
 
 
 @cache
