@@ -164,3 +164,13 @@ def test_no_query_leaves_a_container_without_a_route_to_its_server(hosts: Hosts)
     assert address_of(host, "vpn") == client.resolve("vpn")
     client.run("ip", "route", "add", *route)
     wait_until(client.needs_no_daemon, 90, "external names pass through again")
+
+
+def test_a_name_that_resolved_under_a_new_search_domain_is_not_denied_next(hosts: Hosts) -> None:
+    _, host = hosts
+    client = start_with_podman(host, "late", "--dns-search", ".")
+    address = address_of(host, "late")
+    host.in_container("late", "sh", "-c", "echo search late.example >>/etc/resolv.conf")
+    time.sleep(CONFIRMED_NS / 1e9)
+    wait_until(lambda: client.resolve("late.late.example") == address, what="the new domain applies")
+    assert client.resolve("late.late.example") == address

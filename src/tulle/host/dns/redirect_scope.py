@@ -114,6 +114,12 @@ class RedirectScope:
         """``read_all``, and change the rules."""
         await self._apply_to(await self.read_all())
 
+    async def reread(self, container: Container) -> None:
+        """``refresh`` for one container."""
+        async with self._reading:
+            changed = await self._update_scopes({namespace_of(container): ()})
+        await self._apply_to(changed)
+
     async def _apply_to(self, containers: Iterable[Container]) -> None:
         """Without the lock, so that the first query of a container does not wait for all others."""
         for container in containers:

@@ -66,7 +66,7 @@ class RedirectedQueries:
         locate, self._scope = redirects.locate, redirects.scope
         self._has_chosen_dns = has_chosen_dns
         self._swarm = swarm
-        self._search = SearchDomains(locate)
+        self._search = SearchDomains(redirects)
         self._resolver = resolver
         self._answers = answers if resolver.version == 4 else _AnswersOverIpv6(answers, locate)
         self._upstream = upstream

@@ -26,7 +26,7 @@ from tulle.errors import UserError
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import netns_lookup
 from tulle.host.dns import resolv_conf
-from tulle.host.dns.redirects import Locate
+from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.udp import Address, address_of
 from tulle.host.system.processes import processes_in
 from tulle.names.hostname import wire_form
@@ -49,10 +49,10 @@ AskUpstream = Callable[[bytes], Awaitable[bytes]]
 
 
 class SearchDomains:
-    """``locate`` finds the container with an address."""
+    """Applies that rule to the containers of ``redirects``."""
 
-    def __init__(self, locate: Locate) -> None:
-        self._locate = locate
+    def __init__(self, redirects: Redirects) -> None:
+        self._locate, self._scope = redirects.locate, redirects.scope
         self._known: dict[Container, tuple[float, asyncio.Future[Domains]]] = {}
         """When they were read, and the result. Concurrent queries share it."""
         self._verdicts: dict[tuple[Container, bytes], tuple[float, asyncio.Future[bool]]] = {}
@@ -94,9 +94,17 @@ class SearchDomains:
         if reading is None or now - read_at >= _KEPT_FOR:
             if len(self._known) >= _MAX_KEPT:
                 self._known.clear()
-            reading = run_in_new_thread(lambda: _read(container))
+            reading = asyncio.ensure_future(self._read_domains(container))
             self._known[container] = now, reading
         return await asyncio.shield(reading)
+
+    async def _read_domains(self, container: Container) -> Domains:
+        """A new domain must reach the kernel before the answer, or the next query would skip the daemon."""
+        domains = await run_in_new_thread(lambda: _read(container))
+        scope = self._scope.of(container)
+        if scope is not None and {domain for domain, ndots in domains.items() if ndots} - scope.search:
+            await self._scope.reread(container)
+        return domains
 
 
 async def _has_own_record(name: bytes, domain: bytes, ask: AskUpstream) -> bool:

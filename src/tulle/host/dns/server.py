@@ -63,7 +63,7 @@ class DnsServer:
         self._resolver = resolver
         self.upstream = Upstream(resolv_conf, fallback_timeout, self._is_self, upstream_port)
         self._redirects, self._name_of = redirects, name_of
-        self.search = SearchDomains(redirects.locate) if redirects is not None else None
+        self.search = SearchDomains(redirects) if redirects is not None else None
         self.resolver_port = ResolverPort()
         self.probes: ContainerProbes | None = None
         """Of the redirection in containers, if they use this server."""
