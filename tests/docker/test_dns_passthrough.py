@@ -174,3 +174,18 @@ def test_a_name_that_resolved_under_a_new_search_domain_is_not_denied_next(hosts
     time.sleep(CONFIRMED_NS / 1e9)
     wait_until(lambda: client.resolve("late.late.example") == address, what="the new domain applies")
     assert client.resolve("late.late.example") == address
+
+
+def test_a_socket_outlives_a_restart_of_dockers_resolver(hosts: Hosts) -> None:
+    """nginx and HAProxy keep their socket. With live restore, the resolver gets another port."""
+    engine, _ = hosts
+    client = start(engine, "proxy", "--network", "tulle")
+
+    def resolves_from_one_port() -> bool:
+        dig = "dig", "+short", "+tries=1", "-b", "127.0.0.1#20053", f"@{client.server}"
+        return client.run(*dig, EXTERNAL_NAME) == EXTERNAL_ADDRESS
+
+    wait_until(resolves_from_one_port)
+    engine.stop()
+    engine.start()
+    wait_until(resolves_from_one_port, what="the same flow reaches the new resolver")

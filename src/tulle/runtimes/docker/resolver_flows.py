@@ -1,0 +1,54 @@
+"""Lets containers' sockets reach Docker's resolver again after the engine has restarted with live restore.
+
+The resolver then has another port, but conntrack keeps the former one for a socket whose queries skip the
+daemon. nginx and HAProxy never close their socket, and each retry renews the entry.
+"""
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+
+from tulle.errors import UserError
+from tulle.host.concurrency.checks import Check
+from tulle.host.concurrency.tasks import Tasks
+from tulle.host.containers import netns_lookup
+from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
+from tulle.host.netlink.conntrack import forget_udp_to
+from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.networks.endpoints import Endpoints
+from tulle.runtimes.docker.client import Event, Summary
+
+log = logging.getLogger(__name__)
+
+
+class ResolverFlows:
+    """A service of ``runtime.Docker``."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self._tasks = Tasks()
+        self._check = Check("the flows to Docker's resolver", self._forget)
+        self._was_connected = False
+
+    async def start(self) -> None:
+        self._tasks.spawn(self._check.run(immediately=False))
+
+    async def stop(self) -> None:
+        await self._tasks.stop()
+
+    def on_event(self, event: Event) -> None:
+        """Only a restart of the engine matters."""
+
+    def on_resync(self, containers: Sequence[Summary]) -> None:
+        """Not at the daemon's own start, because a reply that is under way is lost with its flow."""
+        if self._was_connected:
+            self._check.request()
+        self._was_connected = True
+
+    async def _forget(self) -> None:
+        forget = partial(forget_udp_to, DOCKER_RESOLVER, unless_translated_to=DEFAULT_RESOLVER)
+        for container in {endpoint.container for endpoint in self._endpoints if endpoint.container.reference}:
+            try:
+                await netns_lookup.run_inside(container, forget)
+            except UserError as error:  # it has exited
+                log.debug("%s", error)
