@@ -137,7 +137,7 @@ while the client's daemon is frozen.
 
 Real daemons of an encrypted cluster, with one container on each host. They use `fastdp` in a trusted subnet;
 WireGuard adds its headers and keepalives. The idle figures are means of all hosts over 30 s. Traffic is all
-that a host sends, with Ethernet headers; 1,000 bytes/s are 2.6 GB a month.{large_version}
+that a host sends, with Ethernet headers; 1,000 bytes/s are 2.6 GB a month.
 
 {cluster_size}
 Failover ends when DNS on five hosts omits the failed host, and the recovery from a 10 s outage of the
@@ -149,6 +149,7 @@ An overloaded daemon handles changes in batches, so the CPU time need not grow w
 
 The creation of a network through Podman's plugin, and its removal, last until five other hosts have the
 change. Messages are counted as the TCP data segments that a host sends on average, above its idle rate.
+That rate varies, so a small count can be negative.
 
 {network_changes}
 ## Repeat the measurements
@@ -200,13 +201,11 @@ def pages(entries: Entries) -> dict[Path, str]:
 def page(entries: Entries) -> str:
     figures = results.figures(entries)
     tables = {name: list(make_rows(figures)) for name, make_rows in _TABLES.items()}
-    large = entries.get("large_cluster")
     wireguard, relay = figures.get("wireguard", {}), figures.get("kernel_relay", {})
     unrecorded = ", ".join(f"`{part}`" for part in PARTS if part not in entries)
     text = _TEXT.format(
         **{name: _result_tables(table) for name, table in tables.items()},
         noise=100 * NOISE,
-        large_version=f" The largest cluster ran version {large['version']}." if large else "",
         emulation=_EMULATION.format(**wireguard) if wireguard.get("emulated") else "",
         relay_emulation=_EMULATION.format(**relay) if relay.get("emulated") else "",
         sources=_sources(entries),
