@@ -28,7 +28,7 @@ from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, Wiring
-from tulle.host.dns import container_probes, fair_queue, redirect_rules, redirects
+from tulle.host.dns import container_probes, fair_queue, redirect_rules, redirected_queries, redirects
 from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.fair_queue import MAX_PENDING
 from tulle.host.dns.redirect_rules import MARK, TABLE
@@ -401,7 +401,9 @@ def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
     container: Space,
     make_container: Callable[[], Space],
     asks: Callable[[str], None],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(redirected_queries, "TIMEOUT", None)  # or a slow machine never fills the queue
     loud = make_container()
     query = dns.message.make_query("www.example", "A").to_wire()
 
@@ -415,7 +417,7 @@ def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
             for _ in range(2 * MAX_PENDING):
                 client.send(query)
                 await asyncio.sleep(0)
-            refused = await asyncio.get_running_loop().sock_recv(client, 512)
+            refused = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 512), 60)
             assert dns.message.from_wire(refused).rcode() == dns.rcode.SERVFAIL
             assert await asyncio.to_thread(container.resolve, "www.example") == [OWN]
 
