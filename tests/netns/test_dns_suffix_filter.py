@@ -30,15 +30,11 @@ from tulle.names import suffixes
 from tulle.problems import Code
 
 OWN_SERVER = str(DOCKER_RESOLVER), 53
+HOUR_NS = 3600 * 10**9
 LONG = f"{'a' * 63}.{'b' * 63}.org"
 SUFFIXES = suffixes.of_cluster("corp.example.", ["shop_default"]) | suffixes.of_domains(
     ["Api.Shop.com", LONG]
 )
-
-
-@pytest.fixture(autouse=True)
-def _lasting_confirmations(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(suffix_filter, "CONFIRMED_NS", 3600 * 10**9)
 
 
 def query_for(name: str) -> bytes:
@@ -48,7 +44,9 @@ def query_for(name: str) -> bytes:
 class Client:
     """A container with both servers. All queries come from one socket, as with nginx."""
 
-    def __init__(self, lab: Lab, servers: PassTo, cleanup: ExitStack) -> None:
+    def __init__(self, lab: Lab, servers: PassTo, cleanup: ExitStack, confirmed_ns: int = HOUR_NS) -> None:
+        # Not a fixture, because scripts/test-kernels runs a test without pytest.
+        cleanup.enter_context(patch.object(suffix_filter, "CONFIRMED_NS", confirmed_ns))
         self.space, self.applied = lab.container("client"), AppliedSettings()
         self.space.ip("link set lo up", f"address add {DEFAULT_RESOLVER} dev lo")
         self.socket, self.own, self.daemon = (cleanup.enter_context(self.space.socket()) for _ in range(3))
@@ -78,9 +76,9 @@ class Client:
 
 
 @contextmanager
-def client_in(lab: Lab, servers: PassTo = PassTo.ALL) -> Iterator[Client]:
+def client_in(lab: Lab, servers: PassTo = PassTo.ALL, confirmed_ns: int = HOUR_NS) -> Iterator[Client]:
     with ExitStack() as cleanup:
-        yield Client(lab, servers, cleanup)
+        yield Client(lab, servers, cleanup, confirmed_ns)
 
 
 def test_only_external_names_pass_through(lab: Lab) -> None:
@@ -103,10 +101,9 @@ def test_only_external_names_pass_through(lab: Lab) -> None:
             assert not [*filter(client.passes, (*ours, LONG, "2.0.32.10.in-addr.arpa", "a." * 40, *unusual))]
 
 
-def test_a_new_name_passes_only_after_the_daemon_has_run(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(suffix_filter, "CONFIRMED_NS", 0)
+def test_a_new_name_passes_only_after_the_daemon_has_run(lab: Lab) -> None:
     known, new = ([f"{letter}.org", f"{'x' * 63}.{letter}.{'y' * 63}.org"] for letter in "km")
-    with client_in(lab) as client:
+    with client_in(lab, confirmed_ns=0) as client:
         assert not any(map(client.passes, known * 2)), "not even on a retry"
         client.set_scope()  # as the next daemon, which has its own program
         assert all(client.passes(name.upper()) for name in known)
