@@ -28,8 +28,10 @@ def not_on_network(start: Location, name: str, elsewhere: Location) -> Trace:
 def _how_to_meet(start: Location, end: Location) -> str:
     if start.project and end.project and start.project != end.project:
         return (
-            f"their Compose projects need one name: on {start.host}, run `docker compose -p {start.project}"
-            f" down`, and start that host's services with `-p {end.project}`, which gives them new volumes"
+            f"add {_network(end)} to its service as an external network. Only if {start.project} and"
+            f" {end.project} are one application, give them one name instead: on {start.host}, run `docker"
+            f" compose -p {start.project} down`, and start that host's services with `-p {end.project}`,"
+            " which gives them new volumes"
         )
     return f"they need a common network: `tulle trace {start.address} {end.address}` prints the command"
 
