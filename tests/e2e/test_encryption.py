@@ -158,6 +158,16 @@ def test_a_revoked_host_exchanges_nothing_more(lab: Lab) -> None:
     assert not boxes[2].pings(addresses[1], wait=1)
 
 
+def test_refused_commands_say_that_a_host_is_revoked(lab: Lab) -> None:
+    """The usual advice, a plain ``cluster leave``, fails on such a host."""
+    one, outcast = lab.cluster(2)
+    outcast.attach(outcast.container("box"))
+    wait_until(lambda: outcast.short in one.owners())
+    assert f"{outcast.short} is revoked" in one.tulle("host", "revoke", outcast.short)
+    wait_until(lambda: "It is expelled" in str(one.refuses("host", "rm", outcast.short)))
+    wait_until(lambda: "cluster leave --force" in str(outcast.refuses("join", one.address)), 60)
+
+
 def test_no_third_host_reads_unicast_for_a_host_that_is_down_or_removed(lab: Lab) -> None:
     marker = secrets.token_bytes(16)
     one, two, three = lab.cluster(3, "--password", PASSWORD, "--no-fastdp")

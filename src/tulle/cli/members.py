@@ -175,14 +175,15 @@ def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None
     if as_json:
         say_result(True, response)
         return
-    if not response["password_file"]:
+    file = response["password_file"]
+    if not file:
         inform(f"The ephemeral host {revoked} is expelled. It never had the password.")
-    elif response.get("overtaken"):
-        inform(
-            f"Another host changed the password at the same time; that one is in {response['password_file']}."
-        )
-    else:
-        inform(f"The password was changed. On every host, it is in {response['password_file']}.")
+    elif revoked:
+        inform(f"{revoked} is revoked. `host rm --force {revoked}` frees its addresses.")
+    if response.get("overtaken"):
+        inform(f"Another host changed the password at the same time; that one is in {file}.")
+    elif file:
+        inform(f"The password was changed. On every {'other ' if revoked else ''}host, it is in {file}.")
     if response["outdated"]:
         inform(f"These hosts receive it when they can be reached: {', '.join(response['outdated'])}")
         if revoked:

@@ -57,16 +57,19 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
     (
         "revoke --force h4",
         ("revoke", "h4", None, True),
-        "The password was changed. On every host, it is in /var/lib/tulle/password.\n"
+        "h4 is revoked. `host rm --force h4` frees its addresses.\n"
+        "The password was changed. On every other host, it is in /var/lib/tulle/password.\n"
         "Restart these hosts with the new password: old\n",
     ),
     (
         "revoke stolen",
         ("revoke", "stolen", None, False),
-        "The password was changed. On every host, it is in /var/lib/tulle/password.\nstolen joined before"
-        " this host, so an attacker who has it can expel this one instead. Against that, repeat the command"
-        " on a host that joined earlier, or with --owner-key.\nExpelled too, because they were admitted by"
-        " stolen: guest\nTo admit one of them again, start it with the new password or a join token.\n",
+        "stolen is revoked. `host rm --force stolen` frees its addresses.\n"
+        "The password was changed. On every other host, it is in /var/lib/tulle/password.\n"
+        "stolen joined before this host, so an attacker who has it can expel this one instead."
+        " Against that, repeat the command on a host that joined earlier, or with --owner-key.\n"
+        "Expelled too, because they were admitted by stolen: guest\n"
+        "To admit one of them again, start it with the new password or a join token.\n",
     ),
     ("prime", ("prime",), ""),
     ("attach netns:web", ("attach", AttachRequest(WEB)), "10.32.0.1\n"),
