@@ -16,41 +16,57 @@ def with_headlines(readme: str, entries: Entries) -> str:
     if BEGIN not in readme or END not in readme:
         raise SystemExit(f"bench: README.md lacks the markers {BEGIN} and {END}; add both")
     before, after = readme[: readme.index(BEGIN)], readme[readme.index(END) :]
+    measured = figures(entries)
+    topics = (" ".join(topic(measured)) for topic in (_partitions, _traffic, _dns, _overhead, _fallback))
     items = [
-        textwrap.fill(f"- {sentence}", WIDTH, subsequent_indent="  ", break_on_hyphens=False)
-        for sentence in _sentences(figures(entries))
+        textwrap.fill(f"- {text}", WIDTH, subsequent_indent="  ", break_on_hyphens=False)
+        for text in topics
+        if text
     ]
     return "\n".join([before + BEGIN, *items, after])
 
 
-def _sentences(measured: Figures) -> Iterator[str]:
+def _partitions(measured: Figures) -> Iterator[str]:
     if swarm := measured.get("swarm_partitions"):
         yield (
-            f"**tulle keeps working in a network partition:** {successes(swarm, 'tulle')} Docker commands"
-            f" succeeded, and {successes(swarm, 'rival')} with Swarm."
+            f"**tulle keeps working in a network partition:** {successes(swarm, 'tulle')} attempts to"
+            " create a network, or to start, reach or remove a local container, succeeded. With Swarm,"
+            f" {successes(swarm, 'rival')} did."
         )
+
+
+def _traffic(measured: Figures) -> Iterator[str]:
     if wireguard := measured.get("wireguard"):
-        condition = ", on an emulated CPU" if wireguard["emulated"] else ""
-        speed = _compared(wireguard["routed"]["stream"])
-        yield f"Encrypted traffic is {speed} plain routing over WireGuard{condition}."
+        condition = " (both on an emulated CPU)" if wireguard["emulated"] else ""
+        yield f"Encrypted traffic is {_compared(wireguard['routed']['stream'])} plain WireGuard{condition}."
     if overlay := measured.get("overlay"):
         yield f"Unencrypted traffic is {_compared(overlay['segmented']['stream'])} Docker's overlay."
+
+
+def _dns(measured: Figures) -> Iterator[str]:
     if dns := measured.get("dns_in_containers"):
         cases = "a container's name", "an external name"
         internal, external = (_compared(dns_measures(dns, case)["queries/s"]) for case in cases)
         yield f"Under load, container names resolve {internal} on a bridge."
         yield f"External names resolve {external} on a bridge."
+
+
+def _overhead(measured: Figures) -> Iterator[str]:
     if published := measured.get("published"):
         yield f"A published port is {_compared(published['user_defined']['stream'])} Docker's `-p`."
     if host := measured.get("host_traffic"):
         yield f"The host's own traffic is {_compared(host['containers']['stream'])} without tulle."
     if projects := measured.get("compose", {}).get("projects"):
         worst = max(each[host]["up"]["ratio"].median for each in projects for host in ("creating", "joining"))
-        yield f"`docker compose up` takes up to {100 * (worst - 1):.0f} % longer than on a bridge."
+        yield f"Starting a Compose project takes up to {100 * (worst - 1):.0f} % longer than on a bridge."
+
+
+def _fallback(measured: Figures) -> Iterator[str]:
     if (sleeve := measured.get("sleeve")) and (relay := measured.get("relay")):
         yield (
-            f"If a kernel lacks WireGuard, new connections are {_compared(sleeve['connections'])} with"
-            f" wireguard-go, and through a relay {_compared(relay['unlimited']['connections'])} with Nebula."
+            "If a kernel lacks WireGuard, the daemon encrypts. Connections then open"
+            f" {_compared(sleeve['connections'])} over wireguard-go. If a third host must relay them, they"
+            f" open {_compared(relay['unlimited']['connections'])} over the mesh VPN Nebula."
         )
 
 

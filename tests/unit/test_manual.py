@@ -100,6 +100,13 @@ def test_examples_are_safe_on_a_public_server() -> None:
     assert [line for line in lines if re.search(r'PASSWORD(=|: )"?[\w.]|-e TULLE_PASSWORD\b', line)] == []
 
 
+def test_a_repeated_command_destroys_no_secret() -> None:
+    """The shell empties a file even if the command then fails, and an owner key cannot be created again."""
+    writes = [line for page in PAGES for line in re.findall(r"\(umask 077;.*>.*", page.read_text())]
+    assert writes
+    assert not [line for line in writes if "set -C;" not in line]
+
+
 def test_all_variables_labels_and_network_options_are_listed() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text()
     variables = {f"TULLE_{flag.field.upper()}" for flag in FLAGS}

@@ -42,7 +42,7 @@ def test_a_part_without_a_result_is_marked(part: str) -> None:
     assert f"`{part}`" not in recorded
     assert f"`{part}`" in unrecorded
     assert not re.search(r"\| +\|", text)
-    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (7, 8, 9)
+    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (4, 5)
 
 
 @pytest.mark.parametrize("part", PARTS)

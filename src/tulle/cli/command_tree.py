@@ -68,7 +68,7 @@ _TOKEN = {
 _CLUSTER = {
     "encrypt": Entry("lock:lock", "Encrypt a running, unauthenticated cluster.", "--yes"),
     "rotate": Entry("members:rotate", "Change the password of all hosts.", "--password-file new-password"),
-    "owner-key": Entry("members:owner_key", "Create the key that outranks all hosts.", "> owner.key"),
+    "owner-key": Entry("members:owner_key", "Create the key that outranks all hosts."),
     "leave": Entry("lifecycle:leave", "Leave the cluster, and delete this host's state.", "", _BOTH),
 }
 _NETWORK = {
