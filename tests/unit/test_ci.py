@@ -73,3 +73,13 @@ def test_the_gate_lists_only_tests_that_exist() -> None:
         file, _, test = entry.partition("[")[0].partition("::")
         source = (ROOT / "tests" / file).read_text()
         assert not test or f"def {test}(" in source, entry
+
+
+@pytest.mark.slow
+def test_the_previous_release_unpacks_nothing_into_this_checkout(tmp_path: Path) -> None:
+    """Unpacked programs have absolute paths, which would lead into its deleted clone."""
+    marker = Path("build") / tmp_path.name
+    test = tmp_path / "test_unpacking.py"
+    test.write_text(f"import os\ndef test_unpacking(): os.mkdir('{marker}')")
+    subprocess.run([ROOT / "scripts/test-previous-release", test], check=True, capture_output=True)
+    assert not (ROOT / marker).exists()
