@@ -176,16 +176,21 @@ def test_a_name_that_resolved_under_a_new_search_domain_is_not_denied_next(hosts
     assert client.resolve("late.late.example") == address
 
 
-def test_a_socket_outlives_a_restart_of_dockers_resolver(hosts: Hosts) -> None:
+@pytest.mark.parametrize("without_daemon", [False, True])
+def test_a_socket_outlives_a_restart_of_dockers_resolver(hosts: Hosts, without_daemon: bool) -> None:
     """nginx and HAProxy keep their socket. With live restore, the resolver gets another port."""
     engine, _ = hosts
-    client = start(engine, "proxy", "--network", "tulle")
+    client = start(engine, f"proxy-{without_daemon:d}", "--network", "tulle")
 
     def resolves_from_one_port() -> bool:
         dig = "dig", "+short", "+tries=1", "-b", "127.0.0.1#20053", f"@{client.server}"
         return client.run(*dig, EXTERNAL_NAME) == EXTERNAL_ADDRESS
 
     wait_until(resolves_from_one_port)
+    if without_daemon:
+        engine.host.stop()
     engine.stop()
     engine.start()
+    if without_daemon:
+        engine.host.relaunch()
     wait_until(resolves_from_one_port, what="the same flow reaches the new resolver")

@@ -64,14 +64,23 @@ def forget_udp(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
 
 
 def forget_udp_to(destination: IPv4Address, unless_translated_to: IPv4Address) -> None:
-    """Delete UDP flows to this address. Blocking. Raises OSError.
-
-    A dump walks the hash table of all namespaces, so a new container without entries is spared that.
-    """
+    """Delete UDP flows to this address. Blocking. Raises OSError."""
 
     def is_wrong(flow: ConntrackEntry) -> bool:
         return flow.original.address == destination and flow.translated.address != unless_translated_to
 
+    _forget_udp_in_container(is_wrong)
+
+
+def forget_udp_to_closed_ports(address: IPv4Address, open_ports: Collection[int]) -> None:
+    """Delete UDP flows that end at other ports of this address, after DNAT. Blocking. Raises OSError."""
+    _forget_udp_in_container(
+        lambda flow: flow.translated.address == address and flow.translated.port not in open_ports
+    )
+
+
+def _forget_udp_in_container(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
+    """A dump walks the hash table of all namespaces, so a container without entries is spared that."""
     if sysctl.read("netfilter/nf_conntrack_count") != "0":
         _forget(_ONLY_UDP, is_wrong, [socket.AF_INET])
 

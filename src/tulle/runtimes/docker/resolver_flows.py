@@ -6,15 +6,14 @@ daemon. nginx and HAProxy never close their socket, and each retry renews the en
 
 import logging
 from collections.abc import Sequence
-from functools import partial
 
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.containers import netns_lookup
 from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
-from tulle.host.netlink.conntrack import forget_udp_to
-from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.netlink.conntrack import forget_udp_to_closed_ports
+from tulle.host.probes.listeners import taken_ports
 from tulle.networks.endpoints import Endpoints
 from tulle.runtimes.docker.client import Event, Summary
 
@@ -28,7 +27,6 @@ class ResolverFlows:
         self._endpoints = endpoints
         self._tasks = Tasks()
         self._check = Check("the flows to Docker's resolver", self._forget)
-        self._was_connected = False
 
     async def start(self) -> None:
         self._tasks.spawn(self._check.run(immediately=False))
@@ -40,15 +38,17 @@ class ResolverFlows:
         """Only a restart of the engine matters."""
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
-        """Not at the daemon's own start, because a reply that is under way is lost with its flow."""
-        if self._was_connected:
-            self._check.request()
-        self._was_connected = True
+        """Also at the daemon's own start: the engine may have restarted while no daemon ran."""
+        self._check.request()
 
     async def _forget(self) -> None:
-        forget = partial(forget_udp_to, DOCKER_RESOLVER, unless_translated_to=DEFAULT_RESOLVER)
         for container in {endpoint.container for endpoint in self._endpoints if endpoint.container.reference}:
             try:
-                await netns_lookup.run_inside(container, forget)
+                await netns_lookup.run_inside(container, _forget_stale_flows)
             except UserError as error:  # it has exited
                 log.debug("%s", error)
+
+
+def _forget_stale_flows() -> None:
+    """Flows to the current port stay, because a reply that is under way would be lost with its flow."""
+    forget_udp_to_closed_ports(DOCKER_RESOLVER, open_ports=taken_ports(udp=True))
