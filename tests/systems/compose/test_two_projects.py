@@ -8,8 +8,6 @@ import yaml
 from lab import Lab, run, wait_until
 from lab.debian import REPOSITORY
 from lab.engines import IMAGE, Engine, joined_engines
-from testlib.problem_codes import provoked
-from tulle.problems import Code
 
 PAGE = (REPOSITORY / "docs" / "docker.md").read_text().partition("### Connect two projects")[2]
 SERVICE = {"image": IMAGE, "command": "nc -ll -p 5432 -e echo hello", "stop_signal": "SIGKILL"}
@@ -22,41 +20,41 @@ def up(engine: Engine, project: dict[str, object]) -> None:
     host.run(compose, "-f", file, "up", "-d", env=host.environment(), timeout=180)
 
 
-def shop(allow: str, *web_aliases: str) -> dict[str, object]:
-    db = SERVICE | {"labels": {"tulle.allow": allow}}
-    web = SERVICE | {"networks": {"default": {"aliases": web_aliases}}}
-    return {"name": "shop", "services": {"db": db, "web": web}, "networks": {"default": {"driver": "tulle"}}}
-
-
 def reaches_db(engine: Engine, container: str) -> bool:
     return "hello" in engine.inside(container, "nc", "-w", "2", "db", "5432", check=False)
 
 
-def unapplied(engine: Engine) -> list[str]:
-    problems = engine.host.report()["Problems"]
-    return [problem["Text"] for problem in problems if problem["Code"] == str(Code.SETTING_UNAPPLIED)]
+def rule_problems(engine: Engine) -> str:
+    texts = (problem["Text"] for problem in engine.host.report()["Problems"])
+    return "\n".join(text for text in texts if "the rule" in text)
 
 
 def test_the_guide_and_a_service_name_that_both_projects_have(lab: Lab) -> None:
     first, second = joined_engines(lab, 2)
-    reports = yaml.safe_load(re.findall(r"^```yaml\n(.*?)^```", PAGE, re.M | re.S)[0])
-    reports["services"]["job"] |= SERVICE
-    reports["services"]["web"] = SERVICE
-    up(first, shop("web:5432, job:5432"))
+    shop = {"name": "shop", "networks": {"default": {"driver": "tulle"}}}
+    db = SERVICE | {"labels": {"tulle.allow": "web:5432, job:5432"}}
+    up(first, shop | {"services": {"db": db, "web": SERVICE}})
     second.wait_network("shop_default")
+    up(second, shop | {"services": {"web": SERVICE | {"container_name": "prod-web-02"}}})
+    reports = yaml.safe_load(re.findall(r"^```yaml\n(.*?)^```", PAGE, re.M | re.S)[0])
+    services = reports["services"]
+    services["job"] |= SERVICE
+    services["web"] = SERVICE | {"container_name": "dashboard"}
     up(second, reports)
-    wait_until(lambda: reaches_db(second, "reports-job-1"))
-    assert not unapplied(first)
+    wait_until(lambda: reaches_db(second, "reports-job-1") and reaches_db(second, "prod-web-02"))
+    wait_until(lambda: not rule_problems(first), what="a replica with any name is in the project")
 
-    trace = second.host.refuses("trace", "reports-web-1", "db").stdout
+    trace = second.host.refuses("trace", "dashboard", "db").stdout
     assert "add the network shop_default to its service as an external network" in " ".join(trace.split())
-    reports["services"]["web"] = reports["services"]["job"]
+    services["web"] |= {"networks": services["job"]["networks"]}
     up(second, reports)
-    wait_until(lambda: reaches_db(second, "reports-web-1"))
+    wait_until(lambda: reaches_db(second, "dashboard"))
+    address = second.inspect("dashboard")["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"]
+    facts = f"the rule web of shop-db-1 also allows {address} on h2, outside its Compose project"
+    wait_until(lambda: facts in rule_problems(first))
 
-    facts = "the rule web of shop-db-1 allows containers of the projects reports, shop"
-    wait_until(lambda: facts in provoked(Code.SETTING_UNAPPLIED, first.host.report()))
-    up(first, shop("shop-web:5432, job:5432", "shop-web"))
-    wait_until(lambda: reaches_db(first, "shop-web-1") and reaches_db(second, "reports-job-1"))
-    assert not reaches_db(second, "reports-web-1")
-    assert not any("the rule" in text for text in unapplied(first))
+    second.docker("rm", "--force", "dashboard")
+    services["report-viewer"] = services.pop("web")
+    up(second, reports)
+    wait_until(lambda: not rule_problems(first) and not reaches_db(second, "dashboard"))
+    assert reaches_db(second, "prod-web-02")

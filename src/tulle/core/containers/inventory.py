@@ -216,11 +216,8 @@ class Inventory:
 
     def with_address(self, address: IPv4Address) -> ContainerInfo | None:
         """The container that has this address on a Docker network. A tulle network precedes a bridge."""
-        return self.with_tulle_address(address) or self.get(self._ids.get(("address", str(address)), ""))
-
-    def with_tulle_address(self, address: IPv4Address) -> ContainerInfo | None:
-        """The container that has this address on a tulle network."""
-        return next(filter(None, map(self.of, self._endpoints.with_address(address))), None)
+        on_tulle = filter(None, map(self.of, self._endpoints.with_address(address)))
+        return next(on_tulle, None) or self.get(self._ids.get(("address", str(address)), ""))
 
     def is_ready(self, holder: str, address: IPv4Address) -> bool:
         """Whether the holder of a DNS name may get new clients. Holders that are not known here may.

@@ -5,26 +5,58 @@ gets the name from that network: another service of one of the projects, which h
 name, or any client that has looked it up.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from ipaddress import IPv4Address
 
 from tulle.core.containers.inventory import ContainerInfo
-from tulle.core.containers.service_names import LocalContainer, services_at
-from tulle.names.catalog import Catalog
+from tulle.names.catalog import Catalog, Kind, Record
 from tulle.names.directory import Directory
 from tulle.names.hostname import wire_form
 from tulle.names.short_names import some_of
 from tulle.names.visible import VisibleNames
 from tulle.resources.unapplied import Unapplied
 
+_REPLICA = re.compile(r"(.+)[-_]\d+")
 
-def shared_service_names(directory: Directory, local: LocalContainer) -> dict[str, set[str]]:
-    """The projects of each fully qualified service name that several projects have."""
+
+def shared_service_names(
+    directory: Directory, local: Callable[[IPv4Address], ContainerInfo | None]
+) -> dict[str, set[str]]:
+    """The projects of each fully qualified service name that several projects have. ``local`` returns the
+    container of this host with an address."""
     catalog, projects = Catalog(directory), defaultdict[str, set[str]](set)
     for address in directory.named_addresses():
-        for name, project in services_at(catalog, address, local):
-            projects[name].add(project)
+        records = [record for record in catalog.at(address) if record.kind is Kind.NAME]
+        if len(records) > 1:
+            announced = catalog.project_of(records[0].origin, records[0].container, address)
+            for name, project in _services(records, local(records[0].ip), announced):
+                projects[name].add(project)
     return {name: found for name, found in projects.items() if len(found) > 1}
+
+
+def _services(
+    records: Sequence[Record], container: ContainerInfo | None, announced: str
+) -> Iterator[tuple[str, str]]:
+    """The service names among the records of a container, each with its project.
+
+    Of containers on other hosts, only names are known. Compose calls them PROJECT-SERVICE-NUMBER. The
+    allocations of Nomad are called JOB-GROUP, and have ``announced`` their project.
+    """
+    by_label = {record.name.lower().partition(".")[0]: record.name.lower() for record in records}
+    if container is not None:
+        service, project = container.labels.service.lower(), container.labels.project
+        if project and service in by_label:
+            yield by_label[service], project
+        return
+    for group in by_label if announced else ():
+        if f"{announced}-{group}".replace("_", "-") in (label.replace("_", "-") for label in by_label):
+            yield by_label[group], announced
+    for replica in filter(None, map(_REPLICA.fullmatch, by_label)):
+        services = [label for label in by_label if replica[1].endswith((f"-{label}", f"_{label}"))]
+        if service := max(services, key=len, default=""):
+            yield by_label[service], replica[1][: -len(service) - 1]
 
 
 def mixed_projects(
