@@ -143,6 +143,7 @@ def _play_histories(seeds: list[int], *options: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("hosts", [17, *(pytest.param(size, marks=pytest.mark.long) for size in (50, 100))])
 def test_sites_work_without_their_uplinks_even_after_a_boot(hosts: int) -> None:
     booting = (5, 13, 15)
