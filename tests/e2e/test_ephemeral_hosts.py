@@ -258,3 +258,24 @@ def test_thirty_hosts_come_and_go_without_a_command_or_an_alarm(lab: Lab) -> Non
             wait_until(lambda host=host: watched(len(states(host)) == 2), 300, "all are removed")
             assert host.owners() == {row["name"] for row in host.json("host", "ls")["hosts"]} == {"h1", "h2"}
     assert not alarms
+
+
+def test_a_host_that_has_left_raises_no_alarm_while_a_lost_host_still_lists_it(lab: Lab) -> None:
+    """A group shrinks at once, so the topology keeps the link between two hosts that are both gone."""
+    (permanent,) = lab.cluster(1, *PASSWORD, *IN_KERNEL)
+    token = invite(permanent)
+    lost, leaving = workers = lab.make_hosts(2)
+    for host in workers:
+        host.launch("--invitation", token, *IN_KERNEL, permanent)
+    lab.wait_connected([permanent, *workers])
+    lab.switch.unplug(lost.switch_port)
+    lost.kill()
+    stop_service(leaving, "stopping")
+    alarms: set[str] = set()
+
+    def is_out_of_topology() -> bool:
+        alarms.update(problems(permanent))
+        return leaving.short not in (peer["NickName"] for peer in permanent.report()["Router"]["Peers"])
+
+    wait_until(is_out_of_topology, 180)
+    assert not alarms
