@@ -151,6 +151,22 @@ def test_a_path_in_use_stays_direct_while_a_daemon_restarts() -> None:
     assert cluster.is_direct(pair)
 
 
+@pytest.mark.parametrize("age", [0, 5], ids=["before the link is saved", "after it"])
+def test_a_path_in_use_stays_direct_while_only_one_of_its_daemons_returns(age: float) -> None:
+    cluster = Cluster()
+    pair = cluster.idle_pair(range(2, HOSTS))
+    cluster.exchange_traffic(pair)
+    cluster.seconds_until(lambda: cluster.is_direct(pair))
+    cluster.run(age)
+    for host in pair:
+        cluster.world.crash(host, power=False)
+        cluster.run(5)
+    cluster.world.start(pair[0])
+    for _ in range(60):
+        cluster.run(0.5)
+        assert cluster.is_direct(pair)
+
+
 def test_hosts_that_boot_first_leave_the_others_their_places_for_a_minute() -> None:
     cluster, first = Cluster(), range(1, 13)
     for number in range(1, HOSTS + 1):

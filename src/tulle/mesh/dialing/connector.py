@@ -169,7 +169,9 @@ class Connector:
             for dial_target in self.table.by_address.values()
         ):
             return False
-        return any(at[0] == ip for at in chain(self.book.last_links.values(), self._configured.addresses()))
+        # Not only the last links: a crash loses those of its last seconds, which the kernel still uses.
+        last_seen = filter(None, map(self.book.address_of, self.book.searchable_hosts()))
+        return any(at[0] == ip for at in chain(last_seen, self._configured.addresses()))
 
     def host_addresses(self) -> frozenset[str]:
         """The IP addresses of linked peers, of the hosts in the address book, and of targets."""
