@@ -26,7 +26,7 @@ BOUNDED = {
     "the released pod addresses, until they are reused": (
         "features.kubernetes.stale_connections.StaleConnections._released",
     ),
-    "the stored records, which are counted by kind": ("host.store.Store._known",),
+    "the stored records, which are counted by kind": ("host.state.store.Store._known",),
     "the kernel forgets a silent MAC address after 5 minutes": ("bridge fdb",),
 }
 """What grows with each job: each bound, with the patterns of its counts."""
