@@ -305,7 +305,7 @@ def sizes(fleet: Fleet) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(7200)
+@pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize(
     ("together", "baseline", "hosts"), [(4, 12, 32), pytest.param(10, 100, 10_000, marks=pytest.mark.long)]
 )

@@ -18,16 +18,16 @@ class InheritedAddresses:
         self._machines, self._is_fenced = world.machines, is_fenced
         self._names = defaultdict[IPv4Address, set[tuple[int, str]]](set)
         """Each name that an address has had on an ephemeral host, with that host."""
-        self._inherited: dict[tuple[IPv4Address, int], list[str]] = {}
-        """The names that an address has had elsewhere, by that address and a later host."""
+        self._later_hosts: dict[str, dict[IPv4Address, set[int]]] = {}
+        """By a name, and an address that has had it: the other hosts that have had the address since."""
 
     def record(self, machine: Machine) -> None:
         """The containers of this host have changed."""
         for container in machine.containers.values():
             for interface in container.addresses:
                 former = self._names[interface.ip]
-                if names := sorted(name for host, name in former if host != machine.number):
-                    self._inherited[interface.ip, machine.number] = names
+                for name in sorted(name for host, name in former if host != machine.number):
+                    self._later_hosts.setdefault(name, {}).setdefault(interface.ip, set()).add(machine.number)
                 if machine.invitation is not None and container.hostname:
                     former.add((machine.number, decode_name(container.hostname)[0]))
 
@@ -36,11 +36,10 @@ class InheritedAddresses:
         if observer.daemon is None or self._is_fenced(observer.number):
             return
         names = observer.daemon.names
-        for (address, host), former_names in self._inherited.items():
-            for name in former_names:
-                allowed = names.catalog.of_service(f"{name}.{DOMAIN}")  # as in ``features.policy.senders``
-                if all(record.ip != address for record in allowed):
-                    continue
+        for name, later_hosts in self._later_hosts.items():
+            allowed = names.catalog.of_service(f"{name}.{DOMAIN}")  # as in ``features.policy.senders``
+            addresses = sorted({record.ip for record in allowed} & later_hosts.keys())
+            for address, host in ((ip, host) for ip in addresses for host in sorted(later_hosts[ip])):
                 for heir in self._heirs(address, host, name, observer):
                     where = f"{heir} at {address} on h{host}, according to h{observer.number}"
                     if address in names.lookup(name):
