@@ -40,6 +40,6 @@ def test_other_names_of_a_project_concern_only_dns() -> None:
     Core._subscribe_to_state(core)
     handlers = dict(call.args for call in core.runner.subscribe.call_args_list)
     handlers[ProjectsChanged](ProjectsChanged())
-    core._projects.networks_changed.assert_called_once()
+    core.projects.networks_changed.assert_called_once()
     core.dns_views.networks_changed.assert_called_once()
     core._networks_changed.assert_not_called()
