@@ -169,7 +169,7 @@ class Connector:
             for dial_target in self.table.by_address.values()
         ):
             return False
-        # Not only the last links: a crash loses those of its last seconds, which the kernel still uses.
+        # The saved links are not enough: a crash loses the newest links, whose paths the kernel still uses.
         last_seen = filter(None, map(self.book.address_of, self.book.searchable_hosts()))
         return any(at[0] == ip for at in chain(last_seen, self._configured.addresses()))
 
