@@ -1,8 +1,11 @@
 import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from lab.released import released_source
 from testlib.problem_codes import provoked
 from tulle.host.programs import compiled
 from tulle.networks.network import Network
@@ -327,3 +330,18 @@ def test_links_that_an_administrator_has_made_stay(tmp_path: Path, networks: Pat
     made.update([])
     made.remove()
     assert link.exists()
+
+
+@pytest.mark.slow
+def test_version_0_12_removes_the_plugin_directory_after_a_downgrade(tmp_path: Path, networks: Path) -> None:
+    """If the directory stayed, nerdctl would look only there, and find no plugin."""
+    (tmp_path / "usr/lib/cni").mkdir(parents=True)
+    (tmp_path / "usr/lib/cni/bridge").touch()
+    InstalledFiles("tulle", True, tmp_path).update([])
+    assert (tmp_path / "opt/cni/bin/bridge").exists()
+    uninstall = (
+        "import pathlib, sys; from tulle.runtimes.installed_files import InstalledFiles;"
+        "InstalledFiles('tulle', root=pathlib.Path(sys.argv[1])).remove()"
+    )
+    subprocess.run([sys.executable, "-c", uninstall, tmp_path], cwd=released_source("e9421b3d"), check=True)
+    assert not (tmp_path / "opt/cni").exists()

@@ -6,6 +6,7 @@ configuration, and Kubernetes uses it as the pod network.
 """
 
 import json
+import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -34,7 +35,10 @@ VERSION = "0.4.0"
 """The plugin ``portmap`` of Debian 11 and Ubuntu 22.04 supports no later CNI version."""
 
 _OWNS_LINKS = ".tulle-links"
-"""A file beside the links to other plugins, if tulle has made them. Administrators make such links too."""
+"""Exists beside the links to other plugins if tulle has made them. Administrators make such links too.
+
+It is a link itself, so that version 0.12 removes it with the others after a downgrade.
+"""
 _PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}}
 _ENGINES = ("containerd", "nerdctl", "nomad", "crio")
 _BINARIES = ("usr/bin", "usr/local/bin")
@@ -104,12 +108,12 @@ class CniFiles:
         there = [path for path in others if path.is_dir()]
         for directory in (first, *there):
             self._files.change(directory / "tulle", program, 0o755)
-        links = {path.name for path in self._links()}
+        links = {path.name for path in self._links()} - {_OWNS_LINKS}
         if {path.name for path in first.glob("*")} <= {"tulle", _OWNS_LINKS, *links}:
             # nerdctl uses only the first directory that exists, and this one exists because of tulle.
             elsewhere = {path.name: path for file in reversed(there) for path in file.glob("[!.]*")}
             if not links and elsewhere.keys() - {"tulle"}:
-                self._files.change(first / _OWNS_LINKS, "")
+                self._files.change(first / _OWNS_LINKS, there[0] / "tulle")
             for name in (links | elsewhere.keys()) - {"tulle"}:
                 self._files.change(first / name, elsewhere.get(name))
 
@@ -124,7 +128,7 @@ class CniFiles:
         for directory in self._files.directories(PROGRAMS):
             if not (is_packaged and directory == self._files.root / OF_PACKAGE):
                 self._files.change(directory / "tulle", None)
-        if (marker := self._files.root / PROGRAMS[0] / _OWNS_LINKS).exists():
+        if os.path.lexists(marker := self._files.root / PROGRAMS[0] / _OWNS_LINKS):
             for path in (*self._links(), marker):
                 self._files.change(path, None)
         for place in (PROGRAMS[0], NOMAD_NETWORKS, "opt/cni"):
