@@ -7,6 +7,7 @@ import click
 from tulle.cli.durations import parse_duration
 from tulle.cli.program_name import TULLE
 from tulle.cli.session import Session, checked, json_option, note, pass_session, say, say_result
+from tulle.config.shared_options import not_inherited_note
 from tulle.host_keys.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
 from tulle.mesh.peer_addresses import parse_ip_address, parse_target
 
@@ -67,7 +68,9 @@ def invite(
     options = ["--invitation", response["invitation"], *response["options"], *response["peers"]]
     by_hand = shlex.join([session.personality.command, "launch", *options])
     valid = "1 hour" if hours == 1 else f"{hours} hours"
-    _note_private_address(response["peers"])
+    _note_private_address(response["peers"], response.get("public_address", ""))
+    if flags := response.get("not_inherited"):
+        note(not_inherited_note(flags))
     if reusable:
         note(f"run this on each new host within {valid}; `tulle token rm {response['id']}` cancels it:")
     else:
@@ -80,11 +83,12 @@ def invite(
         note(f"or this, if that host does not use systemd:\n{by_hand}")
 
 
-def _note_private_address(peers: list[str]) -> None:
-    """Many clouds translate a server's public address, so the server does not know it."""
+def _note_private_address(peers: list[str], public_address: str) -> None:
+    """Many clouds translate a server's public address, so the server learns it only from other hosts."""
     own = parse_ip_address(parse_target(peers[0]).host) if peers else None
     if own is not None and not own.is_global:
-        note(f"note: {own} is a private address; for a host at another site, replace it with a public one")
+        public = f"a public one, such as {public_address}" if public_address else "a public one"
+        note(f"note: {own} is a private address; for a host at another site, replace it with {public}")
 
 
 def _lease_seconds(text: str | None) -> int:

@@ -1,6 +1,6 @@
 """The daemon options that have the same value on all hosts of a cluster."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 SHARED = ("port", "mtu", "ipalloc_range", "dns_domain", "container_ipv6", "trusted_subnets")
 LEARNED = ("mtu", "ipalloc_range", "dns_domain", "container_ipv6")
@@ -16,3 +16,8 @@ def as_settings(options: Mapping[str, str]) -> dict[str, str | None]:
         else:  # an empty variable has no effect, unlike an empty option
             settings["TULLE_OPTIONS"] = f"{settings.get('TULLE_OPTIONS') or ''} {option} ''".lstrip()
     return settings
+
+
+def not_inherited_note(flags: Sequence[str]) -> str:
+    """For the user who adds a host, on which private ports would be public without these flags."""
+    return f"note: a new host does not inherit {' and '.join(flags)}; limit its ports with `tulle set` there"

@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 import msgspec
 
 from tulle.api.client import Client
-from tulle.config.shared_options import as_settings
+from tulle.config.shared_options import as_settings, not_inherited_note
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
@@ -95,14 +95,16 @@ class Cluster:
             return f"run `tulle join {address}` there"
         return f"run `tulle join --invitation TOKEN {address}` there, with a token from `tulle host invite`"
 
-    def invite(self, caller: str, on_failure: ExitStack | None = None) -> dict[str, str | None]:
+    def invite(self, caller: str, on_failure: ExitStack, report_step: ReportStep) -> dict[str, str | None]:
         """The settings with which a new host joins; None removes a setting. ``caller``: see Survey.
 
         ``on_failure`` gets the cancellation of the join token.
         """
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
-        if on_failure is not None and response.get("id"):
+        if response.get("id"):
             on_failure.callback(self._cancel_token, response["id"])
+        if flags := response.get("not_inherited"):
+            report_step(not_inherited_note(flags))
         own = self.address(caller)
         peers = (
             [own, *(target for target in response["peers"] if _may_reach(own, target))]
@@ -193,7 +195,7 @@ def _join(
     cluster.check()
     report_step("starts, and connects")
     with ExitStack() as on_failure:
-        _change_settings(shell, cluster.invite(host.caller, on_failure))
+        _change_settings(shell, cluster.invite(host.caller, on_failure, report_step))
         shell.run("/usr/bin/tulle enable >/dev/null")
         report = json.loads(shell.run("tulle report"))
         if not cluster.wait_for(report["Router"]["Name"]):

@@ -72,7 +72,9 @@ def test_one_command_adds_and_upgrades_hosts(
     hosts = f"root@{second.address} alice@{third.address}"
     watch = "while sleep 0.05; do cat /proc/[0-9]*/cmdline; done >/run/seen 2>/dev/null"
     third.sh(f"systemd-run --quiet --unit=watch sh -c '{watch}'")
+    first.sh(f"tulle set --published-addresses {first.address}")
     added = first.sh(f"tulle host add {hosts}", timeout=900)
+    assert added.stderr.count("does not inherit --published-addresses;") == 2
     assert (f"root@{second.address}: note: WireGuard is missing" in added.stderr) != has_wireguard()
     said = added.stdout
     assert sorted(said.splitlines()) == sorted(

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Event
 from unittest.mock import Mock
@@ -20,7 +21,7 @@ from tulle.deploy.adding import Cluster
 def test_a_new_host_gets_the_settings_of_the_network(daemon: FakeDaemon, tmp_path: Path) -> None:
     daemon.shared_options = ["--mtu", "9000", "--trusted-subnets", "10.0.0.0/8", "--ipalloc-range", ""]
     cluster = Cluster(Client(str(tmp_path / "tulle.sock")), Event())
-    settings = cluster.invite("127.0.0.1")
+    settings = cluster.invite("127.0.0.1", ExitStack(), print)
     assert settings.keys() <= KNOWN
     assert {name: value for name, value in settings.items() if value is not None} == {
         "TULLE_PEERS": "127.0.0.1 192.0.2.1",  # this machine has the first one
@@ -28,8 +29,8 @@ def test_a_new_host_gets_the_settings_of_the_network(daemon: FakeDaemon, tmp_pat
         "TULLE_TRUSTED_SUBNETS": "10.0.0.0/8",
         "TULLE_OPTIONS": "--ipalloc-range ''",
     }
-    assert cluster.invite("203.0.113.1")["TULLE_PEERS"] == "192.0.2.1"
-    assert cluster.invite("")["TULLE_PEERS"] == "192.0.2.1"
+    assert cluster.invite("203.0.113.1", ExitStack(), print)["TULLE_PEERS"] == "192.0.2.1"
+    assert cluster.invite("", ExitStack(), print)["TULLE_PEERS"] == "192.0.2.1"
 
 
 @pytest.mark.parametrize(
@@ -42,7 +43,7 @@ def test_a_host_at_another_site_gets_no_private_address(
     client = Mock(Client)
     client.post.return_value = {"peers": ["10.1.0.2:7000", "192.0.2.3"], "invitation": "", "options": []}
     monkeypatch.setattr(Cluster, "address", lambda _cluster, caller: caller)
-    assert Cluster(client, Event()).invite(own)["TULLE_PEERS"] == f"{own} {others}"
+    assert Cluster(client, Event()).invite(own, ExitStack(), print)["TULLE_PEERS"] == f"{own} {others}"
 
 
 @pytest.mark.parametrize("command", ["add", "upgrade"])
