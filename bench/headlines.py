@@ -38,7 +38,8 @@ def _partitions(measured: Figures) -> Iterator[str]:
 def _traffic(measured: Figures) -> Iterator[str]:
     if wireguard := measured.get("wireguard"):
         condition = " (both on an emulated CPU)" if wireguard["emulated"] else ""
-        yield f"Encrypted traffic is {_compared(wireguard['routed']['stream'])} plain WireGuard{condition}."
+        encrypted = _compared(wireguard["routed"]["stream"])
+        yield f"Encrypted traffic is {encrypted} containers routed over WireGuard{condition}."
     if overlay := measured.get("overlay"):
         yield f"Unencrypted traffic is {_compared(overlay['segmented']['stream'])} Docker's overlay."
 
@@ -52,13 +53,15 @@ def _dns(measured: Figures) -> Iterator[str]:
 
 
 def _overhead(measured: Figures) -> Iterator[str]:
+    """New connections lose more than throughput and round trips do."""
     if published := measured.get("published"):
-        yield f"A published port is {_compared(published['user_defined']['stream'])} Docker's `-p`."
+        opening = _compared(published["user_defined"]["connections"])
+        yield f"Connections to a published port open {opening} with Docker's `-p`."
     if host := measured.get("host_traffic"):
-        yield f"The host's own traffic is {_compared(host['containers']['stream'])} without tulle."
+        yield f"The host's own connections open {_compared(host['containers']['connections'])} without tulle."
     if projects := measured.get("compose", {}).get("projects"):
         worst = max(each[host]["up"]["ratio"].median for each in projects for host in ("creating", "joining"))
-        yield f"Starting a Compose project takes up to {100 * (worst - 1):.0f} % longer than on a bridge."
+        yield f"Starting a Compose project takes about {100 * (worst - 1):.0f} % longer than on a bridge."
 
 
 def _fallback(measured: Figures) -> Iterator[str]:
@@ -71,7 +74,9 @@ def _fallback(measured: Figures) -> Iterator[str]:
 
 
 def _compared(rate: Mapping[str, Spread]) -> str:
-    gain = round(rate["ratio"].median - 1, 2)
-    if abs(gain) <= NOISE:
+    """The median in words. "Faster" needs every run to be faster."""
+    ratios = rate["ratio"]
+    gain = round(ratios.median - 1, 2)
+    if abs(gain) <= NOISE or min(ratios.values) < 1 < ratios.median:
         return "as fast as"
     return f"{100 * abs(gain):.0f} % {'faster' if gain > 0 else 'slower'} than"

@@ -67,11 +67,17 @@ def test_several_runs_give_a_range_and_absolute_figures() -> None:
 
 
 @pytest.mark.parametrize(
-    ("median", "words"), [(0.6, "40 % slower than"), (0.97, "as fast as"), (1.2, "20 % faster than")]
+    ("worst", "median", "words"),
+    [
+        (0.5, 0.6, "40 % slower than"),
+        (0.5, 0.97, "as fast as"),
+        (0.9, 1.2, "as fast as"),
+        (1.1, 1.2, "20 % faster than"),
+    ],
 )
-def test_the_readme_puts_the_median_into_words(median: float, words: str) -> None:
-    runs = [{"user_defined": ratios(stream=ratio)} for ratio in (0.5, 2, median)]
-    assert f"port is {words} Docker's" in with_headlines(f"{BEGIN}\n{END}", {"published": entry(*runs)})
+def test_the_readme_puts_the_median_into_words(worst: float, median: float, words: str) -> None:
+    runs = [{"user_defined": ratios(connections=ratio)} for ratio in (worst, 2, median)]
+    assert f"port open {words} with" in with_headlines(f"{BEGIN}\n{END}", {"published": entry(*runs)})
 
 
 def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
@@ -99,7 +105,7 @@ def test_compose_is_on_the_page_and_in_the_readme() -> None:
     assert "100 containers | 1.50 % | 2.0 s |" in page(entries)
     assert "| 20 services | **1.20× as long** | 0.90× as long |" in page(entries)
     assert "against a minimal plugin | 1.01× as long |" in page(entries)
-    assert "takes up to 30 % longer" in with_headlines(f"{BEGIN}\n{END}", entries)
+    assert "takes about 30 % longer" in with_headlines(f"{BEGIN}\n{END}", entries)
 
 
 def test_repeating_a_run_changes_only_the_counts() -> None:
@@ -126,7 +132,7 @@ def test_only_an_interrupted_run_skips_parts(tmp_path: Path) -> None:
 
 
 def test_only_the_text_between_the_markers_changes() -> None:
-    entries = {"published": entry({"user_defined": ratios(stream=2)})}
+    entries = {"published": entry({"user_defined": ratios(connections=2)})}
     readme = with_headlines(f"before\n{BEGIN}\nold\n{END}\nafter\n", entries)
     assert re.fullmatch(rf"before\n{BEGIN}\n- .*100 % faster.*\n{END}\nafter\n", readme)
 
