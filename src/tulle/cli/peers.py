@@ -154,7 +154,7 @@ def forget(session: Session, key: bool, peers: tuple[str, ...], as_json: bool) -
     """Stop connecting to hosts. Each ADDRESS is written as for `host connect`.
 
     Open connections stay open. The other host connects again when it restarts, unless you run `cluster leave`
-    on it.
+    on it, or the only two hosts forget each other.
 
     --key lets a host return that has lost its key, or was downgraded to a version without keys. It needs the
     current password, and keeps its peer ID and addresses.

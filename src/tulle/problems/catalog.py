@@ -11,7 +11,7 @@ from tulle.remedies import REJOIN, UPGRADE
 
 class Severity(StrEnum):
     """``ERROR``: traffic or new containers fail. ``WARNING``: something is degraded or not in effect.
-    ``INFO``: a note that needs no action, or maintenance that an operator has begun.
+    ``INFO``: something that an operator may have intended, such as an open port or maintenance.
     """
 
     ERROR = "error"

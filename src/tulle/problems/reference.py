@@ -16,7 +16,7 @@ _INTRODUCTION = """\
 |---|---|
 | error | traffic or new containers fail |
 | warning | something is degraded, or is not in effect |
-| info | a note that needs no action, or maintenance that an operator has begun; it raises no alert |"""
+| info | something that you may have intended, such as an open port or maintenance; it raises no alert |"""
 
 
 def reference() -> str:
