@@ -99,10 +99,7 @@ class HostStates:
         once_reached = {host for host, state in self.states.items() if state is not HostState.CONNECTING}
         kernel_only = evidence.answered - evidence.connected
         unconfirmed = (evidence.probed - evidence.answered - evidence.routed) & self._failed_earlier.keys()
-        # A removed ephemeral host leaves no tombstone, and the topology can keep it for some more seconds.
-        gone = {host for host, state in self.states.items() if state is HostState.LEFT} - evidence.routed
         return [
-            (gone & evidence.known, HostState.LEFT, "it has not returned"),
             (evidence.removed & (evidence.known | once_reached), HostState.LEFT, "it is no longer a member"),
             (evidence.silent, HostState.FAILED, "it has no working route, and replies to no echoes"),
             (unconfirmed, HostState.FAILED, "others report it, but it has not replied since it failed"),

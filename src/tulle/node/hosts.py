@@ -17,6 +17,7 @@ from tulle.mesh.peer_addresses import parse_address, parse_ip_address
 from tulle.mesh.peername import PeerName, called, format_name, label
 from tulle.mesh.views import TargetState
 from tulle.node.host_states import HostState, HostStates
+from tulle.node.leases.channel import Leases
 from tulle.node.parts import Parts
 from tulle.node.versions import WITHOUT_EBPF, Capability, capabilities_of
 from tulle.resources.channel import Drain
@@ -69,11 +70,13 @@ class Host(msgspec.Struct, frozen=True):
 class Hosts:
     """All hosts, including this one (``me``). ``departed`` returns the hosts that have left for good."""
 
-    def __init__(self, parts: Parts, states: HostStates, departed: Callable[[], Set[PeerName]]) -> None:
+    def __init__(
+        self, parts: Parts, states: HostStates, leases: Leases | None, departed: Callable[[], Set[PeerName]]
+    ) -> None:
         self.me = parts.mesh.self_name
         self._mesh, self._members, self._ipam = parts.mesh, parts.members, parts.ipam
         self._versions, self._settings = parts.versions, parts.settings
-        self._states, self._departed = states, departed
+        self._states, self._leases, self._departed = states, leases, departed
         self._removed_keyless: set[PeerName] = set()
 
     def __getitem__(self, peer: PeerName) -> Host:
@@ -203,6 +206,8 @@ class Hosts:
             return Role.EPHEMERAL, host.lease.key, host.nickname
         if key := self._expelled().get(peer):
             return Role.EXPELLED, key, view.hosts[key].nickname
+        if self._leases is not None and peer in self._leases.removed:  # the topology outlasts its key
+            return Role.EPHEMERAL, None, ""
         return Role.KEYLESS, None, ""
 
     def _stored_name(self, peer: PeerName) -> str:

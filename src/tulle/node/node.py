@@ -104,7 +104,6 @@ class Node:
         """How often a neighbour was switched to each transport from a different transport."""
         self.rpc = RpcChannel(parts.mesh, parts.versions)
         self._departures = Departures()
-        self.hosts = Hosts(parts, self._routing.hosts, lambda: self.departed)
         self._returned: frozenset[PeerName] = frozenset()
         """Former members that are connected again with the password alone, as older versions have no keys."""
         self.leases: Leases | None = None
@@ -112,6 +111,7 @@ class Node:
             self.leases = Leases(
                 self.mesh, self.members, self.ipam, self._state, self._events, self.forget_host
             )
+        self.hosts = Hosts(parts, self._routing.hosts, self.leases, lambda: self.departed)
         timed = (self.mesh, self.rpc, self._departures, self._state, self._routing, self.leases)
         self._timed = [part for part in timed if part is not None]
         self._poll_all_at = _EVENTS_PENDING

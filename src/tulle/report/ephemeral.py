@@ -1,7 +1,5 @@
 """Keeps missing ephemeral hosts from looking like failures: they are expected to vanish."""
 
-from collections.abc import Set
-
 from msgspec.structs import replace
 
 from tulle.names.short_names import some_of
@@ -21,10 +19,9 @@ def without_ephemeral_hosts(report: Report) -> Report:
     A host that has just lost power looks like a host with a bad path. If it runs, it reports its paths to the
     permanent hosts itself.
     """
-    hosts, router, ipam = set(ephemeral_hosts(report)), report.router, report.ipam
+    hosts, router, ipam = ephemeral_hosts(report), report.router, report.ipam
     if not hosts:
         return report
-    hosts |= _removed_neighbours(report, hosts)
     router = replace(
         router,
         connections=[connection for connection in router.connections if connection.peer not in hosts],
@@ -34,16 +31,6 @@ def without_ephemeral_hosts(report: Report) -> Report:
     if ipam is not None:
         ipam = replace(ipam, entries=[entry for entry in ipam.entries if entry.peer not in hosts])
     return replace(report, router=router, ipam=ipam)
-
-
-def _removed_neighbours(report: Report, ephemeral: Set[str]) -> set[str]:
-    """Removed hosts that stay in the topology, because a missing ephemeral host last reported a link to them.
-
-    Their keys are forgotten. A host that never had a key cannot connect to an ephemeral host.
-    """
-    peers = (peer for peer in report.router.peers if peer.name in ephemeral)
-    neighbours = {link.name for peer in peers for link in peer.connections}
-    return {host.name for host in report.hosts if host.role == "keyless"} & neighbours
 
 
 def missing_line(report: Report) -> str:

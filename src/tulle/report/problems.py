@@ -286,8 +286,7 @@ def _about_routes(report: Report) -> list[Problem]:
     routed |= {path.peer for path in router.direct_paths if path.state == "direct"}
     reported = {connection.peer for connection in router.connections}
     reported |= {host.name for host in router.unreachable}
-    left = {host.name for host in report.hosts if host.state == "left"}
-    failed = {peer.name for peer in router.peers if peer.connections} - routed - reported - left
+    failed = {peer.name for peer in router.peers if peer.connections} - routed - reported
     is_partial_mesh = router.idle_peers or len(router.peers) > FULL_MESH_LIMIT
     if not is_partial_mesh:  # here a host without a route may still be connecting
         failed &= {host.name for host in report.hosts if host.state == "failed"}

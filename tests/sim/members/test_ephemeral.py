@@ -13,14 +13,17 @@ from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
 from tulle.ipam.config import network_range
 from tulle.ipam.ephemeral_blocks import MAX_BLOCK
 from tulle.ipam.space import subtract
+from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.peername import format_name
 from tulle.networks.host_advertisements import has_isolated_address, has_shared_address
 from tulle.networks.network import Network
+from tulle.node.host_states import HostState
+from tulle.node.hosts import Role
 from tulle.node.leases import expiry
 from tulle.node.leases.fixed_addresses import is_used_elsewhere
 from tulle.node.node import Node
 from tulle.problems import Code
-from tulle.sim.operations import Heal, Partition
+from tulle.sim.operations import Filter, Heal, Partition
 from tulle.sim.promises import Violation
 from tulle.sim.settings import DOMAIN, Settings, name_of
 from tulle.sim.world import World
@@ -288,6 +291,45 @@ def test_a_host_whose_clock_stood_still_trusts_its_lease_no_longer_than_the_hand
     Heal().apply(fleet.world)
     fleet.run(90)
     assert (fenced_with_link[0], fenced_with_link[-1]) == (True, False)
+
+
+def shrunken_fleet(hosts: int, pause: float) -> Fleet:
+    """Host 2 loses power, and host 3 leaves after the pause. The topology keeps the link between them."""
+    settings = Settings(hosts=hosts, targets=1, frames=True, sleeve=True, seeds=(1,), password=b"secret")
+    fleet = Fleet(World(settings, "ephemeral"), (2, 3))
+    for number in fleet.ephemeral:
+        fleet.world.start(number)
+    fleet.run(20)
+    fleet.world.crash(2, power=True)
+    fleet.run(pause)
+    fleet.shut_down(3)
+    return fleet
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("hosts", "pause"), [(4, 0), (4, 5), (FULL_MESH_LIMIT + 2, 0)])
+def test_a_removed_host_is_ephemeral_as_long_as_it_is_listed(hosts: int, pause: float) -> None:
+    """With any other role, ``status`` would report its blocked path."""
+    fleet, roles = shrunken_fleet(hosts, pause), []
+    for _ in range(2 * LEASE):
+        listed = (host for number in fleet.permanent for host in node(fleet, number).hosts.all())
+        roles.append({host.role for host in listed if host.id == name_of(3)})
+        fleet.run(0.5)
+    assert set().union(*roles) == {Role.EPHEMERAL}
+    assert not roles[-1]
+
+
+@pytest.mark.slow
+def test_a_host_that_joins_again_without_udp_has_not_left() -> None:
+    fleet = shrunken_fleet(4, pause=5)
+    fleet.run(1)
+    for number in fleet.permanent:
+        Filter(3, number, datagrams=True).apply(fleet.world)
+    fleet.world.start(3)
+    fleet.run(10)
+    returned = node(fleet, 1).hosts[name_of(3)]
+    assert returned.connected
+    assert returned.state is not HostState.LEFT
 
 
 def sizes(fleet: Fleet) -> Counter[str]:

@@ -30,15 +30,3 @@ def test_the_life_of_a_host() -> None:
         )
         assert (2 in hosts.failed) == is_failed
     assert hosts.states == {}
-
-
-def test_a_removed_host_does_not_fail_while_the_topology_still_has_it() -> None:
-    hosts = HostStates(lambda peer: f"h{peer}")
-    for facts, state in (
-        ("known connected routed", "up"),
-        ("known connected removed", "left"),
-        ("known connected", "left"),
-        ("known connected routed", "up"),
-    ):
-        hosts.update(Evidence(**{fact: {2} for fact in facts.split()}))
-        assert hosts.states == {2: state}

@@ -49,7 +49,7 @@ class Leases(OnlyUnicasts):
         self._grantor = Grantor(members, ipam, self.expiry, self.outbox, self._is_saved)
         self._reachable: frozenset[PeerName] = frozenset()
         self._hosts: Mapping[PeerName, EphemeralHost] = members.view.ephemeral
-        self._removed: set[PeerName] = set()
+        self.removed: set[PeerName] = set()
         """Removed hosts that are still in the topology, and would seem lost when they drop out of it."""
         self._active: frozenset[PeerName] = frozenset()
         self._ended = deque[PeerName](maxlen=MAX_HOSTS)
@@ -120,13 +120,13 @@ class Leases(OnlyUnicasts):
             if name not in view.keys:
                 self._events.append(Log("info", f"the ephemeral host {before[name].nickname} was removed"))
                 self._mesh.refuse({name}, now)
-                self._removed.add(name)
-        for name in sorted(self._removed):
+                self.removed.add(name)
+        for name in sorted(self.removed):
             is_back = view.key_of(name) is not None
             if not is_back:
                 self._forget(name)
             if is_back or name not in self._mesh.peers():
-                self._removed.remove(name)
+                self.removed.remove(name)
 
     def _is_saved(self, place: Slot | None = None) -> bool:
         """Whether this statement is on disk; None: all statements."""
