@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
 
 from tulle import remedies
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
 from tulle.networks.definitions import compose_project
 from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free
 from tulle.networks.endpoints import Endpoint
@@ -12,6 +12,7 @@ from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.networks.network_records import IGNORED, NetworkRecords, Scope
+from tulle.runtimes.docker.plugin.socket.responder import NOT_READY
 
 
 def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> Problem:
@@ -30,6 +31,8 @@ def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> 
 
 def unusable_network(name: str, error: Exception, remedy: str = "") -> Problem:
     facts = f"Docker containers here cannot use tulle's network {name}: {error}"
+    if isinstance(error, StorageError) or NOT_READY in str(error):  # removing a network would not help
+        remedy = "tulle retries automatically"
     return Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
 
 
