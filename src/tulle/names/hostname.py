@@ -70,6 +70,11 @@ def is_hostname(full: str) -> bool:
     return len(full) <= MAX_LENGTH + 1 and _LABELS.match(full) is not None
 
 
+def is_label(name: str) -> bool:
+    """Whether a name is one valid DNS label."""
+    return _LABEL.match(name) is not None
+
+
 def is_of_port(name: str) -> bool:
     """Whether a container publishes a port with this name: see ``resources.published_ports``."""
     return _OF_PORT.search(name) is not None

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from tulle.names.hostname import UNHEALTHY, is_short_id
+from tulle.names.hostname import UNHEALTHY, is_label, is_short_id
 from tulle.names.short_names import short_id
 
 _MEMBER = "@"
@@ -49,8 +49,9 @@ def words_for(
 ) -> frozenset[str]:
     """The words for one container. They are the same for all replicas, unless a user has named it."""
     stem = _REPLICA.sub("", name)
-    is_replica = stem in (f"{project}-{service}", f"{project}_{service}") and "." not in stem
-    member = stem if is_replica else short_id(container_id)
+    is_replica = stem in (f"{project}-{service}", f"{project}_{service}")
+    # ``includes`` reads the first label of each record, and a name above 63 characters has no record.
+    member = stem if is_replica and is_label(name) else short_id(container_id)
     return frozenset(word.lower() for word in (service, *aliases, _MEMBER + member))
 
 

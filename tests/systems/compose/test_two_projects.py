@@ -58,3 +58,15 @@ def test_the_guide_and_a_service_name_that_both_projects_have(lab: Lab) -> None:
     up(second, reports)
     wait_until(lambda: not rule_problems(first) and not reaches_db(second, "dashboard"))
     assert reaches_db(second, "prod-web-02")
+
+
+def test_containers_whose_names_are_too_long_for_dns_are_in_their_project(lab: Lab) -> None:
+    first, second = joined_engines(lab, 2)
+    first.docker("network", "create", "--driver", "tulle", "common")
+    second.wait_network("common")
+    name = "customer-portal-preview-of-the-branch-with-the-new-checkout-page"
+    project = {"name": name, "networks": {"default": {"name": "common", "external": True}}}
+    up(first, project | {"services": {"db": SERVICE | {"labels": {"tulle.allow": "web:5432"}}}})
+    up(second, project | {"services": {"web": SERVICE}})
+    wait_until(lambda: reaches_db(second, f"{name}-web-1"))
+    wait_until(lambda: not rule_problems(first))
