@@ -19,5 +19,5 @@ def as_settings(options: Mapping[str, str]) -> dict[str, str | None]:
 
 
 def not_inherited_note(flags: Sequence[str]) -> str:
-    """For the user who adds a host, on which private ports would be public without these flags."""
+    """Without these flags, a port that is private on this host is public on the new host."""
     return f"note: a new host does not inherit {' and '.join(flags)}; limit its ports with `tulle set` there"

@@ -155,7 +155,7 @@ def _checked(text: str, what: str) -> str:
     if len(plain) > MAX_LENGTH:
         raise UserError(f"{what} {plain[:20]}... has {len(plain)} characters; the limit is {MAX_LENGTH}")
     for label in plain.split("."):
-        if not _LABEL.match(label):
+        if not is_label(label):
             raise UserError(
                 f"{text!r} is not a {what}: each part between dots is 1 to 63 letters, digits, "
                 f"hyphens and underscores; {label!r} is not"

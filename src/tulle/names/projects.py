@@ -47,7 +47,7 @@ def _plain(hostname: str) -> str:
 def words_for(
     project: str, service: str, aliases: Iterable[str], name: str, container_id: str
 ) -> frozenset[str]:
-    """The words for one container. They are the same for all replicas, unless a user has named it."""
+    """The words for one container. Replicas share them, unless their names are custom or no DNS labels."""
     stem = _REPLICA.sub("", name)
     is_replica = stem in (f"{project}-{service}", f"{project}_{service}")
     # ``includes`` reads the first label of each record, and a name above 63 characters has no record.

@@ -24,7 +24,10 @@ from tulle.resources.channel import Drain
 
 
 class Role(StrEnum):
-    """``KEYLESS``: the cluster is unauthenticated, or the host runs Weave Net or has been removed."""
+    """``KEYLESS``: the cluster is unauthenticated, or the host runs Weave Net or has been removed.
+
+    A removed ephemeral host stays ``EPHEMERAL`` while the topology has it.
+    """
 
     PERMANENT = "permanent"
     EPHEMERAL = "ephemeral"
