@@ -94,6 +94,7 @@ nav:
           - The weave command: reference/weave.md
   - Develop:
       - Architecture: dev/architecture.md
+      - Glossary: dev/glossary.md
       - Data path: dev/datapath.md
       - Docker driver: dev/docker.md
       - Performance notes: dev/performance.md
