@@ -1,8 +1,7 @@
 """Computes the forwarding tables of the data path from the mesh's routes.
 
-The tables have a *hop* (a neighbour's address and transport) for each host, and a *tree* for each source of
-broadcasts: the parent from which this host accepts them, and the children to which it copies them. Their keys
-are *short ids*, the small numbers by which frames identify hosts.
+The tables have a hop for each host, and a tree for each source of broadcasts: the parent from which this host
+accepts them, and the children to which it copies them.
 
 Hosts whose daemon is down (``outages``) are added to the trees as leaves. Their kernels still use old tables.
 So a broadcast must reach such a host from the neighbour from which its kernel accepts it: the source itself
@@ -11,9 +10,9 @@ the same result, so exactly one of them sends it.
 
 For each new ``MeshView``, ``Forwarding._compute`` does this:
 
-1. A peer that has become unreachable is recorded as an *outage*, with its last hop and tree. The outage of a
+1. A peer that has become unreachable is recorded as an outage, with its last hop and tree. The outage of a
    peer that is back is removed.
-2. Kernel hops that work although their link (the TCP connection) is closed are added to the view.
+2. Kernel hops that work although their link is closed are added to the view.
 3. ``build`` computes the tables from the view and the outages.
 4. A tree whose parent has changed gets ``PARENT_DELAY``.
 """

@@ -1,10 +1,10 @@
 """The forwarding tables that the daemon writes into the kernel, as values, and the difference between two of
 them.
 
-All keys are short ids, the small numbers by which frames identify hosts. Addresses are text, as in the mesh.
+All keys are short ids. Addresses are text, as in the mesh.
 
-A frame reaches the next host by kernel VXLAN or by the *sleeve*, the userspace UDP transport. A hop through
-WireGuard is a VXLAN hop to an address inside WireGuard.
+A frame reaches the next host by kernel VXLAN or by the sleeve. A hop through WireGuard is a VXLAN hop to an
+address inside WireGuard.
 """
 
 from collections.abc import Callable, Mapping

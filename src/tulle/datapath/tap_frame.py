@@ -3,8 +3,8 @@
 It takes the place of the two MAC addresses; ``layout.h`` has the same definition. Data frames to and from the
 sleeve have such a header, with the first byte ``DATA``, before the whole frame.
 
-The *sleeve* is the userspace UDP transport. *Control frames* are the heartbeats and echoes that test the
-kernel's tunnels. ``dst`` and ``src`` are *short ids*, the small numbers by which frames identify hosts.
+*Control frames* are the heartbeats and echoes that test the kernel's tunnels. ``dst`` and ``src`` are short
+ids.
 """
 
 import struct

@@ -1,11 +1,9 @@
 """The interface of transports, which carry frames between two hosts.
 
-For each link (a TCP connection of the mesh), a transport tests continuously whether it can reach the other
-end. It does no I/O: ``collect`` returns the events. ``node.transports`` chooses which transport is used.
+For each link, a transport tests continuously whether it can reach the other end. It does no I/O: ``collect``
+returns the events. ``node.transports`` chooses which transport is used.
 
-The transports are kernel VXLAN, VXLAN inside WireGuard, and the *sleeve* (userspace UDP). Frames identify
-hosts by *short id*, a small number. An *echo* is a probe that the other host's eBPF program returns; the
-daemon sends and receives such frames through a TAP device.
+The daemon sends and receives echoes through a TAP device.
 """
 
 from dataclasses import dataclass, field
@@ -132,8 +130,7 @@ class SendFrame(msgspec.Struct, frozen=True):
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """The kernel of a watched peer answers echoes, still or again. A peer is *watched* while the mesh has no
-    route to it, to tell a stopped daemon from a failed host."""
+    """The kernel of a watched peer answers echoes, still or again."""
 
     short_id: ShortId
 

@@ -8,10 +8,6 @@ other daemon. Heartbeats then only help to find the reason. The kernel transport
 Only an echo of full size shows that the path MTU is large enough. Hosts pay for their traffic, so a working
 path that carries nothing mostly gets small echoes.
 
-A *link* is the mesh's TCP connection to a neighbour, and a *path* is the tunnel that is tested for it. NAT
-traversal can also open a *direct path* to a peer without a link. Frames identify hosts by their *short id*, a
-12-bit number. While no kernel path works, the *sleeve* (userspace UDP) carries the frames.
-
 This transport also sends the echoes of the failure detector (``watch``) to hosts to which the mesh has no
 route. A reply shows that only their daemon is down.
 """

@@ -6,8 +6,7 @@ has failed, and DNS, published ports and gateways fail over to other hosts.
 A failure takes unanswered echoes from several ticks, so a daemon that was stalled raises no false alarm.
 Other hosts get no echoes from here: an idle cluster has no additional traffic.
 
-An *echo* is a probe that the other host's eBPF program returns. It goes directly to a former neighbour, and
-otherwise over *relays*, the hosts in between. Hosts are identified by *short id*, a small number.
+An echo goes directly to a former neighbour, and otherwise over relays.
 """
 
 import math

@@ -16,9 +16,6 @@ disagree:
 3. After a reply, ``corrections`` moves the kernel's endpoint back, and starts a pause.
 4. If the endpoints agree after the pause, the matter is closed. Otherwise step 2 repeats, and the next pause
    is twice as long.
-
-The *sleeve* is the userspace UDP transport, which also finds the working address of each peer. A *link* is
-the mesh's TCP connection to a neighbour. An *endpoint* is a peer's address and port on the underlay.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -6,11 +6,7 @@ never apply to a branch that has changed. The kernel finds the branch of (source
 group). A branch that is not in its tables receives everything. This is so for every branch with a host whose
 groups are unknown (Weave Net peers, new hosts, hosts whose daemon is dead).
 
-Each host is the *source* of one broadcast tree, along which its multicast frames are copied. A *listener* is
-a host that may want some group; a *selective* host has listed the groups that it wants.
-
-An *outage* is a host without a daemon, whose kernel may still receive frames. A *short id* is the small
-number by which frames identify a host. ``tables`` are the kernel's forwarding tables.
+A *listener* is a host that may want some group; a *selective* host has listed the groups that it wants.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,13 +1,9 @@
 """Commands from the pure part of the sleeve to ``host.sleeve``, and the reports in return.
 
-The *sleeve* is the userspace UDP transport. Its pure part, which does no I/O, knows the peers, tests
-continuously whether they can be reached, and measures MTU and loss of each path. ``host.sleeve`` transports
-frames and the messages of the pure part, encrypted or not. A path connects this host with one peer. It has an
-index for each direction, by which the receiver of a datagram identifies the path, whatever the source
-address.
-
-Frames identify hosts by *short id*, a small number. A *relay* is a host that forwards frames between two
-others.
+The pure part knows the peers, tests continuously whether they can be reached, and measures MTU and loss of
+each path. ``host.sleeve`` transports frames and the messages of the pure part, encrypted or not. A path
+connects this host with one peer. It has an index for each direction, by which the receiver of a datagram
+identifies the path, whatever the source address.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,5 +1,5 @@
-"""Decides when a sleeve (userspace UDP) path that has failed over to another address of its peer returns to
-the preferred address. Times are monotonic seconds.
+"""Decides when a sleeve path that has failed over to another address of its peer returns to the preferred
+address. Times are monotonic seconds.
 """
 
 import math

@@ -1,8 +1,8 @@
-"""Derives the keys and indexes of a path of the sleeve, the userspace UDP transport.
+"""Derives the keys and indexes of a sleeve path.
 
 An *index* is a 64-bit number at the start of each datagram that identifies the path and direction. Both ends
-compute keys and indexes from the number and the secret of their *link*, the TCP control connection. So the
-path needs no handshake, and is ready at the same time as the link.
+compute keys and indexes from the number and the secret of their link. So the path needs no handshake, and is
+ready at the same time as the link.
 """
 
 from tulle import hkdf

@@ -1,4 +1,4 @@
-"""Finds the path MTU of the sleeve (the userspace UDP transport) with test packets, as in RFC 8899.
+"""Finds the path MTU of the sleeve with test packets, as in RFC 8899.
 
 Several padded probes of different sizes are sent together; sizes that are answered pass. First come the
 expected size and one byte more, which is usually enough. Otherwise the sizes that are common in networks

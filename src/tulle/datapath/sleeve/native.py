@@ -1,5 +1,5 @@
-"""Tests a sleeve (userspace UDP) path to a tulle peer: whether it works, at which of the peer's addresses,
-and with which MTU.
+"""Tests a sleeve path to a tulle peer: whether it works, at which of the peer's addresses, and with which
+MTU.
 
 Both ends send probes and answer them. A reply proves that the probed address works in both directions, and
 frames only go to such addresses. The peer's address may change at any time (a NAT loses its mapping, a host
@@ -13,7 +13,7 @@ its routing table, and the other end sends from the address that the initiator u
 
 The *initiator* is the end that opened the TCP connection, or without one, the end with the lower peer ID. A
 path is *on standby* while a kernel transport carries the frames. It cannot carry any until the peer has a
-*short id*, the number by which frames address it.
+short id.
 """
 
 import math
@@ -73,11 +73,7 @@ class _Asked(msgspec.Struct, frozen=True):
 
 
 class NativePathMonitor:
-    """Probes one path to a tulle peer, chooses the address to send to, and reports when the path goes up or
-    down.
-
-    It implements ``path_monitor.PathMonitor``.
-    """
+    """The ``path_monitor.PathMonitor`` of a path to a tulle peer."""
 
     def __init__(self, setup: Setup, now: Instant, schedule: ProbeSchedule | None = None) -> None:
         self._setup = setup

@@ -1,4 +1,4 @@
-"""The interface of the objects that test one path each of the sleeve, the userspace UDP transport.
+"""The interface of the objects that test one sleeve path each.
 
 ``SleeveTransport`` has one per path: ``NativePathMonitor`` for peers that run tulle, ``WeavePathMonitor`` for
 Weave Net. A monitor tests continuously whether its path works and which packets pass. It is pure; ``collect``

@@ -1,4 +1,4 @@
-"""The messages that test a sleeve (userspace UDP) path between tulle peers.
+"""The messages that test a sleeve path between tulle peers.
 
 A request may be padded, to test which sizes pass. The reply is never larger than the request, so it cannot be
 used for amplification.

@@ -1,5 +1,4 @@
-"""Replay protection for the sleeve, the userspace UDP transport: remembers the sequence numbers of the
-datagrams that have arrived."""
+"""Replay protection for the sleeve: remembers the sequence numbers of the datagrams that have arrived."""
 
 _WORD = 64
 _WORDS = 1024

@@ -1,9 +1,7 @@
-"""The control side of the sleeve, the userspace UDP transport: one path for each mesh link (TCP connection),
-and for each peer that NAT traversal reaches without a link.
+"""The control side of the sleeve: one path for each link, and each direct path.
 
-Each path has a *monitor* that probes it: *native* for a tulle peer, or Weave Net's. This module only opens
-and closes the paths, and passes events on. A path carries frames once its peer has a *short id*, the number
-by which frames address a host.
+Each path has a monitor that probes it. This module only opens and closes the paths, and passes events on. A
+path carries frames once its peer has a short id.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -62,9 +60,9 @@ class _Path(msgspec.Struct):
 
 
 class SleeveTransport:
-    """Opens and closes sleeve paths, passes events to their monitors, and reports which peers they reach.
+    """The sleeve's ``transport.Transport``.
 
-    It implements ``transport.Transport``. ``mtu`` is the overlay's; ``port`` is our UDP port, for messages.
+    ``mtu`` is the overlay's; ``port`` is our UDP port, for messages.
     """
 
     name = "sleeve"

@@ -4,7 +4,7 @@ Both ends send heartbeats over UDP. Each confirms the first one over TCP, which 
 it works. Then each end sends test frames: one that is so large that it can only arrive in fragments, and
 others that must arrive whole. Test frames consist of zeros and differ only in their length.
 
-The *sleeve* is the userspace UDP transport. The tests find the path MTU, and whether fragments pass.
+The tests find the path MTU, and whether fragments pass.
 """
 
 from math import inf
@@ -51,10 +51,7 @@ def heartbeat(conn_uid: int) -> bytes:
 
 
 class WeavePathMonitor:
-    """Exchanges Weave Net's heartbeats and MTU tests on one path, and reports when the path goes up or down.
-
-    It implements ``path_monitor.PathMonitor``.
-    """
+    """The ``path_monitor.PathMonitor`` of a path to a Weave Net peer."""
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup

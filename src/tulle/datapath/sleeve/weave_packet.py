@@ -1,4 +1,4 @@
-"""Encodes and decodes the packets of Weave Net's sleeve, its userspace UDP transport.
+"""Encodes and decodes the packets of Weave Net's sleeve.
 
 A frame contains the IDs of the peers at its two ends, not of the relays between them. A datagram contains the
 peer ID of the neighbour that sent it, and one or more frames. With a password, the frames are encrypted
