@@ -1,9 +1,20 @@
 """Distributed IP address management (IPAM) without a central store. Compatible with Weave Net's IPAM.
 
-The allocation range is partitioned among the peers by the *ring* (``ring``), a CRDT that all peers gossip.
-Each peer allocates from its own ranges without any message, even during a network partition, and asks another
-peer for space when it runs out. Only the first ring needs consensus: this *bootstrap* uses Paxos
-(``election``). ``allocator.Allocator`` is the entry point and the gossip channel.
+The address range is partitioned among the peers by the ring, a CRDT that all peers gossip. Each peer
+allocates from its own ranges without any message, even during a network partition, and asks another peer for
+space when it runs out. Only the first ring needs consensus: this bootstrap uses Paxos.
+
+A range's entry in the ring is keyed by its first address, the *token*, and has the owner's *free count* of
+unused addresses. The first owners are the ring's *seeds*. An address that is in use here but owned by another
+peer is a *conflict*. An ephemeral host never changes the ring, and only borrows small *blocks*.
+
+- Entry point and gossip channel: ``allocator``, ``config``, ``requests``, ``allocator_events``, ``status``.
+- The CRDT and its messages: ``ring``, ``merge``, ``ring_messages``, ``weave``, ``directory``.
+- Bootstrap: ``election``, ``paxos``, ``required_settings``, ``unused_ring``.
+- Local addresses: ``pending_requests``, ``owned_ranges``, ``allocations``, ``space``, ``released``.
+- Getting space: ``space_requests``, ``prefetch``, ``rebalancer``, ``reclaim``, ``ephemeral_blocks``,
+  ``lent_pieces``.
+- Restarts and removed hosts: ``resume``, ``startup_grace``, ``handover``, ``takeover``, ``absences``.
 
 The package does no I/O: the ring, the allocations and the Paxos vote are returned as records to save
 (``stored_addresses``). Two invariants keep addresses unique. Only the owner of a range changes it, except in

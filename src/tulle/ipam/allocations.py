@@ -5,10 +5,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 
 class Allocations:
-    """The table of this host's allocated addresses, indexed both by holder and by address.
-
-    ``ident`` is the id of a holder.
-    """
+    """The table of allocated addresses, indexed both by holder (``ident``) and by address."""
 
     def __init__(self) -> None:
         self._by_ident: dict[str, dict[int, IPv4Interface]] = {}

@@ -1,10 +1,5 @@
 """Allocates addresses on one peer, and gossips which peer owns which part of the range.
 
-The *ring* is the CRDT that records this ownership, with each owner's *free counts* of unused addresses. An
-*ident* names the holder of an address, usually a container. The *reserve* is the end of the range: the owner
-of one of its addresses may allocate the corresponding address on each isolated network. An *ephemeral* host
-is removed when its lease expires, so it only borrows small *blocks* from the permanent hosts.
-
 Inside ranges that this peer owns, allocating, claiming and releasing send no message. The other peers are
 asked only when something is missing: the first ring, free space, or an address that another peer owns. Such
 requests wait. They are retried whenever the ring changes, and every few seconds. ``pending_requests`` chooses
@@ -14,8 +9,7 @@ Call ``collect`` after every other call. It returns records, and responses that 
 records are on disk, call ``written``, which puts the messages that depend on them into ``outbox``. So a crash
 cannot undo what a peer was told.
 
-An address may be in use here although another peer owns it: a *conflict*, which ``Reclaimer`` requests back.
-The ranges of a host that is gone are *taken over*; a host that leaves *hands* its own *over*.
+``Reclaimer`` requests conflicts back from their owners.
 """
 
 import math

@@ -1,7 +1,4 @@
-"""The settings of IPAM: the address range, and how the hosts first partition it (the IPAM bootstrap).
-
-The *ring* is the gossiped record of which peer owns which part of the range.
-"""
+"""The settings of IPAM: the address range, and how the hosts first partition it (the IPAM bootstrap)."""
 
 from dataclasses import dataclass
 from ipaddress import IPv4Network
@@ -44,10 +41,10 @@ class IpamConfig:
 
     ``uid`` identifies this run of the process; ``allocation_range`` is the range shared by all peers.
 
-    ``reserve``: the end of the range. The owner of an address there may allocate the corresponding address on
-    each isolated network. Each peer needs a fair share of it, besides space in the default subnet.
-    ``is_ephemeral``: this peer is removed when its lease expires, so it only borrows small blocks.
-    ``may_yield``: the ring of another group of hosts may replace this peer's ring; see ``unused_ring``.
+    Each peer needs a fair share of the ``reserve``, besides space in the default subnet. Each peer needs a
+    fair share of it, besides space in the default subnet. ``is_ephemeral``: this peer only borrows small
+    blocks. ``may_yield``: the ring of another group of hosts may replace this peer's ring; see
+    ``unused_ring``.
     """
 
     peer: PeerName

@@ -1,8 +1,4 @@
-"""What IPAM knows about the other peers: their host names, for messages, and whether they are reachable.
-
-A ``PeerName`` is a peer ID, and a *nickname* is a host name. *Owners* are the peers that own a part of the
-address range. The *mesh* is the connected hosts, which gossip their own names.
-"""
+"""What IPAM knows about the other peers: their host names, for messages, and whether they are reachable."""
 
 from collections.abc import Mapping
 
@@ -15,9 +11,8 @@ MAX_LEARNED = MAX_NICKNAMES // 2
 
 
 class Directory:
-    """Looks up the host name and the reachability of a peer ID.
-
-    Host names come from the mesh and, for owners of ranges that are gone, from other peers and from the disk.
+    """Host names come from the mesh and, for owners of ranges that are gone, from other peers and from the
+    disk.
     """
 
     def __init__(self, me: PeerName) -> None:

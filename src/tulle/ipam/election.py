@@ -1,7 +1,6 @@
 """The IPAM bootstrap, which creates the first ring by consensus, from seeds, or by asking other peers.
 
-The *ring* records which peer owns which part of the address range. The consensus is Paxos, and the *claims*
-that peers gossip are what each acceptor has promised and accepted. An *observer* does not vote.
+The consensus is Paxos (``paxos``), in which observers do not vote.
 
 The bootstrap starts when a host has reached one of its configured peers, or needs an address before that.
 Proposals are repeated until there is a ring, because gossip may be lost and proposals may compete. With the
@@ -62,9 +61,7 @@ NOTHING = Step()
 
 
 class Election:
-    """Runs the IPAM bootstrap on this peer: decides when to propose or to ask for a ring, and whose votes
-    count.
-    """
+    """Decides when this peer proposes or asks for a ring, and whose votes count."""
 
     def __init__(
         self, config: IpamConfig, rng: Random, vote: tuple[NodeId, Claims] | None, may_vote: bool

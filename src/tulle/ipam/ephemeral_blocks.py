@@ -1,11 +1,8 @@
-"""Chooses the small blocks of addresses that permanent hosts lend to ephemeral hosts, which are removed
-automatically when they stop renewing their host lease.
+"""Chooses the small blocks of addresses that permanent hosts lend to ephemeral hosts.
 
-The *ring* is the gossiped record of which host owns which addresses; each of its entries begins at an
-address, its *token*. An ephemeral host never changes the ring: it gives no space away and reports no free
-counts. So its entries cannot conflict with the reclaiming host's entries. Ring tokens are never removed, but
-reclaimed blocks are given out again, so the ring grows only with the number of ephemeral hosts that exist at
-one time.
+An ephemeral host never changes the ring: it gives no space away and reports no free counts. So its entries
+cannot conflict with the reclaiming host's entries. Ring tokens are never removed, but reclaimed blocks are
+given out again, so the ring grows only with the number of ephemeral hosts that exist at one time.
 """
 
 from collections.abc import Iterable

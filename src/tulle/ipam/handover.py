@@ -4,9 +4,6 @@ Several hosts may leave concurrently and hand their ranges to each other. A leav
 receives, but not to peers that were seen to give everything away too. It stays until the others have sent a
 ring that includes its handover. That ring contains whatever they gave it before, and they give it nothing
 afterwards. The wait ends after ``CONFIRM_TIMEOUT``, but each further handover restarts that timeout.
-
-The *ring* is the gossiped record of ownership. It has a versioned *entry* for each range, whose key, the
-*token*, is the range's first address.
 """
 
 import math
@@ -40,10 +37,6 @@ class HandoverResult(msgspec.Struct, frozen=True):
 
 
 class Handover:
-    """Transfers this peer's ranges to another peer, and waits until the others have confirmed the
-    new ring.
-    """
-
     def __init__(
         self,
         owned: OwnedRanges,

@@ -15,10 +15,6 @@ from tulle.mesh.channel import Outgoing
 
 
 class Journal:
-    """Collects one allocator's output: records to save, responses, log lines, and the messages that must wait
-    until the records are on disk.
-    """
-
     def __init__(self) -> None:
         self.outbox: list[Outgoing] = []
         """Messages that may be sent."""

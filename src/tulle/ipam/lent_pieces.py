@@ -1,14 +1,13 @@
 """Lets an ephemeral host allocate addresses on small isolated networks, by borrowing from a permanent host.
 
-The *reserve* is the end of the shared address range, and the *ring* records who owns its addresses. They
-stand for addresses on isolated networks in two ways (``networks.address_choice``). Single addresses map to
-the upper half of a network's subnet. And the owner of a whole *piece*, an aligned part of the reserve, may
-allocate one further address on each network: the piece's *share*.
+The addresses of the reserve stand for addresses on isolated networks in two ways
+(``networks.address_choice``). Single addresses map to the upper half of a network's subnet. And the owner of
+a whole piece of the reserve may allocate one further address on each network: the piece's share.
 
-An ephemeral host, which is removed when its lease expires, never gives space away. If it owned a whole piece,
-other hosts could not get the single addresses in it. So the owner of the piece lends it only a small block.
-Then no host owns the whole piece, and its shares belong to the ephemeral host while it has that block. The
-ring does not show this, so a restarted daemon asks for other pieces.
+An ephemeral host never gives space away. If it owned a whole piece, other hosts could not get the single
+addresses in it. So the owner of the piece lends it only a small block. Then no host owns the whole piece, and
+its shares belong to the ephemeral host while it has that block. The ring does not show this, so a restarted
+daemon asks for other pieces.
 """
 
 import math

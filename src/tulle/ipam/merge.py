@@ -1,8 +1,6 @@
 """The merge function of the ring CRDT, which resolves every conflict.
 
-The *ring* records which peer owns which addresses. It maps each *token*, the first address of an *arc*, to an
-entry with the arc's owner, a version and its count of free addresses. Its ``seeds`` are the peers that first
-divided the range. For each token one entry wins, by a total order:
+For each token one entry wins, by a total order:
 
 1. the higher version,
 2. at equal versions the lower peer ID,

@@ -1,13 +1,8 @@
 """The ranges that this peer owns and the addresses used in them, in memory and on disk.
 
 Owning and using are separate. Addresses stay in use when their range is lost (a takeover while this peer was
-away, a repaired conflict). They become *conflicts*: never allocated twice here, shown in the status, and
+away, a repaired conflict). They become conflicts: never allocated twice here, shown in the status, and
 requested from the new owner.
-
-The *ring* is the gossiped record of ownership. Each of its versioned *entries* gives the range that starts at
-its *token* to a peer, and has that peer's *free count* of unused addresses there. An *ident* names the holder
-of an address. An *ephemeral* host is removed when its lease expires, so it only borrows small blocks, and
-never changes the ring.
 """
 
 import math

@@ -1,8 +1,8 @@
 """Paxos: agrees once on the peers among which the address range is first divided.
 
 Every node keeps, for every known node, the highest proposal that it promised to respect and the proposal that
-it accepted last. These claims only grow, so they merge like other gossip. A proposal is chosen when a quorum
-has accepted values with the same origin. The value is a list of peers.
+it accepted last. These *claims* only grow, so they merge like other gossip. A proposal is chosen when a
+quorum has accepted values with the same origin. The value is a list of peers.
 
 An acceptor is a peer ID and a uid, because a node that lost its promises must not be mistaken for the
 acceptor that made them. A node that kept them (see ``own_claims``) continues under its old uid. Quorums count

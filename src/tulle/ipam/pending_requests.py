@@ -1,12 +1,11 @@
 """Chooses the address for each request, and queues the requests that must wait until space is available.
 
-A request waits for the IPAM bootstrap, for the startup grace period, or for space from another peer. An
-allocation fails only when every owner has denied space, so it keeps waiting while an owner is unreachable.
-Allocating is idempotent: a holder that already has an address in the subnet gets that address again.
+A request waits for the IPAM bootstrap, for ``startup_grace``, or for space from another peer. An allocation
+fails only when every owner has denied space, so it keeps waiting while an owner is unreachable. Allocating is
+idempotent: a holder that already has an address in the subnet gets that address again.
 
-The *ring* records which peer owns which addresses; the bootstrap creates it. The *startup grace period* lets
-a restarted daemon learn whether its stored ranges were taken over. ``Allocate`` asks for any address of a
-subnet, ``Claim`` for a given address, and ``Prime`` only waits for the ring.
+``Allocate`` asks for any address of a subnet, ``Claim`` for a given address, and ``Prime`` only waits for the
+ring.
 """
 
 from ipaddress import IPv4Interface, IPv4Network

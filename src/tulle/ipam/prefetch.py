@@ -4,12 +4,10 @@ A host that joins after the IPAM bootstrap owns nothing, and others may own noth
 Such a host asks for a little space while others have plenty. It asks for little, because space that it never
 uses is lost to all if the host disappears.
 
-The *reserve* is the end of the address range: the owner of one of its addresses may allocate the
-corresponding address on each isolated network. It is small, and a host needs a good part of it to start
-containers during a partition. The *fair share* is the reserve divided by the number of reachable hosts. A
-host gets a *starter share*, usually half of that, and the rest with its first container.
-The more of the reserve unreachable hosts own, the less newcomers take; they ask when they need more.
-``rebalancer`` restores a share that has shrunk.
+The reserve is small, and a host needs a good part of it to start containers during a partition. The *fair
+share* is the reserve divided by the number of reachable hosts. A host gets a *starter share*, usually half of
+that, and the rest with its first container. The more of the reserve unreachable hosts own, the less newcomers
+take; they ask when they need more. ``rebalancer`` restores a share that has shrunk.
 
 ``update`` schedules a request if this host has no free address in the subnet, and ``tick`` sends it and
 repeats it until there is one. In the reserve, the first container causes one more request, if the host has at
@@ -51,8 +49,7 @@ SCARCE_SHARE, SCARCE_STARTER_SHARE = 512, 16
 
 
 class Prefetch:
-    """Asks other peers for address space in the background, so that this host has free addresses in
-    ``subnet``.
+    """Asks other peers in the background, so that this host has free addresses in ``subnet``.
 
     ``fair``: the subnet is the reserve, so take a share instead of a little.
 

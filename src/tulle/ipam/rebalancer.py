@@ -1,10 +1,7 @@
-"""Keeps this host's share of the *reserve* from dwindling as hosts are replaced. The reserve is the end of
-the shared address range. Its addresses stand for the addresses of all isolated networks: a host that owns an
-address of the reserve may allocate the corresponding address on each network.
+"""Keeps this host's share of the reserve from dwindling as hosts are replaced.
 
-The *fair share* is the reserve divided by the number of reachable hosts, for example 8192 of 32768 addresses
-with four hosts. The *share* is what this host aims for: the fair share, or less if it has no containers, or
-if unreachable hosts own much of the reserve. The *ring* records which host owns which addresses.
+The fair share is the reserve divided by the number of reachable hosts. This host aims for that, or for less
+if it has no containers, or if unreachable hosts own much of the reserve.
 
 Each new host takes addresses from the others, and a host that leaves gives all of its addresses to one host.
 So a host with less than half of its share asks a host with more than a fair share. The giver keeps at least

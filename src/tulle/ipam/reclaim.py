@@ -1,8 +1,7 @@
 """Recovers addresses that are in use here but belong to another peer.
 
-Such an address is a *conflict*. It arises if another peer takes over this host's range, for example after
-`tulle host rm --force`. This host asks the new owner for each address, and the owner refuses if it uses the
-address itself.
+Such a conflict arises if another peer takes over this host's range, for example after `tulle host rm
+--force`. This host asks the new owner for each address, and the owner refuses if it uses the address itself.
 """
 
 from ipaddress import IPv4Address
@@ -22,8 +21,6 @@ RETRY_DENIED = 60.0
 
 
 class Reclaimer:
-    """Requests conflicts from their owners, in the background."""
-
     def __init__(
         self, owned: OwnedRanges, space_requests: SpaceRequests, journal: Journal, directory: Directory
     ) -> None:

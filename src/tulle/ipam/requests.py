@@ -1,8 +1,4 @@
-"""The requests to the IP address allocator that may have to wait, for example for free space from a peer.
-
-``ident`` identifies the holder of an address, usually a container. The *ring* records which peer owns which
-part of the address range.
-"""
+"""The requests to the IP address allocator that may have to wait, for example for free space from a peer."""
 
 from ipaddress import IPv4Interface, IPv4Network
 

@@ -1,8 +1,8 @@
-"""The IPAM settings that all hosts must share to keep addresses unique. They are handshake *features*.
+"""The IPAM settings that all hosts must share to keep addresses unique, as features of the handshake.
 
-The *ring* records which host owns which part of the address range. Hosts with different ranges, or that
-bootstrapped their rings separately, could allocate the same addresses. So they refuse each other in the
-handshake, unless one ring has no address in use and can be given up (``unused_ring``).
+Hosts with different ranges, or that bootstrapped their rings separately, could allocate the same addresses.
+So they refuse each other in the handshake, unless one ring has no address in use and can be given up
+(``unused_ring``).
 """
 
 from hashlib import blake2b

@@ -1,6 +1,6 @@
 """Restores the IPAM ring from the stored state after a restart, if it still fits the daemon's settings.
 
-The *ring* records which peer owns which part of the address range; messages call it the division.
+Messages to users call the ring the division.
 """
 
 from tulle.ipam.config import IpamConfig, Seed

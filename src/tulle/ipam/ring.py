@@ -1,8 +1,8 @@
 """The ring CRDT: which peer owns which part of the address range.
 
-Sorted *tokens* cut the range into arcs. The arc of a token reaches to the next token (the last arc wraps
+Sorted tokens cut the range into arcs. The arc of a token reaches to the next token (the last arc wraps
 around) and belongs to the peer in the token's entry. Only the owner changes an entry, and raises its version
-each time, so the higher version is newer. The exception is a *takeover* of a removed peer's entries
+each time, so the higher version is newer. The exception is a takeover of a removed peer's entries
 (``transfer``). Tokens are never removed.
 
 Rings are immutable; every change makes a new ring. Addresses are integers, ends are exclusive.

@@ -1,11 +1,9 @@
 """Builds and handles messages about addresses: gossip, and transfers of space between peers.
 
-Peers gossip the *ring*, which records who owns which part of the address range. Until there is one, they
-gossip the Paxos *claims* of the election that chooses its first owners, the *seeds*. Rings with different
-seeds cannot be merged, but a ring without addresses in use can *yield*: its hosts adopt the other ring.
+Peers gossip the ring. Until there is one, they gossip the Paxos claims of the ``election``. Rings with
+different seeds cannot be merged, but a ring without addresses in use can yield (``unused_ring``).
 
-An *ephemeral* host is removed when its lease expires, so it only borrows small *blocks*. The *journal* holds
-each message back until the state that it reveals is on disk.
+The journal holds each message back until the state that it reveals is on disk.
 """
 
 from collections.abc import Iterable, Mapping, Set
@@ -36,9 +34,7 @@ RING_QUERY: Keys = frozenset({"question"})
 
 
 class MessageHandler:
-    """The allocator's side of the IPAM protocol: merges received rings, responds to requests for space, and
-    builds the outgoing messages, which are sent through the journal.
-    """
+    """Merges received rings, responds to requests for space, and builds the outgoing messages."""
 
     def __init__(
         self,

@@ -11,9 +11,7 @@ from tulle.ipam.ring import Range
 
 
 class Space:
-    """Finds free addresses in the ranges that this peer owns, and chooses which of them to give to other
-    peers.
-    """
+    """Finds free addresses, and chooses which of them to give to other peers."""
 
     def __init__(self) -> None:
         self._owned: list[Range] = []

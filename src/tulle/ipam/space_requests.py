@@ -3,9 +3,6 @@
 For each wanted range one peer is asked at a time, chosen at random among the reachable owners and weighted by
 their free counts. After a denial the next owner is asked. A request has failed when every owner has denied
 it. While an owner is unreachable or has not responded, the request stays open.
-
-The *ring* is the gossiped record of which peer owns which range. Its *free counts* are the numbers of unused
-addresses that the owners last reported.
 """
 
 from collections.abc import Callable

@@ -14,8 +14,6 @@ GRACE = 3.0
 
 
 class StartupGrace:
-    """Tells whether the stored ring (the record of which peer owns which range) may be used yet."""
-
     def __init__(self) -> None:
         self._required = False
         self._until: float | None = None

@@ -1,7 +1,4 @@
-"""A snapshot of IPAM for ``tulle status`` and reports: the ring's entries, the bootstrap, and conflicts.
-
-The *ring* records which peer owns which range. Each entry starts at an address, its *token*.
-"""
+"""A snapshot of IPAM for ``tulle status`` and reports: the ring's entries, the bootstrap, and conflicts."""
 
 from collections.abc import Iterator
 from ipaddress import IPv4Address
@@ -52,8 +49,6 @@ class ConflictStatus(msgspec.Struct, frozen=True):
 
 
 class IpamStatus(msgspec.Struct, frozen=True):
-    """The status at one moment."""
-
     entries: tuple[EntryStatus, ...]
     paxos: PaxosStatus | None
     pending_allocates: tuple[Allocate, ...]

@@ -5,9 +5,8 @@ can know whether another peer is gone for good: a host that is cut off is as sil
 off, and its containers keep running without the daemon. So the ranges of a peer are taken only with
 ``force``, by which the operator confirms it. Without it, the error lists the risks.
 
-Every other peer is first asked for its *ring*, its copy of who owns which range, because it may have got
-space from the lost peer that we do not know of. Owners that do not respond are listed, beforehand as a
-warning and afterwards in the result.
+Every other peer is first asked for its ring, because it may have got space from the lost peer that we do not
+know of. Owners that do not respond are listed, beforehand as a warning and afterwards in the result.
 
 The ring is fetched with a request for space outside the whole range. No peer owns space there, so every peer,
 even a Weave Net peer, responds with a denial and its ring.

@@ -1,9 +1,8 @@
 """Lets two groups of hosts merge that bootstrapped IPAM separately, if one group has no address in use.
 
-A *ring* records which host owns which part of the address range, and its *seeds* are the hosts among which
-the range was first divided. Rings with different seeds cannot be joined, so one ring *yields*: its hosts
-replace it with the other ring. An unused ring yields to a used ring, and of two unused rings, the higher seed
-digest yields. A host never gives up a ring in which it has an address, so no address is duplicated.
+Rings with different seeds cannot be joined, so one ring *yields*: its hosts replace it with the other ring.
+An unused ring yields to a used ring, and of two unused rings, the higher seed digest yields. A host never
+gives up a ring in which it has an address, so no address is duplicated.
 
 A merge has two steps, because a handshake carries only a ring's digest and its ``Use``:
 
@@ -46,7 +45,7 @@ class Use(StrEnum):
 
 
 class UnusedRing:
-    """One host's part in such a merge: decides which ring yields, in the handshake and for gossip."""
+    """Decides which ring yields, in the handshake and for gossip."""
 
     def __init__(self, owned: OwnedRanges) -> None:
         self._owned = owned

@@ -2,10 +2,6 @@
 
 Gossip and broadcasts contain a State. Unicasts begin with a byte for their kind; kinds from 0x80 on are
 only for tulle peers. Functions that decode raise BadMessage and nothing else.
-
-The *ring* records which peer owns which part of the address range, and *claims* are the Paxos votes on its
-first owners. An *ephemeral* host, which is removed when its lease expires, only borrows addresses. Gob is
-Go's serialization format.
 """
 
 import struct
