@@ -1,13 +1,16 @@
 """The control plane: TCP connections between peers, the topology, and gossip. Compatible with Weave Net's
 mesh.
 
-A *peer* is the daemon of one host, identified by a 48-bit peer ID (``PeerName``); its *nickname* is the host
-name. A *link* is the one connection that is kept to a peer, and peers with a link are *neighbours*. The mesh
-need not be complete: peers relay messages for each other.
+The mesh need not be complete: peers relay messages for each other.
 
-``mesh.Mesh`` is the entry point. ``dialing`` decides where to connect, ``links`` has the state of
-connections, ``topology`` the graph and routes, ``gossip`` replicates the state of channels (CRDTs, see
-``channel``), and ``wire_protocol`` encodes messages.
+``mesh.Mesh`` is the entry point, with ``config``, ``mesh_events`` and ``views``. Its parts are:
+
+- ``dialing`` decides where to connect, and ``wire_protocol`` encodes messages; ``inbound`` dispatches them.
+- ``links`` has the state of connections, which ``link_lifecycle`` drives and ``eviction`` limits.
+- ``topology`` has the graph and the routes, which ``topology_updates`` keeps current.
+- ``gossip`` replicates the state of each ``channel``.
+- Identities and addresses: ``peername``, ``short_ids``, ``peer_summary``, ``peer_addresses``.
+- Timing and limits: ``outages``, ``load``, ``token_bucket``, ``tcp_options``.
 
 The package does no I/O and reads no clock: time and randomness are arguments, and effects are returned as
 events. Messages may be lost, repeated or reordered, so every merge must be commutative, associative and

@@ -18,8 +18,8 @@ class MeshConfig:
 
     - ``uid``: random, not zero, new for each process.
     - ``transports``: in order of preference.
-    - ``short_id``: this peer's 12-bit number in frame headers; None to choose one at random.
-    - ``conn_limit``: the maximum number of *links*, the TCP connections that are kept to other peers.
+    - ``short_id``: None to choose one at random.
+    - ``conn_limit``: the maximum number of links.
     - ``discovery``: also connect to peers that are known only from gossip.
     - ``full_mesh_limit``: the number of hosts up to which discovery connects to all (``dialing.link_plan``).
     - ``max_link_timer``: for tests, a cap in seconds on the timers that close unused links.

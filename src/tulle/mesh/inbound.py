@@ -1,9 +1,8 @@
 """Dispatches the messages that arrive on the mesh's TCP connections to the handshake, the topology, the
 gossip channels and the transports.
 
-The *link* is the one connection that is kept to a peer. A second connection has a *name conflict* if it comes
-from another process with the same peer ID, such as a restarted daemon. Its messages are deferred until it
-replaces the link.
+A second connection from another process with the same peer ID, such as a restarted daemon, has a name
+conflict. Its messages are deferred until it replaces the link.
 """
 
 from collections.abc import Callable, Iterable
@@ -49,9 +48,7 @@ class Content(Enum):
 
 
 class Inbound:
-    """Parses what arrives, calls the responsible module, and closes connections that send invalid
-    messages.
-    """
+    """Parses what arrives, and closes connections that send invalid messages."""
 
     def __init__(
         self,

@@ -4,11 +4,7 @@ I/O.
 The caller reports connections and received bytes, calls ``pull`` when a socket is writable and ``tick`` at
 ``next_deadline``, and carries out the events from ``collect`` after each call.
 
-A *peer* is the daemon of one host. A *link* is the one connection that is kept to a peer, which is then a
-*neighbour*. A *target* is an address to dial. The *topology* is the gossiped graph of all peers and links,
-and a *channel* is any other gossiped state. Container frames do not pass here: *transports*, such as VXLAN,
-carry them, and only negotiate over the links. In a *partial mesh*, a large cluster, each host has links to
-only a few others.
+Container frames do not pass here: the transports carry them, and only negotiate over the links.
 
 ``Mesh`` mostly delegates. A connection passes through its parts in this order:
 
@@ -17,7 +13,7 @@ only a few others.
 3. ``TopologyUpdates`` announces the link, and ``Inbound`` passes its messages there or to ``GossipRouter``.
 4. A transport reports with ``set_established`` that frames pass, so routes may use the link.
 
-A ``LinkId`` numbers any connection, even before it is a link. A ``PeerName``, or *name*, is a peer ID.
+A ``LinkId`` numbers any connection, even before it is a link.
 """
 
 import math
@@ -71,8 +67,7 @@ __all__ = ["Mesh", "MeshConfig"]
 
 
 class Mesh:
-    """One peer's side of the control plane: ties together dialling, connections, topology and the gossip
-    channels.
+    """One peer's side of the control plane.
 
     ``rng`` also generates keys, so a daemon must use ``SystemRandom``.
     """
@@ -467,7 +462,7 @@ class Mesh:
 
     @property
     def short_ids(self) -> Mapping[int, PeerName]:
-        """The owner of each short id, the 12-bit alias of a peer ID in frame headers."""
+        """The owner of each short id."""
         return self._topology.short_ids.owners
 
     def peers(self) -> Mapping[PeerName, PeerSummary]:

@@ -1,9 +1,6 @@
 """The events that ``Mesh.collect`` returns.
 
 The caller carries out Dial, CloseLink, Writable and Resolve; the others are information.
-
-A *link* is the one TCP connection that is kept to a peer, and *transports* are the tunnels that carry
-container frames to it. A *short id* is the 12-bit alias of a peer ID in frame headers.
 """
 
 from collections.abc import Mapping

@@ -19,9 +19,8 @@ Time           s      What is kept so long                    Reason
                       its failed connections in ``status``    host never ends
 =============  =====  ======================================  ==============================================
 
-A *path* is a tunnel to a host, and an *echo* a probe that its kernel answers without the daemon. The *rings*
-decide which hosts of a large cluster connect to each other. The sleeve, the userspace UDP transport, ends
-with its daemon, so none of this keeps its paths.
+The rings are the hash rings of ``topology.rings``. The sleeve ends with its daemon, so none of this keeps its
+paths.
 """
 
 import math

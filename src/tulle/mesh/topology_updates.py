@@ -1,6 +1,5 @@
 """Updates the topology when links change and when neighbours send descriptions.
 
-A *link* is the TCP connection to a neighbour, and a peer's *description* is the versioned list of its links.
 Every change of a link changes our own description, which is then gossiped. A neighbour that was unreachable
 or has restarted also gets the complete state of all channels. A neighbour whose topology digest differs gets
 all descriptions, unless the difference may be a change in flight.

@@ -3,4 +3,8 @@
 ``link_plan`` says which hosts need a link, and ``address_book`` where they are (``discovery`` fills it). The
 ``connector`` combines them with the ``configured_targets`` in the ``target_table``, and dials. Each address
 has its own state (``target``) and retry interval (``backoff``). The caller opens the sockets.
+
+A known host that frames do not reach is *lost*. ``search`` paces the dials to lost hosts, and the *fallback*
+dials, which go to any host while this host has too few links. Of two connections to one peer, both ends keep
+the one whose address has the higher *preference*, a number in the handshake.
 """

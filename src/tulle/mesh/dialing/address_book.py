@@ -4,9 +4,7 @@ An address is only a hint. Two sites may use the same private subnet, and an add
 machine, so the handshake decides who is there.
 
 Each entry keeps addresses by source: ``announced`` by the host itself, ``dialled`` successfully by any host,
-or ``guessed`` from where its connections came. A *link* is the TCP connection to a peer. The *topology* is
-the gossiped graph of the hosts that are connected now; a *lost* host is missing from it. A host's *UID*
-changes with each start of its daemon.
+or ``guessed`` from where its connections came.
 """
 
 import math
@@ -29,10 +27,7 @@ _UNKNOWN = HostAddresses()
 
 
 class AddressBook:
-    """Remembers at which addresses each other host can be dialled, and how each address was learned.
-
-    Call ``follow_topology`` after changes. Times are monotonic seconds.
-    """
+    """The addresses of each host, and how they were learned. Call ``follow_topology`` after changes."""
 
     def __init__(self, config: MeshConfig, topology: Topology) -> None:
         self._me, self._port = config.name, config.port

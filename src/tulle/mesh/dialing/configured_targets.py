@@ -1,10 +1,9 @@
-"""The *targets* that an operator has configured, which are the addresses or DNS names of hosts to connect to:
-their IP addresses, and which of these are preferred.
+"""The targets that an operator has configured: their IP addresses, and which of these are preferred.
 
 The most recently configured address is preferred, then other configured addresses, then private addresses.
 
-A *preference* is a number, and the higher one wins. The dialling end sends it in the handshake, so that both
-hosts keep the same connection as their *link*. A new target must therefore also exceed ``seen``, the highest
+A preference is a number, and the higher one wins. The dialling end sends it in the handshake, so that both
+hosts keep the same connection as their link. A new target must therefore also exceed ``seen``, the highest
 preference that any link of this host has had.
 """
 

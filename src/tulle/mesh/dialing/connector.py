@@ -1,14 +1,11 @@
 """Decides which addresses to connect to, and when.
 
-A *target* is an address that an operator configured or, with discovery, an address of a known host (the
-``book``). Each has a ``DialTarget`` with its own retry interval. A *link* is the connection that is kept to a
-peer, and is *stale* if it seems dead. Of two connections to one peer, both ends keep the one whose address
-has the higher *preference*, a number that the handshake carries.
+A target is an address that an operator configured or, with discovery, an address of a known host (the
+``book``). Each has a ``DialTarget`` with its own retry interval.
 
-The ``plan`` lists the hosts that need a link: all in a small cluster, a few in a large one (a *partial
-mesh*). It also applies to configured targets, since all hosts are usually configured with the same few
-targets, or with all hosts. The *search* paces the other dials: to *lost* hosts, which container frames do not
-reach, first in one quick *sweep*; and *fallback* dials to any host while this host has too few links.
+The ``plan`` lists the hosts that need a link: all in a small cluster, a few in a partial mesh. It also
+applies to configured targets, since all hosts are usually configured with the same few targets, or with all
+hosts. The ``search`` paces the other dials.
 
 Both ends usually notice a missing link at the same moment. So that only one connects, the end with the higher
 peer ID waits first. The rate of dials is limited, so that many hosts that start together do not exceed each
@@ -81,8 +78,8 @@ _DIALS_PER_SECOND = 20
 
 
 class Connector:
-    """Keeps this host connected: collects the addresses to dial in the ``table``, starts the dials that are
-    due, and processes their results.
+    """Collects the addresses to dial in the ``table``, starts the dials that are due, and processes their
+    results.
     """
 
     def __init__(

@@ -1,6 +1,4 @@
-"""Discovers where other hosts can be dialled: copies the addresses from the connections that peers gossip
-(the topology) into the address book.
-"""
+"""Copies the addresses of other hosts from the topology into the address book."""
 
 from itertools import chain
 

@@ -1,10 +1,9 @@
-"""Decides which hosts this host needs *links* (TCP connections of the mesh) to, so that their number does not
-grow with the cluster.
+"""Decides which hosts this host needs links to, so that their number does not grow with the cluster.
 
-A small cluster is a full mesh. In a larger cluster, a *partial mesh*, all hosts are arranged on three hash
-*rings*, each in another order, and the hosts of a *site* (one subnet or NAT router) also on a ring of their
-own. A host needs links to its neighbours on these rings, and to the hosts with which it exchanges container
-traffic. A link *works* if container frames pass between its ends.
+A small cluster is a full mesh. In a partial mesh, all hosts are arranged on three hash rings, each in another
+order, and the hosts of a site also on a ring of their own. A host needs links to its neighbours on these
+rings, and to the hosts with which it exchanges container traffic. A link works if container frames pass
+between its ends.
 
 The rings may not fit the underlay: hosts fail, and NAT or firewalls block links. So a host also dials the
 hosts that frames do not reach, and any host while it has too few links (``search``). And a link is closed
@@ -57,10 +56,7 @@ class Need(Enum):
 
 
 class LinkPlan:
-    """Computes the hosts to which this host should have a link, and the surplus links that it may close.
-
-    Call ``update`` after changes of the topology. Times are monotonic seconds.
-    """
+    """The needed and the surplus links. Call ``update`` after changes of the topology."""
 
     def __init__(
         self, config: MeshConfig, topology: Topology, routes: Routes, links: LinkTable, book: AddressBook

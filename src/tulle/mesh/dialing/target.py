@@ -20,7 +20,7 @@ STABLE_SECONDS = 60.0
 
 
 class DialTarget:
-    """Tracks the attempts to connect to one address, and their backoff. It is waiting for the next attempt,
+    """The attempts to connect to one address, and their backoff. It is waiting for the next attempt,
     connecting, connected, or given up.
     """
 

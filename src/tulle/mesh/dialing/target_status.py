@@ -1,7 +1,7 @@
-"""Reports the state of the dial targets, and what their failures show about hosts.
+"""Reports the dial targets for ``tulle status``, and infers from their failures whether a host is up or its
+daemon hangs.
 
-A *target* is an address of another host, which an operator has configured or discovery has found. A *seed* is
-a configured target that only served to find the cluster. A *link* is the connection that is kept to a peer.
+A *seed* is a configured target that only served to find the cluster.
 """
 
 from tulle.mesh.dialing.address_book import AddressBook
@@ -19,10 +19,6 @@ from tulle.mesh.views import DialFailure, TargetState, TargetView
 
 
 class TargetStatus:
-    """Turns the dial targets into the rows that ``tulle status`` shows, and infers from failed attempts
-    whether a host is up or its daemon hangs.
-    """
-
     def __init__(
         self,
         table: TargetTable,

@@ -1,21 +1,14 @@
 """Decides which of the known addresses of other hosts are worth dialling now.
 
-A *target* is an address that an operator has configured or that discovery has found; a *link* is the TCP
-connection that is kept to a peer. A target is skipped if its host already has a working link, unless the
-operator prefers this address to the link's address. It is also skipped if it is out of reach, or if
-``link_plan`` needs no link to its host.
+A target is skipped if its host already has a working link, unless the operator prefers this address to the
+link's address. It is also skipped if it is out of reach, or if ``link_plan`` needs no link to its host.
 
 A host may be reached at several addresses (``configured_targets``). While the preferred address is
 unreachable, another address is used. Each connection tells the other end how much its address is preferred,
 so that both keep the same connection.
 
-A link is *stale* if it seems dead. In a large cluster, the *plan* gives each host links to only a few others.
-Further hosts are dialled by the *search*, if they are lost, or as a *fallback*, if this host has too few
-links.
-
-A target's ``expected_peer`` is the host that is looked for at a discovered address. Its ``peer`` is the host
-that is believed to be there. It is ``busy`` while it has a dial or a connection. A *site* is a subnet, or the
-hosts behind one NAT router.
+A target is ``busy`` while it has a dial or a connection. ``connector`` explains ``expected_peer`` and
+``peer``.
 """
 
 from collections.abc import Mapping, Set

@@ -1,6 +1,6 @@
 """Compares the state of channels between neighbours by digests, instead of sending complete states.
 
-A *channel* is one kind of replicated state. Between the neighbours A and B:
+Between the neighbours A and B:
 
 1. A sends a short digest. If B's differs, and the channel can tell what A may be missing, B sends that.
 2. Otherwise B sends a detailed (``fine``) digest. A replies with what B lacks, and with its own detailed one.

@@ -7,9 +7,7 @@
 Periodically, each peer sends its complete state, or a digest of it, to some neighbours. This repairs lost
 messages.
 
-A *channel* is one kind of replicated state. Changes are queued as its *keys*, and encoded when they are sent.
-A *link* is the TCP connection to a neighbour, and *natives* are the neighbours that run tulle, not Weave Net.
-In a *partial mesh*, a large cluster, each host has links to only a few others.
+Changes are queued as their channel's keys, and encoded when they are sent.
 
 A local change goes from the channel's outbox (``drain``) into the queues of links, and ``encode`` reads its
 current state when a socket is writable. Merging a message yields the keys that it had (``received``), those

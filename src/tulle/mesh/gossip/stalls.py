@@ -3,8 +3,8 @@
 A *doubt* is a sign that gossip with a neighbour may be stuck. There are two kinds:
 
 - Its digest (hash) of a gossip channel differs from ours, although that channel does not change here.
-- Its link (TCP connection) is new, and nothing has arrived after the first seconds. A new link begins with
-  the complete state of all channels, which may be stuck in the connection.
+- Its link is new, and nothing has arrived after the first seconds. A new link begins with the complete state
+  of all channels, which may be stuck in the connection.
 
 Ordinary heartbeats and digests end most doubts. If a doubt remains, the neighbour is asked for both, and
 after ``STALLED_AFTER`` seconds it is *stalled*. A doubt outlasts the link, because a stuck connection is

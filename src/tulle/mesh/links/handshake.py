@@ -1,8 +1,7 @@
 """The features that two peers exchange in the handshake, and whether they are compatible.
 
 *Features* are a map of strings, as in Weave Net's protocol. ``Name`` is the peer ID, ``NickName`` the host
-name, ``UID`` a number for this run of the daemon, ``ShortID`` the 12-bit alias of the peer ID in frame
-headers, and ``Overlays`` the transports for container frames, such as ``sleeve`` (userspace UDP).
+name, and ``Overlays`` the transports.
 """
 
 import re

@@ -1,5 +1,4 @@
-"""Replaces the keys of a TCP connection or a userspace UDP tunnel (a sleeve path) by a new key exchange
-(X25519), without a pause.
+"""Replaces the keys of a TCP connection or a sleeve path by a new key exchange (X25519), without a pause.
 
 Each end renews the key with which it sends. It sends a request with a new public key. The other end replies
 with its own new public key, and from then on accepts the new secret beside the old one. The first end

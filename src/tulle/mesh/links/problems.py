@@ -1,7 +1,7 @@
 """Remembers why hosts cannot connect to each other, such as a duplicate peer ID, so that ``tulle status`` can
 tell the operator.
 
-A *description* is the list of its connections that each peer gossips. In messages, "name" is the peer ID.
+In messages, "name" is the peer ID.
 """
 
 from enum import Enum, auto

@@ -1,8 +1,8 @@
 """The send queue of one connection.
 
-Gossip and broadcasts are queued as the *keys* of the changed records, and encoded only when they are sent.
-Repeated keys merge, so the queue is never larger than the state itself.
-Unicasts and control messages cannot be merged; they are queued as they are, up to a limit.
+Gossip and broadcasts are queued as the keys of the changed records, and encoded only when they are sent.
+Repeated keys merge, so the queue is never larger than the state itself. Unicasts and control messages cannot
+be merged; they are queued as they are, up to a limit.
 
 Priority: handshake bytes, single messages, complete states, gossip, broadcasts.
 """
@@ -37,10 +37,6 @@ class StatePart(msgspec.Struct, frozen=True):
 
 
 class SendQueue:
-    """Holds what waits to be sent on one connection, merges queued gossip, and hands out items
-    by priority.
-    """
-
     def __init__(self) -> None:
         self._raw = bytearray()
         self._messages: deque[Message] = deque()

@@ -1,8 +1,6 @@
-"""The table of the mesh's open TCP connections, and the rule for which connection to a peer is kept as its
-*link*.
+"""The table of the mesh's open TCP connections, and the rule for which connection to a peer is its link.
 
-The class ``Link`` stands for any connection. The kept one is *up*, and a further one to the same peer is a
-*duplicate*. A connection is *stale* if it seems dead: the peer is silent, or our local address is gone.
+The class ``Link`` stands for any connection. The kept one is *up*.
 """
 
 from collections.abc import Mapping, Set

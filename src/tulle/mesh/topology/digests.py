@@ -1,10 +1,9 @@
 """Compares the topology of two neighbours by digests.
 
-Each peer gossips a versioned *description* of its connections. In a large mesh, complete descriptions every
-30 seconds would be most of the traffic of an idle peer. A digest of their versions is enough if nothing was
-lost. A peer that receives a different digest replies with all descriptions, unless the difference is only a
-change in flight. What it is missing itself arrives when it sends its own digest. Weave Net peers always
-receive complete descriptions.
+In a large mesh, sending all descriptions every 30 seconds would be most of the traffic of an idle peer. A
+digest of their versions is enough if nothing was lost. A peer that receives a different digest replies with
+all descriptions, unless the difference is only a change in flight. What it is missing itself arrives when it
+sends its own digest. Weave Net peers always receive complete descriptions.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,5 @@
 """Sends changes of the topology to the neighbours that need them.
 
-A peer's *description* is the versioned list of its connections; the topology consists of all descriptions.
-*Natives* are the neighbours that run tulle, not Weave Net.
-
 In a full mesh, each peer sends its description directly to all others. Plain gossip would forward it to
 random neighbours, and each would receive it many times. Two rules avoid that:
 
@@ -80,8 +77,6 @@ class _EndedLink(NamedTuple):
 
 
 class TopologyGossip:
-    """Receives, delays and sends descriptions of peers."""
-
     def __init__(
         self,
         topology: Topology,

@@ -1,7 +1,6 @@
 """Encodes the topology for tulle peers.
 
-The topology consists of each peer's *description*: its peer ID (``name``), the ``uid`` of its daemon's run,
-its *short id* (the 12-bit alias of the peer ID in frame headers), its host name (``nickname``) and its
+A description has the peer ID (``name``), the UID, the short id, the host name (``nickname``) and the
 connections.
 
 A description that we already have is recognized by its version, and its connections are not parsed again. New

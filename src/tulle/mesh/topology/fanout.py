@@ -6,8 +6,8 @@ rule, so changes from them go to all tulle peers, and changes for them to random
 
 A failed link stays in the topology until it times out. Nothing is expected to arrive over it.
 
-*Natives* are the neighbours that run tulle. ``candidates`` is a bit set of the natives that have got the
-change from its sender, and so could forward it as well as we.
+``candidates`` is a bit set of the native neighbours that have got the change from its sender, and so could
+forward it as well as we.
 """
 
 from collections.abc import Iterable
@@ -25,10 +25,6 @@ SENDERS_PER_PEER = 2
 
 
 class Fanout:
-    """Picks the neighbours to which this peer forwards a topology change, so that each gets it about twice
-    instead of from every peer.
-    """
-
     def __init__(self, topology: Topology, routes: Routes, links: LinkTable, rng: Random) -> None:
         self._topology = topology
         self._routes = routes

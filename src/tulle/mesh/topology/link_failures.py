@@ -1,11 +1,9 @@
-"""Tells a link (a connection between two peers) that has just failed from one that flaps, so that only the
-first is reported urgently.
+"""Tells a link that has just failed from one that flaps, so that only the first is reported urgently.
 
 Failover waits for the report of a failure at every hop, so that report is sent without the usual interval.
 The reports of a flapping link are not, or one overloaded host would keep all others busy.
 
-Each peer gossips a *description* of its links, in which a link is *established* while container frames pass.
-A failure shows as a difference between two descriptions.
+A failure shows as a difference between two descriptions of a peer.
 """
 
 from collections.abc import Iterable

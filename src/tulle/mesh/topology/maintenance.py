@@ -1,8 +1,7 @@
 """The housekeeping after changes of the topology: notifies the node, removes unreachable peers, and resolves
 conflicts of short ids.
 
-A *short id* is the 12-bit alias of a peer ID in frame headers. Each peer picks its own at random, so two can
-pick the same. The lower peer ID then owns it.
+Each peer picks its short id at random, so two can pick the same. The lower peer ID then owns it.
 """
 
 import math
@@ -21,8 +20,6 @@ ANNOUNCE_SECONDS = 0.1
 
 
 class TopologyMaintenance:
-    """Reports changes, removes unreachable peers, and replaces our short id if another peer owns it."""
-
     def __init__(
         self, topology: Topology, load: Load, rng: Random, emit: Callable[[MeshEvent], None]
     ) -> None:

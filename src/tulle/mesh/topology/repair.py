@@ -1,7 +1,6 @@
 """Requests missing descriptions of peers, and corrects wrong descriptions of this peer.
 
-A *description* is the versioned list of its connections that each peer gossips. A peer is known only by name
-while others list a connection to it, but its own description has not arrived.
+A peer is known only by name while others list a connection to it, but its own description has not arrived.
 """
 
 import math

@@ -1,5 +1,5 @@
-"""Arranges hosts on hash rings, from which each host derives its neighbours and its *monitors*, the
-hosts that probe it every second.
+"""Arranges hosts on hash rings, from which each host derives its neighbours and its monitors, the hosts that
+probe it every second.
 
 Every ring has all hosts in another pseudo-random order. The links between adjacent hosts form a graph of
 degree six whose diameter grows with the logarithm of its size. A join changes the links of six other hosts,
@@ -37,8 +37,7 @@ def ring_neighbours(hosts: Iterable[PeerName]) -> dict[PeerName, set[PeerName]]:
 
 
 def site_neighbours(host: PeerName, site: Iterable[PeerName]) -> set[PeerName]:
-    """A host's predecessor and successor on the ring of its *site*: the hosts in its subnet or behind its
-    NAT.
+    """A host's predecessor and successor on the ring of its site.
 
     That ring has the order of the cluster's first ring, so a cluster with one site needs no further links.
     """

@@ -9,9 +9,6 @@ previous run, or another description that it did not send, it continues with a h
 
 Peers that others list, but that have not described themselves yet, are placeholders (uid and version 0).
 Unreachable peers are removed (``collect_garbage``).
-
-A description has the peer's connections, its host name, and its *short id*, the 12-bit alias of its peer ID
-in frame headers.
 """
 
 from collections.abc import Iterable, Mapping
@@ -74,10 +71,6 @@ def _identity(peer: PeerSummary) -> tuple[int, str, int | None]:
 
 
 class Topology:
-    """This peer's copy of the topology: merges other peers' descriptions, and versions its own as its
-    connections change.
-    """
-
     def __init__(self, me: PeerSummary) -> None:
         self.graph = Graph()
         self.short_ids = ShortIds()

@@ -1,8 +1,8 @@
 """Encrypts connections that use a password (NaCl: X25519, XSalsa20, Poly1305).
 
 The nonce is not sent, because both ends count messages. It consists of one byte for direction and purpose,
-zeros, and the 64-bit number of the message. The session key also encrypts the datagrams of the userspace UDP
-transport (the sleeve), with other values of the first byte.
+zeros, and the 64-bit number of the message. The session key also encrypts the datagrams of the sleeve, with
+other values of the first byte.
 """
 
 from hashlib import sha256

@@ -1,4 +1,5 @@
-"""Encodes and decodes gob, Go's self-describing format, as far as Weave Net's protocol needs it.
+"""Encodes and decodes gob, Go's self-describing format, as far as Weave Net's protocol needs it. Weave Net's
+protocol uses it for nearly all messages.
 
 **Schemas** consist of five basic kinds and four constructors::
 

@@ -1,4 +1,4 @@
-"""Decodes a stream of messages in gob, the Go serialization format of Weave Net's protocol, within limits.
+"""Decodes a stream of gob messages, within limits.
 
 Each message is a length, a signed type number and a body. A negative number defines that type, and a positive
 one precedes a value of it. Numbers below ``LOWEST_ID`` are built-in types, which need no definition.

@@ -1,5 +1,4 @@
-"""Writes and reads the type definitions in a stream of gob, the Go serialization format of Weave Net's
-protocol.
+"""Writes and reads the type definitions in a gob stream.
 
 A definition is also a gob value. Its type ``WIRE`` needs no definition.
 """

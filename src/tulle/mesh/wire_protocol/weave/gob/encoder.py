@@ -1,4 +1,4 @@
-"""Encodes values as gob, the Go serialization format of Weave Net's protocol."""
+"""Encodes values as gob."""
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache

@@ -1,4 +1,4 @@
-"""Reads one value in gob, Go's serialization format, according to the sender's type definition.
+"""Reads one gob value, according to the sender's type definition.
 
 ``reader`` returns a function for one of our types and one of the sender's. It makes all decisions, so none
 are needed for each value. Single bytes are read without a check: callers convert the IndexError at the end of

@@ -1,6 +1,4 @@
-"""The types with which callers describe values in gob, the Go serialization format of Weave
-Net's protocol.
-"""
+"""The types with which callers describe gob values."""
 
 from dataclasses import dataclass, field
 
