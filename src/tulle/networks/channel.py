@@ -8,17 +8,15 @@ A created network begins above all versions that its host knows (a Lamport clock
 tombstone of the same network, even if its host has joined later and lacks that tombstone.
 
 A network is immutable: its *body* is its encoded definition, and its id a digest of that. A changed
-definition is a new network with the same name and a higher *generation*. A host *needs* a network while it
-has running or stopped containers on it. A *transient* network was created by an *ephemeral* host, which is
-removed when its lease expires, and goes away with such hosts.
+definition is a new network with the same name and a higher generation. A *transient* network was created by
+an ephemeral host, and goes away with such hosts.
 
-Each network has a *number*, which is part of its containers' MAC addresses, so that eBPF can tell a frame's
-network. The number follows from the id. If two networks have the same number, the network with the higher id
-gets another number. All hosts choose the same number, and it does not change afterwards
-(``Entry.renumbered``).
+Each network has a number (``mac_address``). The number follows from the id. If two networks have the same
+number, the network with the higher id gets another number. All hosts choose the same number, and it does not
+change afterwards (``Entry.renumbered``).
 
-Two networks can have one name, after a change or a partition. The latest generation, then the lowest id,
-*owns* the name; the others are its *namesakes*. *Rivals* are networks whose subnets overlap.
+Two networks can have one name, after a change or a partition. The latest generation, then the lowest id, owns
+the name; the others are its namesakes. *Rivals* are networks whose subnets overlap.
 
 Another channel has the networks and addresses that each host uses (``host_advertisements``). Peers that do
 not know these channels forward them unread.

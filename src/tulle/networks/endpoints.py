@@ -3,8 +3,7 @@
 ``Endpoints`` is the only list of them. Each update returns a ``Change``, and the anti-spoofing checks, DNS
 and gossip process only that. So the cost of an update does not grow with the list.
 
-A container is on the *shared* network, which is the default, or on an *isolated* network that a user created.
-Its IPv6 addresses are its IPv4 addresses under a fixed prefix.
+A container's IPv6 addresses are its IPv4 addresses under a fixed prefix.
 
 An endpoint has several ids:
 

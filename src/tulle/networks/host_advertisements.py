@@ -2,14 +2,11 @@
 
 Each host publishes many small advertisements, which the channel's name and this module call *notes*. Each has
 its own version, so a new container changes only a few bytes. A note's number encodes its kind and subject
-(``note_numbers``), such as the host's routes, or one *block* of 256 addresses with a bit for each. An empty
+(``note_numbers``), such as the host's routes, or one block of 256 addresses with a bit for each. An empty
 note removes an earlier note. Peers that do not know this channel forward it unread.
 
-Callers do not write notes. Each *source*, such as a container, passes its ``Fact`` values to ``tell``, and a
+Callers do not write notes. Each source, such as a container, passes its ``Fact`` values to ``tell``, and a
 note is the union of all facts with its number.
-
-A host *needs* the networks on which it has containers. An ephemeral host is *fenced* when its lease has
-ended, so that other hosts may reuse its addresses.
 """
 
 from collections import Counter, defaultdict

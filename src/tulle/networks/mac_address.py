@@ -43,7 +43,7 @@ def shared_mac(random_bytes: bytes) -> str:
 
 def could_be_dockers(mac: str) -> bool:
     """Whether Docker may have generated it: from version 28 on, any locally administered unicast address
-    (``createEndpoint`` in moby's libnetwork/network.go calls ``GenerateRandomMAC``)."""
+    (``CreateEndpoint`` in moby 28's bridge driver calls ``GenerateRandomMAC``)."""
     return bool(re.fullmatch(r"[0-9a-f][26ae](:[0-9a-f]{2}){5}", mac.lower()))
 
 

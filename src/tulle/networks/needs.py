@@ -1,5 +1,4 @@
-"""Tracks which hosts have running or stopped containers on each isolated network (they *need* it), so that a
-network in use is not removed.
+"""Tracks which hosts need each isolated network, so that a network in use is not removed.
 
 Each host advertises its needs (``host_advertisements``), but its notes disappear with its daemon while its
 containers keep running. So all hosts store the last needs of the others. These apply until the host returns,
@@ -48,10 +47,6 @@ def restored_needs(records: Iterable[tuple[str, str, bytes]]) -> list[HostNeeds]
 
 
 class NetworkNeeds:
-    """Tells which hosts need a network, from their current advertisements or, for absent hosts, from the
-    stored ones.
-    """
-
     def __init__(self, me: PeerName, hosts: HostAdvertisements, stored: Iterable[HostNeeds] = ()) -> None:
         self._me, self._hosts = me, hosts
         self._last = {needs.peer: needs for needs in stored}
@@ -90,7 +85,7 @@ class NetworkNeeds:
     def update(
         self, connected: Set[PeerName], owners: Set[PeerName], now: Instant, members: Container[PeerName] = ()
     ) -> list[Save]:
-        """Update the stored needs from the hosts' advertisements (*notes*), and return the records to save.
+        """Update the stored needs from the hosts' advertisements (notes), and return the records to save.
 
         ``owners``: the hosts that own a part of the address range. ``members``: the permanent hosts of an
         encrypted cluster, which may own nothing while Docker chooses their addresses. The three collections

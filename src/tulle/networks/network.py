@@ -2,9 +2,6 @@
 
 The id is a digest of them. So if two hosts that cannot reach each other create the same isolated network,
 they have created one network.
-
-An *isolated* network is one that a user has created. All other containers are on the *shared* network
-(``SHARED``). An *engine* is the container engine of one host, usually Docker.
 """
 
 from functools import cached_property, lru_cache

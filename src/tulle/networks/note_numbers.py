@@ -1,4 +1,4 @@
-"""Assigns the numbers that identify the *notes* in which hosts gossip their networks, addresses and routes
+"""Assigns the numbers that identify the notes in which hosts gossip their networks, addresses and routes
 (``host_advertisements``). The numbers are on the wire, so they never change.
 
 Each kind of note has a range of numbers. The place in that range says what the note is about.
