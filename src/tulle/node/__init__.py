@@ -1,8 +1,17 @@
 """One complete peer as a state machine without I/O. The daemon and the simulator run the same code.
 
-``node.Node`` connects the mesh with the replicated state (``shared_state``: IPAM, DNS names, networks,
-settings), the transports and direct paths (``datapath``), and the forwarding tables (``routing``). Several
-small gossip channels live here too, such as ``versions`` and ``rpc_channel``.
+``node.Node`` connects the ``parts`` that ``wiring`` creates, and returns ``node_events``. The other modules
+are:
+
+- Replicated state: ``shared_state`` (IPAM, DNS names, networks, settings), ``records``.
+- Tunnels: ``datapath``, ``transports``, ``transport_choice``, ``reach``, ``keys``, ``wireguard_keys``.
+- Hosts without a link: ``nat_traversal``, ``direct_paths``, ``wireguard_direct_paths``, ``kernel_relays``.
+- Forwarding tables: ``routing``, ``mesh_view``, ``multicast``.
+- Failure detection: ``monitoring``, ``suspicions``, ``stale_routes``, ``outage_channel``, ``host_states``,
+  ``missed_time``.
+- The cluster's hosts: ``hosts``, ``named_hosts``, ``departures``, ``expulsion``, ``leases``.
+- Small gossip channels: ``rpc_channel``, ``versions``, ``peer_values``, ``announced_addresses``,
+  ``closed_ports``, ``starting_pods``.
 
 The node touches neither kernel nor disk: ``Node.collect`` returns events, which the caller carries out. An
 address, DNS name or setting is on disk before any message or response reveals it (``write_ahead``).

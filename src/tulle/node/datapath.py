@@ -4,13 +4,7 @@ Link events from the mesh start the transports' probes. Their results mark the l
 mesh, and the forwarding tables as stale. In an encrypted cluster, kernel tunnels may go only to a member's
 WireGuard address or to a trusted subnet (``_is_allowed``).
 
-A *link* is the TCP connection to a *neighbour*. Containers' frames travel beside it by a *transport*: kernel
-VXLAN, VXLAN inside WireGuard, or the *sleeve* (userspace UDP). A peer without a link is reached over a
-*direct path* (NAT traversal), or else through a *relay*: another host, whose daemon or kernel forwards the
-frames.
-
-The tables name a host by its *short id*, a 12-bit number, and map it to a *hop*: the next host's address and
-transport. ``is_inside`` tells whether such an address is inside WireGuard.
+``is_inside`` tells whether the address of a hop is inside WireGuard.
 """
 
 from collections import Counter
@@ -75,8 +69,7 @@ from tulle.node.transports import (
 
 
 class NodeDatapath:
-    """The part of the node that decides how frames reach each peer: it passes the mesh's link events to the
-    transports, and their results to the mesh, WireGuard and the routing.
+    """The part of the node that decides how frames reach each peer.
 
     It appends its ``events`` to the node's event list. ``adopted``: the tables that an earlier daemon left in
     the kernel. ``keep_cleartext``: seconds for which their unencrypted tunnels may still be used.

@@ -1,13 +1,9 @@
-"""Direct UDP paths to peers that have no link (TCP connection) to this host, usually because both are behind
-NAT. They are opened by UDP hole punching.
+"""Direct paths to peers that have no link to this host, usually because both are behind NAT.
 
-``Rendezvous`` arranges them with the peer, and the *sleeve*, the daemon's userspace UDP transport, opens and
-tests them. This module connects the two with the mesh. Frames to a peer use its direct path while it works,
-and are relayed by other hosts otherwise. In an encrypted cluster, kernel WireGuard then opens a second path
-to the same endpoint (``_encrypted``), which takes precedence.
-
-Frames name a peer by its *short id*, a 12-bit number that can pass to another peer. A *hop* is an entry of
-the forwarding tables. In a *partial mesh*, the cluster is too large for links between all hosts.
+``Rendezvous`` arranges them with the peer, and the sleeve opens and tests them. This module connects the two
+with the mesh. Frames to a peer use its direct path while it works, and are relayed by other hosts otherwise.
+In an encrypted cluster, kernel WireGuard then opens a second path to the same endpoint (``_encrypted``),
+which takes precedence.
 
 A WireGuard tunnel can also outlast its link, because, unlike relaying by the sleeve, it needs no daemon at
 the other end. ``link_lost`` notes its address. When the mesh reaches the peer through other hosts, and the

@@ -2,10 +2,8 @@
 
 A revoked host may be compromised, and can announce any peer ID. So connections and direct paths are judged by
 the key that authenticated them, whenever the members change. The forwarding tables know only peer IDs. They
-leave out the IDs of former members according to the *statements*, the signed and gossiped records of
-admissions and revocations, and also the IDs under which these hosts were connected.
-
-A *direct path* is a UDP path made by NAT traversal, to a peer without a TCP connection.
+leave out the IDs of former members according to the statements, and also the IDs under which these hosts were
+connected.
 """
 
 from collections.abc import Callable

@@ -1,9 +1,8 @@
 """Derives one state for each remote host, such as up, without a daemon, or failed. Failover follows these
 states, and each transition is logged with its reason.
 
-A state follows from the current evidence, so no missed event can leave it wrong. An *echo* is a probe to
-which a host's kernel replies even without its daemon, so it tells a stopped daemon from a failed host. The
-timing of failover is in ``datapath.watch``, which sends the echoes.
+A state follows from the current evidence, so no missed event can leave it wrong. Echoes tell a stopped daemon
+from a failed host. The timing of failover is in ``datapath.watch``, which sends them.
 """
 
 from collections.abc import Callable, Set

@@ -2,10 +2,6 @@
 
 The sources keep their data, and each row is joined when it is read. The table itself remembers only the
 removals of keyless hosts, which no source records.
-
-In an encrypted cluster, each *member* has a host key. A *permanent* member stays until it leaves or is
-revoked (*expelled*), and an *ephemeral* member only while it renews its lease. The IPAM *ring* records which
-host owns which part of the address range.
 """
 
 from collections.abc import Callable, Mapping, Sequence, Set

@@ -1,13 +1,13 @@
 """Arranges WireGuard paths through the kernel of a common neighbour, for peers without a direct path.
 
 While two such peers have traffic, the peer with the lower ID sends a *request* to a relay. The relay
-registers both peers as its *clients*, and sends each a *grant*. From there on, the path is one of the
+registers both peers as its clients, and sends each a grant. From there on, the path is one of the
 ``WireguardDirectPaths``: frames take it while its probes pass. Otherwise the daemons relay them by the
-*sleeve*, their slower userspace UDP transport. Every repair is another request.
+sleeve, which is slower. Every repair is another request.
 
-The relay numbers its clients with *slots*. Each packet carries the slots of its sender and its receiver, by
+The relay numbers its clients with slots. Each packet carries the slots of its sender and its receiver, by
 which the relay's kernel forwards it. WireGuard at each end tells peers apart by their endpoints, so each
-relayed peer gets its own *alias port* at the relay's address, which never appears on the wire.
+relayed peer gets its own alias port at the relay's address, which never appears on the wire.
 
 Nothing is renewed by messages, so a path outlasts all three daemons. The relay's daemon sees no traffic, so
 it sends its clients an *inquiry* each minute. A client without a path through it replies with a *release*.

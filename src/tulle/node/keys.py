@@ -1,12 +1,11 @@
 """Gossips the public keys of all peers, for end-to-end encryption over relays.
 
-A relay is a host that forwards frames between two peers without a path of their own. The *sleeve*, the
-daemon's userspace UDP transport, encrypts such frames with a secret that it derives from these keys.
+The sleeve encrypts relayed frames with a secret that it derives from these keys.
 
-Each daemon has a key pair (X25519), and announces the public key in two ways. A *member*, which has a
-long-term host key, publishes it with a signature, so no other host can announce a key for it, and the
-password is not needed. For older versions, the key is also in this channel without a signature, and the
-shared secret then depends on the password.
+Each daemon has a key pair (X25519), and announces the public key in two ways. A member publishes it with a
+signature of its host key, so no other host can announce a key for it, and the password is not needed. For
+older versions, the key is also in this channel without a signature, and the shared secret then depends on the
+password.
 
 The key pair is renewed regularly, and no frame is lost while gossip spreads that: peers know the next public
 key in advance, and this host still decrypts with its previous private key for a while.

@@ -1,8 +1,7 @@
 """Takes a snapshot of the mesh's peers, routes and working tunnels, from which the forwarding tables are
 computed.
 
-A *hop* says how frames reach a neighbour: by its address for a kernel tunnel, or by its *short id* (a 12-bit
-host number) for the *sleeve*, the daemon's userspace UDP transport. The snapshot has three kinds:
+The snapshot has three kinds of hops:
 
 - ``hops``: by the transport that works and is in use.
 - ``direct``: by the kernel tunnel that is allowed, whether it works or not, so that it can be probed.

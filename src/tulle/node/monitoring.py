@@ -1,9 +1,8 @@
-"""Decides which *paths* (tunnels to neighbours) are probed every second, so that idle cost does not grow with
-the number of links.
+"""Decides which paths are probed every second, so that idle cost does not grow with the number of links.
 
-These are the paths in use, and the paths from each host's *monitors*: three of its neighbours. All other
-paths are idle. They are probed rarely, but immediately after any sign of a failure: a suspicion, a link that
-the host at their end has lost, or a link that this host has lost. So all links of a failed host leave the
+These are the paths in use, and the paths from each host's monitors: three of its neighbours. All other paths
+are idle. They are probed rarely, but immediately after any sign of a failure: a suspicion, a link that the
+host at their end has lost, or a link that this host has lost. So all links of a failed host leave the
 topology together, and ``routing`` finds that no route to it is left.
 
 A *suspicion* is a monitor's message to a host's other neighbours that the host has missed a probe. To choose
@@ -26,10 +25,6 @@ IN_USE_FOR = 10.0
 
 
 class Monitoring:
-    """Chooses the neighbours that this host monitors, tells the ``transports`` which paths are idle, and has
-    suspected hosts probed immediately.
-    """
-
     def __init__(self, mesh: Mesh, transports: Transports, schedule: ProbeSchedule) -> None:
         self._mesh = mesh
         self._transports = transports

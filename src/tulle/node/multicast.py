@@ -1,7 +1,7 @@
 """Keeps multicast frames away from hosts that have no listener for their group.
 
-Hosts gossip the groups that their containers have joined. Multicast follows the sender's broadcast tree, and
-*pruning* leaves out the branches of that tree without a listener.
+Hosts gossip the groups that their containers have joined. Multicast follows the sender's broadcast tree,
+without the branches that have no listener.
 """
 
 import math

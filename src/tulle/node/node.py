@@ -7,10 +7,6 @@ are no more, and returns the events for the daemon.
 Addresses, DNS names and settings are written to disk before any message or response reveals them
 (``write_ahead``). So a crash cannot make this host give out an address twice.
 
-The *mesh* is the TCP connections (*links*) between daemons, which carry gossip. Containers' *frames* travel
-beside them by a *transport*: kernel VXLAN, WireGuard, or the *sleeve* (userspace UDP). They name a host by
-its *short id*, a 12-bit number.
-
 Most ticks concern only the transports' probes, so all other parts are polled only when they are due. An
 overloaded host polls them at most once in each ``load.batch_interval``: a *batch*.
 """

@@ -1,8 +1,4 @@
-"""The events by which a node, which does no I/O, tells the daemon what to do or what has changed.
-
-The *sleeve* is the daemon's userspace UDP transport. A *short id* is a host's 12-bit number in frames and
-forwarding tables. An *ephemeral* host is a member only while it has a lease.
-"""
+"""The events by which a node, which does no I/O, tells the daemon what to do or what has changed."""
 
 import math
 from collections.abc import Mapping

@@ -1,12 +1,11 @@
 """Tells hosts that have just started which others have no daemon, and how their kernels are reached.
 
-During such an *outage* the containers keep working, but the topology no longer lists their host. So a report
-has what the forwarding tables need, such as the host's *short id*, its 12-bit number in frames.
+During such an outage the containers keep working, but the topology no longer lists their host. So a report
+has what the forwarding tables need, such as the host's short id.
 
-A host is only reported while its kernel replies to *echoes*, probes that need no daemon. So hosts that are
-off are forgotten, although every peer repeats what others report. Hosts that connect are told immediately.
-When a kernel replies for the first time, the others are told too, because some may have connected since its
-daemon exited.
+A host is only reported while its kernel replies to echoes. So hosts that are off are forgotten, although
+every peer repeats what others report. Hosts that connect are told immediately. When a kernel replies for the
+first time, the others are told too, because some may have connected since its daemon exited.
 """
 
 from collections.abc import Callable, Iterable
@@ -44,9 +43,7 @@ class _Report(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OutageChannel:
-    """The gossip channel "tulle-outages", on which hosts report the hosts whose daemon is down but whose
-    kernel still forwards.
-    """
+    """The gossip channel "tulle-outages"."""
 
     name = "tulle-outages"
 

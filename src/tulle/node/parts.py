@@ -1,9 +1,5 @@
 """Bundles the state machines of which a node is made, such as the mesh, IPAM, DNS names and
 the transports.
-
-``vxlan``, ``wireguard`` and ``sleeve`` (userspace UDP) are the transports for containers' frames. A peer
-without a TCP connection (*link*) gets them over a direct path by NAT traversal, or through another host, a
-*relay*.
 """
 
 import msgspec

@@ -1,7 +1,6 @@
 """Encodes and restores what a node saves to rejoin the mesh after a restart.
 
-That is its *short id* (its 12-bit number in frames and forwarding tables), the neighbours to dial again, and
-its *address book*: all addresses at which each host may be found.
+That is its short id, the neighbours to dial again, and its address book.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

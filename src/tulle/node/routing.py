@@ -3,16 +3,12 @@
 ``datapath.forwarding`` computes them. This module decides when, and tells it which hosts to remember. It also
 collects the evidence for ``host_states``, by which DNS, published ports and egress gateways fail over.
 
-The tables map a host's *short id*, a 12-bit number, to a *hop*: a neighbour, reached by a kernel tunnel or by
-the *sleeve* (userspace UDP). They follow the routes of the *mesh*, the daemons' TCP connections (*links*):
-``routes.unicast`` has the hosts that frames reach, and ``routes.unicast_all`` those that gossip reaches.
+The tables follow the mesh's routes: ``routes.unicast`` has the hosts that frames reach, and
+``routes.unicast_all`` those that gossip reaches.
 
 A host that loses its route may have lost only its daemon. So it stays in the tables as an ``Outage``, and is
-*watched*: it gets *echoes*, probes to which its kernel replies. It has failed only when it stops replying. A
-host with a *stale route*, which only a hung daemon still reports, is watched too.
-
-A *direct path* is a UDP tunnel through NAT to a host with which we have no link. In a *partial* mesh, the
-cluster is too large for links between all hosts.
+watched with echoes. It has failed only when it stops replying. A host with a *stale route*, which only a hung
+daemon still reports, is watched too.
 
 A computation (``_compute``) is scheduled in two ways. A change on this host sets ``stale``, and takes effect
 soon. A change elsewhere (``topology_changed``) waits longer. Each computation chooses the watched hosts
@@ -227,7 +223,7 @@ class Routing:
     def _update_states(self) -> None:
         """Pass the current ``Evidence`` to ``hosts``, which derives the state of each remote host from it.
 
-        - ``known``: all hosts that get a state. The mesh's *placeholders*, peers whose description has not
+        - ``known``: all hosts that get a state. The mesh's placeholders, peers whose description has not
           arrived yet, are included only if they are routed or probed.
         - ``connected``: gossip reaches them. ``routed``: the mesh has a route for frames to them.
         - ``probed``: the watched hosts whose peer ID is known. ``answered``: their kernels reply to echoes.

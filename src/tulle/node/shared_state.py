@@ -4,9 +4,8 @@ This module tells these channels which peers exist, passes their records to ``wr
 changes to the daemon as events. Changes of IPAM, new DNS names and settings are gossiped only when they are
 on disk. Networks are gossiped immediately: after a crash, the other hosts send them again.
 
-The IPAM *ring* records which host owns which addresses. A new cluster first divides the range by a vote (the
-*bootstrap*). A channel's ``generation`` changes with its content, and each ``_seen`` attribute has the value
-that was last handled.
+A channel's ``generation`` changes with its content, and each ``_seen`` attribute has the value that was last
+handled.
 """
 
 from collections.abc import Mapping, Set
@@ -130,8 +129,9 @@ class SharedState:
     # -- peers ---------------------------------------------------------------------------------------------
 
     def update_voters(self) -> None:
-        """Set who votes in the IPAM bootstrap: the *targets*, the hosts that this host was told to dial. The
-        mesh gives a target up permanently if it turns out to be this host."""
+        """Set who votes in the IPAM bootstrap: the configured targets. The mesh gives a target up permanently
+        if it turns out to be this host.
+        """
         if self._ipam is not None and not self._ipam.ring.entries:
             named = named_hosts(self._mesh.target_views())
             self._ipam.expect_voters(named.count, named.own, named.found, named.missing)

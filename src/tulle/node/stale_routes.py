@@ -2,10 +2,7 @@
 
 Normally both ends report the loss of a link, and all neighbours report the loss of a host. If these reports
 contradict each other for longer, the daemons involved must send a heartbeat, or their connections are closed.
-Failover cannot wait for that: a host that has lost half of its links is also probed over its route.
-
-A *link* is the TCP connection between two daemons, and both ends gossip it. The probes are *echoes*, to which
-a kernel replies even without its daemon. They name the host by its *short id*, its 12-bit number in frames.
+Failover cannot wait for that: a host that has lost half of its links also gets echoes over its route.
 """
 
 import math

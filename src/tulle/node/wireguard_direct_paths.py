@@ -1,13 +1,12 @@
-"""Direct paths in the kernel: WireGuard paths to peers that have no link (TCP connection) to this host.
+"""Direct paths in the kernel: WireGuard paths to peers that have no link to this host.
 
-The *sleeve*, the daemon's userspace UDP transport, finds the endpoint of such a peer by hole punching.
-WireGuard uses the same UDP port, so NATs also pass its packets. A working path gives the forwarding tables a
-*hop* for the peer's *short id*, its 12-bit number in frames.
+The sleeve finds the endpoint of such a peer by hole punching. WireGuard uses the same UDP port, so NATs also
+pass its packets. A working path gives the forwarding tables a hop to the peer.
 
-A path is opened in one of four ways, and *works* while its probes pass:
+A path is opened in one of four ways, and works while its probes pass:
 
 - ``found``: the sleeve reaches the peer. The path is *found* until ``lost``.
-- ``use_relay``: the sleeve does not, but a common neighbour's kernel forwards the packets (a *kernel relay*).
+- ``use_relay``: the sleeve does not, but a common neighbour's kernel forwards the packets (a kernel relay).
 - ``adopt``, later ``take_over``: an earlier daemon or a closed link has left a tunnel in the kernel.
 - ``rejoin``: other hosts report a former neighbour whose daemon is down.
 
@@ -112,7 +111,7 @@ class WireguardDirectPaths:
                 self.end(peer, now)
 
     def end(self, peer: PeerName, now: Instant) -> None:
-        """Close the path, because there is a link or the peer was removed."""
+        """Close the path, if there is one."""
         if self._paths.pop(peer, None) is not None:
             self._transport.link_down(_link(peer), now)
 

@@ -1,5 +1,4 @@
-"""Publishes this host's WireGuard public key, signed with its host key (its identity in the cluster), and
-looks up the keys of the other hosts.
+"""Publishes this host's WireGuard public key, signed with its host key, and looks up the other hosts' keys.
 
 So WireGuard authenticates the sending host, and passwords play no part: traffic continues when they
 change. A host whose key was revoked has no WireGuard key any more. A host's address *inside* the tunnel is

@@ -1,6 +1,4 @@
-"""Creates the parts of a *node*: a host's protocol state machines, such as the mesh, IPAM and DNS. The
-daemon and the simulator both use this, so they run the same node.
-"""
+"""Creates the parts of a node. The daemon and the simulator both use this, so they run the same node."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,12 +1,9 @@
 """Connects the leases of ephemeral hosts with the other parts of a node.
 
-An *ephemeral* host is a member only while it has a lease, which it (the *holder*) renews with any permanent
-host (a *grantor*). When the lease runs out, the host is *fenced*: its containers are cut off, and their names
-and addresses withdrawn. The permanent hosts then remove it (``Expiry``), and one of them, the *coordinator*,
-takes over its part of the IPAM *ring*, which records who owns which addresses.
+When a lease runs out, the host is fenced, and the names and addresses of its containers are withdrawn. The
+permanent hosts then remove it (``Expiry``).
 
-Leases are stored as signed membership records (*statements*), of which ``members.view`` is the current
-result.
+Leases are stored as statements, of which ``members.view`` is the current result.
 """
 
 from collections import deque

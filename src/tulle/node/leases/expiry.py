@@ -1,18 +1,16 @@
 """Removes ephemeral hosts that have left or vanished. It runs on every permanent host.
 
-An ephemeral host is a member only by a *lease*, which permanent hosts, its *sponsors*, publish as a signed
-*statement*. Any permanent host can renew it with a *grant*. The *coordinator* is the permanent host with the
-lowest peer ID. The IPAM *ring* records who owns which addresses, and a *donation* moves some to another host.
+The sponsors of an ephemeral host publish its lease, and any permanent host can renew it with a grant.
 
-Each host reports which ephemeral hosts are *overdue* there: it has run for two lease periods without
-contact to them. Each step needs the same report from all permanent hosts:
+Each host reports which ephemeral hosts are overdue there: it has run for two lease periods without contact to
+them. Each step needs the same report from all permanent hosts:
 
 1. Overdue: the sponsors end the lease. A host that has stored this never renews the lease again.
 2. Ended, and still overdue: no grant is valid any more, so the coordinator takes the addresses.
 3. Ended, and without addresses: the sponsors withdraw the lease. The host can now join again.
 
 A report names the permanent hosts and the ring entries that its author knew. So a new permanent host, a late
-donation or a change of the coordinator cannot be overlooked.
+donation of addresses or a change of the coordinator cannot be overlooked.
 """
 
 import math
@@ -32,10 +30,6 @@ MAX_REPORTED = 500
 
 
 class Expiry:
-    """Tracks when each ephemeral host last got a grant here, publishes which are overdue, and takes each step
-    of their removal once all permanent hosts agree.
-    """
-
     def __init__(self, members: MembersChannel, ipam: Allocator) -> None:
         self._members, self._sponsor, self._ipam = members, members.sponsor, ipam
         self._me = ipam.config.peer

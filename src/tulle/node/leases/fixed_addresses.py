@@ -1,9 +1,8 @@
-"""Finds the addresses outside the IPAM ring that other hosts have taken while this ephemeral host was fenced
-(cut off, because its host lease had run out).
+"""Finds the addresses outside the IPAM ring that other hosts have taken while this host was fenced.
 
-The *ring* records which host owns which part of the shared address range, and so keeps addresses unique. It
-does not cover a *fixed* address, which a user or Docker chose in the lower half of an isolated network or
-outside the shared range. Other hosts know it only from this host's advertisements, which end with its lease.
+The ring keeps addresses unique, but does not cover a *fixed* address, which a user or Docker chose in the
+lower half of an isolated network or outside the shared range. Other hosts know it only from this host's
+advertisements, which end with its lease.
 """
 
 from collections.abc import Iterator

@@ -1,8 +1,7 @@
 """Responds on a permanent host when ephemeral hosts ask to renew their host leases.
 
-An *ephemeral* host is a member only while it has a lease. Permanent hosts publish the lease as a signed,
-gossiped *statement*, which has a ``Slot`` as its key. It includes the ephemeral host's *description* of
-itself, which each renewal repeats. The IPAM *ring* records which host owns which addresses.
+Permanent hosts publish the lease as a statement, which has a ``Slot`` as its key. It includes the ephemeral
+host's description of itself, which each renewal repeats.
 """
 
 from collections.abc import Callable

@@ -1,11 +1,10 @@
 """Renews the lease of this ephemeral host, and decides until when its containers may use the overlay.
 
-An ephemeral host is a member only for a limited time, its *lease*. It sends a ``Renewal`` to a permanent
-host, which responds with a signed ``Grant``. The lease counts from the request, so no two clocks are
-compared. Each renewal includes the host's signed *description*, which says among other things whether it is
-leaving (``gone``). The permanent hosts that publish its lease are its *sponsors*.
+The host sends a ``Renewal`` to a permanent host, which responds with a signed ``Grant``. The lease counts
+from the request, so no two clocks are compared. Each renewal includes the host's signed description, which
+says among other things whether it is leaving (``gone``).
 
-After the lease, other hosts may reuse this host's addresses. So the kernel gets a deadline, the *fence*, at
+After the lease, other hosts may reuse this host's addresses. So the kernel gets a deadline, the fence, at
 which it cuts the containers off even without the daemon. A *closed* fence blocks them now.
 """
 
@@ -44,9 +43,7 @@ class _Request(NamedTuple):
 
 
 class Holder:
-    """The ephemeral host's side of the lease protocol: asks permanent hosts for renewals, verifies their
-    grants, and emits the ``Fence``, the deadline at which the kernel cuts its containers off.
-    """
+    """Asks permanent hosts for renewals, verifies their grants, and emits the ``Fence``."""
 
     def __init__(
         self, members: MembersChannel, ipam: Allocator, networks: NetworkChannel, outbox: list[Outgoing]

@@ -1,4 +1,4 @@
-"""Derives the keys of a *direct path*, the UDP path that NAT traversal opens between two hosts.
+"""Derives the keys of a direct path.
 
 Each end makes a key pair (X25519) and sends the public key over the mesh. The keys are derived (HKDF with
 SHA-256, RFC 5869) from the shared secret, both public keys, both peer IDs, and an authentication secret: a

@@ -3,8 +3,8 @@ peer's to try.
 
 An offer makes us send some packets to each of its addresses. So the number is limited, and addresses are
 ignored if they have several receivers, do not leave this host, or are inside the overlay network. Tunnel
-addresses are ignored too. Our *floating* addresses, which may move to another host as with keepalived, are
-not announced.
+addresses are ignored too. Our floating addresses, which may move to another host as with keepalived, are not
+announced.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,15 +1,14 @@
 """Arranges UDP hole punching: two peers exchange addresses, then both send simultaneously.
 
 A NAT passes replies to packets that were sent through it. So if both ends send to each other at the same
-time, each opens its own NAT for the other. The end with the lower peer ID is the leader. It sends an *offer*,
-the other end an *answer*, then the leader sends *go* and waits until this should have arrived. Then both ends
+time, each opens its own NAT for the other. The end with the lower peer ID is the leader. It sends an offer,
+the other end an answer, then the leader sends go and waits until this should have arrived. Then both ends
 send to all addresses of the other. After a failure, they try again with increasing pauses, but soon if the
 addresses of either end change or a path that worked is lost. The other end requests an offer with a *nudge*.
 
-Only peers without a *link*, a TCP connection of the mesh, need such a *direct path*, so other hosts relay
-these messages. The UDP packets are sent by the *sleeve*, the daemon's userspace transport, on
-``OpenDirectPath``. Each peer's state is an ``Encounter`` (``is_initiator`` at the leader), with two state
-machines and three timers:
+Only peers without a link need a direct path, so other hosts relay these messages. The sleeve sends the UDP
+packets, on ``OpenDirectPath``. Each peer's state is an ``Encounter`` (``is_initiator`` at the leader), with
+two state machines and three timers:
 
 - ``due``: when to send the next offer or nudge (``_start_exchange``).
 - ``step`` follows the messages, and times out at ``until``. The leader goes through OFFERED and STARTING, the
