@@ -10,6 +10,7 @@ import struct
 
 import msgspec
 
+from tulle.datapath.path_quality import LossRate, ReplyTimes
 from tulle.datapath.probe_schedule import INTERVAL, ProbeSchedule
 from tulle.datapath.tap_frame import ETHERNET_HEADER
 from tulle.datapath.transport import TIMER_SLACK
@@ -35,18 +36,9 @@ OVERLOADED = "the last answers came late: this host or the peer is overloaded"
 """The reason for a path that does not work, if there were replies."""
 
 _MAX_DELAY = 0.25
+"""Seconds by which a turn may be late before this daemon counts as delayed."""
 _SLACK = 0.05
-_MIN_TIMEOUT = 0.3
-_MAX_TIMEOUT = 3.0
-LATE = 0.5
-"""Seconds after which a reply is late: no underlay takes that long, so the host at one end is overloaded."""
 _MAX_EXPIRED = 64
-_SMOOTHING = 8
-_FORGETTING = 0.97
-"""The factor by which the slowest reply time decays each second while replies arrive. It and the round-trip
-time age by time, not by replies, or an idle path would remember an overload for half an hour."""
-_LOSS_SAMPLE = 20
-"""Probes needed for a loss rate, which is an average over about as many."""
 _MAGIC = 0x74756C65
 _REQUEST, _ANSWER = 1, 2
 _ECHO = struct.Struct(">IBBHQQ")
@@ -103,33 +95,31 @@ class EchoMonitor:
         self.min_retry = 0.0
         """Minimum seconds between probes while the path does not work."""
         self.healthy = False
-        self.rtt: float | None = None
-        self._slowest = 0.0
-        """The time of the slowest recent answer. An overloaded host repeatedly replies late. Without more
-        time, its paths would be lost and found each time, which is more work for all hosts."""
         self.small_passes = False
         """The path is not healthy, but small frames are answered: only the size is the obstacle."""
+        self._times, self._loss = ReplyTimes(), LossRate()
+
+        # When to probe.
         self.next_probe = now
         self._next_regular = now
         """Time of the next probe if all replies arrive."""
-        self._loss_rate, self._probes_counted = 0.0, 0
-        self._loss_at_last_reply = 0.0
-        self._outage_end = 0
-        """The last probe that was sent while the path did not work. An outage is not packet loss."""
         self._interval = INTERVAL
         self._probed_at = self._answered_at = now
-        self._suspected = False
-        self._sequence = 0
         self._retry = FIRST_RETRY
         self._quick_retries = 0
+
+        # The probes, by sequence number, and what their replies say.
+        self._sequence = 0
         self._waiting: dict[int, _Probe] = {}
         self._expired: dict[int, _Probe] = {}
         """Probes that have timed out in ``_waiting``. A late reply to one still counts."""
-        self._consecutive_losses = 0
-        self._consecutive_answers = 0
+        self._outage_end = 0
+        """The last probe that was sent while the path did not work. An outage is not packet loss."""
         self._last_answered = 0
         """The last probe of full size that was answered. Missing replies to earlier probes count as packet
         loss, but not as a failure of the path."""
+        self._consecutive_losses = self._consecutive_answers = 0
+        self._suspected = False
 
     def begin(self, at: float) -> None:
         """Send the first probe at this time."""
@@ -166,9 +156,7 @@ class EchoMonitor:
             self.small_passes = not self.healthy
             return
         age, self._answered_at = min(now - self._answered_at, 2 * self._interval), now
-        if now <= self.next_probe + _MAX_DELAY:
-            self._update_rtt(now - probe.sent, age)
-        self._slowest = max(self._slowest * _FORGETTING**age, min(now - probe.sent, _MAX_TIMEOUT))
+        self._times.add(now - probe.sent, age, is_exact=now <= self.next_probe + _MAX_DELAY)
         if was_counted_lost:  # the open probes wait in the same queue
             for other in self._waiting.values():
                 other.expires_at = max(other.expires_at, other.sent + self.timeout())
@@ -176,10 +164,9 @@ class EchoMonitor:
         self._consecutive_losses = 0
         self._suspected = False
         self._consecutive_answers += 1
-        self._update_loss(0.0, age)
-        if was_counted_lost:
-            self._loss_rate = max(0.0, self._loss_rate - 1 / _LOSS_SAMPLE)
-        self._loss_at_last_reply = self._loss_rate
+        if self.healthy:
+            self._loss.add(lost=False, age=age)
+        self._loss.confirm(was_counted_lost=was_counted_lost)
         if self._consecutive_answers >= BACK_AFTER:
             self.healthy = True
             self._retry, self._quick_retries = FIRST_RETRY, 0
@@ -231,14 +218,18 @@ class EchoMonitor:
         self.next_probe = min(self.next_probe, now + QUICK_RETRY)
 
     @property
+    def rtt(self) -> float | None:
+        return self._times.average
+
+    @property
     def loss(self) -> float | None:
         """The share of recent probes without a reply; None until there were enough."""
-        return self._loss_rate if self._probes_counted >= _LOSS_SAMPLE else None
+        return self._loss.value
 
     @property
     def replies_late(self) -> bool:
         """Whether replies arrived much later than usual, a short time ago."""
-        return self._slowest > max(LATE, 2 * (self.rtt or 0))
+        return self._times.are_late
 
     @property
     def unanswered(self) -> bool:
@@ -281,8 +272,8 @@ class EchoMonitor:
             if not probe.full:
                 self.small_passes = False
                 continue
-            if number > self._outage_end:
-                self._update_loss(1.0)
+            if self.healthy and number > self._outage_end:
+                self._loss.add(lost=True)
             if number > self._last_answered:
                 self._consecutive_losses += 1
                 self._consecutive_answers = 0
@@ -290,7 +281,7 @@ class EchoMonitor:
             del self._expired[number]
         if self.healthy and self._consecutive_losses >= LOST_AFTER:
             self.healthy = False
-            self._loss_rate = self._loss_at_last_reply  # an outage is not packet loss
+            self._loss.forget_outage()
 
     def _extend_timeouts(self, now: float) -> None:
         """This daemon was delayed and may have missed replies, so the open probes get more time.
@@ -303,18 +294,4 @@ class EchoMonitor:
 
     def timeout(self) -> float:
         """Seconds that a reply may take."""
-        expected = 0.0 if self.rtt is None else max(3 * self.rtt, 2 * self._slowest)
-        return min(max(_MIN_TIMEOUT, expected), _MAX_TIMEOUT) + self.extra_timeout
-
-    def _update_loss(self, lost: float, age: float = 0.0) -> None:
-        if self.healthy:
-            self._probes_counted += 1
-            self._loss_rate += (lost - self._loss_rate) * _weight(age, _LOSS_SAMPLE)
-
-    def _update_rtt(self, rtt: float, age: float) -> None:
-        self.rtt = rtt if self.rtt is None else self.rtt + (rtt - self.rtt) * _weight(age, _SMOOTHING)
-
-
-def _weight(age: float, samples: int) -> float:
-    """The share of a reply in a moving average, ``age`` seconds after the previous reply."""
-    return min(max(age / INTERVAL, 1) / samples, 1)
+        return self._times.timeout + self.extra_timeout
