@@ -46,6 +46,7 @@ from tulle.features.policy.effective_rules import (
     RulesProblem,
     decide,
 )
+from tulle.features.policy.sender_maps import SenderMaps
 from tulle.features.policy.senders import Senders
 from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
 from tulle.host.concurrency.checks import Check
@@ -97,6 +98,7 @@ class PolicyEnforcer:
         self._path = path
         self.stored = stored
         self.senders = Senders(runner.node)
+        self.sender_maps = SenderMaps(runner.node, self.senders)
         self.holds_for_docker = True
         """Whether a new Docker endpoint may be blocked until Docker says which container it belongs to."""
         self._labelled_in_docker = {container.id for container in self._inventory if _may_be_held(container)}
@@ -327,7 +329,7 @@ class PolicyEnforcer:
         """Names may have changed, on any host."""
         path = self._path()
         if self._ruled and isinstance(path, KernelPath):
-            names = self.senders.changed_names(path.container_maps.rules) & self._by_name.keys()
+            names = self.sender_maps.changed_names(path.container_maps.rules) & self._by_name.keys()
             self._apply_at({veth for name in names for veth in self._by_name[name]})
 
     async def catch_up(self) -> bool:
@@ -344,11 +346,11 @@ class PolicyEnforcer:
         """Do the periodic work that no event triggers."""
         if isinstance(path := self._path(), KernelPath):
             if not self._ruled:
-                self.senders.stop(path.container_maps.rules)
+                self.sender_maps.stop(path.container_maps.rules)
             else:
                 self.names_changed()
                 self._apply_at(veth for veth, due in self._again.items() if due <= time.monotonic())
-                self.senders.reconcile(path.container_maps.rules)
+                self.sender_maps.reconcile(path.container_maps.rules)
         return CHECK_INTERVAL if self._ruled else None
 
     # -- the kernel ------------------------------------------------------------------------------------------
@@ -426,7 +428,7 @@ class PolicyEnforcer:
             path.container_maps.set_rule_state(index, RuleState.NONE)
             path.container_maps.rules.forget([index])
             return
-        self.senders.follow(path.container_maps.rules)
+        self.sender_maps.follow(path.container_maps.rules)
         addresses = partial(self.senders.addresses, endpoint.network)
         wanted, left_out = permits(
             rules, endpoint, addresses, partial(self.senders.is_outside, endpoint.network)

@@ -65,7 +65,7 @@ class Rig(test_containers.Rig):
         self.alive.add(FORMER)
         self.start_daemon()
         self.rules = PolicyEnforcer(Mock(), self.containers, Mock, PolicyStore((), lambda record: None))
-        self.rules.senders = Mock(short=str)
+        self.rules.senders, self.rules.sender_maps = Mock(short=str), Mock(changed_names=lambda _: set())
         self.veths.events.changed.subscribe(Subscriber.FEATURES, self.rules.changed)
         networks: Any = self.containers.networks
         networks.get.return_value = SHOP
@@ -159,9 +159,7 @@ async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
     await rig.attach()
     endpoint, maps = rig.endpoint(BOX), Mock()
     rig.rules._path = lambda: Mock(KernelPath, container_maps=maps, in_kernel=True)
-    rig.rules.senders = Mock(
-        short=str, are_incomplete=False, addresses=lambda *_: (), changed_names=lambda _: set()
-    )
+    rig.rules.senders = Mock(short=str, are_incomplete=False, addresses=lambda *_: ())
     maps.rules.allow.side_effect = OSError(errno.ENOMEM, "no memory")
     rig.rules.command(endpoint, "", parse_rules("web"))
     maps.set_rule_state.assert_called_once_with(endpoint.index, RuleState.AWAITED)

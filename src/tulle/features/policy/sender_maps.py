@@ -1,0 +1,77 @@
+"""Keeps the two eBPF maps that describe senders up to date, while containers here have allow rules.
+
+- The addresses whose names are *known*. The data path resets a denied TCP connection from such an address.
+  Other denied containers get no reply and try again, because the name that allows them may still be in
+  transit. So each change of an address's names makes it unknown for ``DEBOUNCE`` seconds.
+- The MAC addresses of hosts. Rules call a packet from a host's IP stack ``OUTSIDE``, whatever its source
+  address is, so that no external sender can pose as a container.
+"""
+
+import time
+from itertools import islice
+
+from tulle.features.policy.senders import Senders
+from tulle.host.maps.policy import PolicyMaps
+from tulle.mesh.peername import bridge_mac
+from tulle.names.entry import Key
+from tulle.networks.mac_address import mac_bytes
+from tulle.node.node import Node
+
+DEBOUNCE = 1.0
+"""Seconds after an address's last new name until it counts as known: names arrive one by one."""
+_BATCH_SIZE = 5000
+"""Addresses that are written to the kernel in one step."""
+
+
+class SenderMaps:
+    def __init__(self, node: Node, senders: Senders) -> None:
+        self._node, self._senders = node, senders
+        self._unreconciled: dict[int, float] = {}
+        """When the names of each address have changed, the latest last."""
+        self._maps: PolicyMaps | None = None
+        self._changes: set[Key] | None = None
+        """The changed DNS records, which the directory adds here; None while names are not followed."""
+
+    def follow(self, maps: PolicyMaps) -> None:
+        """Notice changes of names from now on."""
+        names = self._node.names
+        if names is not None and (self._changes is None or maps is not self._maps):
+            self._maps = maps  # a data path that was created again can have empty maps
+            if self._changes is None:
+                self._changes = names.directory.subscribe()
+            there = [*maps.named, *names.directory.named_addresses()]
+            self._unreconciled = dict.fromkeys(there, time.monotonic())
+
+    def changed_names(self, maps: PolicyMaps) -> set[str]:
+        """What rules may call the senders that have changed since the last call: each short name, with and
+        without its last label, and each address.
+        """
+        found: set[str] = set()
+        while self._changes:
+            key = self._changes.pop()
+            self._unreconciled.pop(key.address, None)
+            self._unreconciled[key.address] = time.monotonic()
+            short = self._senders.short(key.hostname)
+            found.update((short, short.rpartition(".")[0], str(key.ip)))
+            maps.set_named(key.address, False)
+        return found
+
+    def reconcile(self, maps: PolicyMaps) -> None:
+        """Tell the kernel which senders are known by now, and which are hosts. Raises OSError."""
+        maps.set_hosts({mac_bytes(bridge_mac(peer)) for peer in self._node.mesh.peers()})
+        self.follow(maps)
+        names, limit = self._node.names, time.monotonic() - DEBOUNCE
+        for address, since in list(islice(self._unreconciled.items(), _BATCH_SIZE)):
+            if names is None or names.is_learning or since > limit:
+                return
+            del self._unreconciled[address]
+            maps.set_named(address, bool(names.directory.at(address)))
+
+    def stop(self, maps: PolicyMaps) -> None:
+        """No container here has rules any more."""
+        if self._node.names is not None and self._changes is not None:
+            self._node.names.directory.unsubscribe(self._changes)
+            self._changes = None
+        self._unreconciled.clear()
+        for address in list(maps.named):
+            maps.set_named(address, False)
