@@ -34,7 +34,7 @@ _NOT_FOR_LABELS = re.compile(
     r"(weighted|mirroring|failover|highestrandomweight|loadbalancer\.server\.(fenced|address)))\b",
     re.IGNORECASE,
 )
-"""Options that Traefik takes only from files. Its Docker provider skips them, and serves the site."""
+"""Options that Traefik takes only from files. Its Docker provider skips them, and applies the rest."""
 _FROM_LABELS = re.compile(r"@(docker|swarm|http)\Z")
 _TRUE, _FALSE = ("true", "t", "1"), ("false", "f", "0")
 _REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
@@ -59,20 +59,30 @@ class Labelled(msgspec.Struct, frozen=True):
     port: int = 0
 
 
+class _Key(NamedTuple):
+    """Identifies an object, as in the label ``traefik.PROTOCOL.KIND.NAME``."""
+
+    protocol: str
+    kind: str
+    name: str
+
+
 class _Section(NamedTuple):
-    """A container's routers, services and middlewares for one protocol. ``owner``: its name for Traefik.
-    ``identity`` adds its labels, because containers on different hosts can have one name by chance."""
+    """A container's routers, services and middlewares for one protocol."""
 
     container: Labelled
-    owner: str
+    traefik_name: str
+    """The container's name, in the characters that Traefik allows."""
     identity: str
+    """That name and the labels, because containers on different hosts can have one name by chance."""
     protocol: str
     kinds: Options
+    """The options of its objects, by kind and name."""
 
     @property
-    def scope(self) -> tuple[str, str]:
-        """Sections with the same scope prefer each other's objects."""
-        return self.protocol, self.container.project or self.identity
+    def project(self) -> str:
+        """A container without a Compose project is a project of its own."""
+        return self.container.project or self.identity
 
     def objects(self) -> list[tuple[str, str, Options]]:
         return [
@@ -85,18 +95,18 @@ def configuration(
     serving: Callable[[Collection[str]], Container[str]] = set,
     conflicts: set[str] | None = None,
 ) -> Options:
-    """The configuration for these containers. Different sites that use one name for a router, service or
-    middleware are kept apart: see ``_Names``. If the replicas of a site differ in a router, its name is added
-    to ``conflicts``, and the first applies, with the middlewares of all: any may be a login.
+    """The configuration for these containers. Different objects with one name are kept apart: see ``_Names``.
+    If replicas differ in a router, its name is added to ``conflicts``, and the first applies, with the
+    middlewares of all: any may be a login.
 
     ``serving`` chooses, among the addresses of one service, those that get new connections.
-    A container with a wrong label is left out completely: without that label, a site might be open to all.
+    A container with a wrong label is left out completely: without that label, a router might be open to all.
     """
     config: Options = {}
     ordered = sorted(containers, key=lambda replica: (replica.name, replica.address))
     sections = [section for container in ordered for section in _sections(container)]
     names = _Names(sections)
-    servers: dict[tuple[str, str, str], dict[str, Options]] = {}
+    servers: dict[_Key, dict[str, Options]] = {}
     for section in sections:
         container, protocol = section.container, section.protocol
         for kind, name, options in names.renamed(section):
@@ -109,7 +119,7 @@ def configuration(
                     conflicts.add(name)
             if "loadbalancer" in options:
                 server = _server(protocol, container, options["loadbalancer"].pop("server", {}))
-                servers.setdefault((protocol, kind, name), {})[container.address] = server
+                servers.setdefault(_Key(protocol, kind, name), {})[container.address] = server
     for (protocol, kind, name), by_address in servers.items():
         chosen = serving(by_address)
         balancer = config[protocol][kind][name].setdefault("loadbalancer", {})
@@ -126,29 +136,35 @@ class _Names:
     their labels, so names often clash.
 
     Containers that mean the same by a name share it, such as replicas or a blue-green deployment. Otherwise
-    the first keeps the name, and the others get ``--CONTAINER`` appended. A reference means the container's
-    own object (``_chosen``), or else its project's (``_in_scope``).
+    the first keeps the name, and the others get ``--CONTAINER`` appended. If ``blog`` and ``shop`` both have
+    a router ``web`` with different rules, Traefik gets ``web`` and ``web--shop``. A reference means the
+    container's own object, or else its project's.
     """
 
     def __init__(self, sections: Sequence[_Section]) -> None:
-        self._meanings: dict[tuple[str, str, str], dict[str, set[str]]] = {}
-        """By protocol, kind and name in labels: what each resulting name stands for."""
-        self._chosen: dict[tuple[tuple[str, str, str], str], str] = {}
-        self._in_scope: dict[tuple[tuple[str, str], str, str], str] = {}
-        by_scope: dict[tuple[str, str], dict[str, Options]] = {}
+        self._meanings: dict[_Key, dict[str, set[str]]] = {}
+        """The final names that were made from each name in labels, with their meanings."""
+        self._by_container: dict[str, dict[_Key, str]] = {}
+        """The final names of each container's objects, by its identity."""
+        self._by_project: dict[str, dict[_Key, str]] = {}
+        projects: dict[tuple[str, str], dict[str, Options]] = {}
         for section in sections:
-            by_scope.setdefault(section.scope, {}).setdefault(section.identity, section.kinds)
+            projects.setdefault((section.protocol, section.project), {}).setdefault(
+                section.identity, section.kinds
+            )
         for section in sections:
+            in_project = projects[section.protocol, section.project].values()
             for kind, name, _ in section.objects():
                 meaning = _meaning(section.kinds, kind, name)
                 if kind == "services" and not meaning:  # its routers may be on other containers
-                    meaning.update(
-                        *(_meaning(kinds, kind, name) for kinds in by_scope[section.scope].values())
-                    )
+                    meaning.update(*(_meaning(kinds, kind, name) for kinds in in_project))
                 if kind == "middlewares":
-                    meaning = {_with_members(name, [section.kinds, *by_scope[section.scope].values()])}
-                chosen = self._choose((section.protocol, kind, name), section, meaning)
-                self._in_scope.setdefault((section.scope, kind, name), chosen)
+                    meaning = {_with_members(name, [section.kinds, *in_project])}
+                key = _Key(section.protocol, kind, name)
+                own = self._by_container.setdefault(section.identity, {})
+                if key not in own:
+                    own[key] = self._choose(key, section.traefik_name, meaning)
+                self._by_project.setdefault(section.project, {}).setdefault(key, own[key])
 
     def renamed(self, section: _Section) -> list[tuple[str, str, Options]]:
         """The objects of a section under their final names. Changes the references in their options."""
@@ -157,23 +173,21 @@ class _Names:
         return [(kind, resolve(kind, name), options) for kind, name, options in section.objects()]
 
     def _resolve(self, section: _Section, kind: str, reference: str) -> str:
-        name = _FROM_LABELS.sub("", reference)
-        own = self._chosen.get(((section.protocol, kind, name), section.identity))
-        chosen = own or self._in_scope.get((section.scope, kind, name), name)
-        return reference if chosen == name else chosen
+        key = _Key(section.protocol, kind, _FROM_LABELS.sub("", reference))
+        own = self._by_container.get(section.identity, {}).get(key)
+        chosen = own or self._by_project.get(section.project, {}).get(key, key.name)
+        return reference if chosen == key.name else chosen
 
-    def _choose(self, key: tuple[str, str, str], section: _Section, meaning: set[str]) -> str:
-        """The final name of a section's object; ``key`` is its protocol, kind and name in the labels. It
-        shares an earlier object's name if one's meaning contains the other's, and otherwise takes an unused
-        name."""
-        if (key, section.identity) not in self._chosen:
-            variants = self._meanings.setdefault(key, {})
-            same = (name for name, known in variants.items() if known <= meaning or meaning <= known)
-            candidates = key[2], f"{key[2]}--{section.owner}", f"{key[2]}--{section.owner}--{len(variants)}"
-            unused = next(name for name in candidates if name not in variants)
-            name = self._chosen[key, section.identity] = next(same, unused)
-            variants.setdefault(name, set()).update(meaning)
-        return self._chosen[key, section.identity]
+    def _choose(self, key: _Key, container: str, meaning: set[str]) -> str:
+        """The final name of an object: an earlier object's name if one meaning contains the other, and
+        otherwise an unused name."""
+        variants = self._meanings.setdefault(key, {})
+        same = (name for name, known in variants.items() if known <= meaning or meaning <= known)
+        candidates = key.name, f"{key.name}--{container}", f"{key.name}--{container}--{len(variants)}"
+        unused = next(name for name in candidates if name not in variants)
+        name = next(same, unused)
+        variants.setdefault(name, set()).update(meaning)
+        return name
 
 
 def _meaning(kinds: Options, kind: str, name: str) -> set[str]:

@@ -14,6 +14,13 @@ Path = tuple[str | int, ...]
 OFF = "false"
 """The value of a section that is turned off, such as ``tls``. Traefik ignores the options in it."""
 
+# Each entry is `PLACES: OPTIONS`, and allows the label `traefik.PLACE.OPTION` for each combination. A place
+# without a protocol is below `http.middlewares.*`. In a path, `*` is any name, `**` any rest, and `[]` an
+# index. An option's last sign is its type:
+#
+#     (none) text    , list    ? boolean    ! turns a section on or off    # number    % port    ~ duration
+#
+# So `ratelimit: average#` allows `traefik.http.middlewares.NAME.ratelimit.average=100`.
 _OPTIONS = """
 http.routers.* tcp.routers.* udp.routers.*: entrypoints, service
 http.routers.* tcp.routers.*: middlewares, rule rulesyntax priority# tls! tls.options tls.certresolver
@@ -73,9 +80,6 @@ redirectscheme: scheme port permanent?
 retry: attempts# timeout~ initialinterval~ maxrequestbodybytes# status, disableretryonnetworkerror?
     retrynonidempotentmethod?
 """
-"""Each entry is ``PLACES: OPTIONS``, and allows the label ``traefik.PLACE.OPTION`` for each combination.
-A place without a protocol is below ``http.middlewares.*``. ``*`` is any name, ``**`` anything, ``[]`` an
-item of a list. The last sign is the type: see ``_TYPES``."""
 _TEXT = r"[^\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff║]*"
 """Traefik reads the configuration as YAML, and marks lists with the last of these characters."""
 _DURATION_PART = r"(?=\.?[0-9])([0-9]{0,9}(\.[0-9]{0,9})?(ns|[uµμ]s|ms|s)|[0-9]{0,5}(\.[0-9]{0,9})?[mh])"
@@ -84,7 +88,7 @@ _TYPES = {
     "": (_TEXT, "a text that Traefik reads"),
     ",": (_TEXT, "a list that Traefik reads"),
     "?": (r"[01tfTF]|[tT]rue|TRUE|[fF]alse|FALSE", "true or false"),
-    "!": (r"[01tfTF]?|(?i:true|false)", "true or false"),  # turns a section on or off
+    "!": (r"[01tfTF]?|(?i:true|false)", "true or false"),
     "#": (r"[+-]?[0-9]{1,18}", "a number"),
     "%": (r"[0-9]{0,5}", "a port number"),
     "~": (rf"[+-]?([0-9]{{1,9}}|({_DURATION_PART}){{1,4}})", "a duration like 10s"),
