@@ -22,7 +22,18 @@ from lab.wiretap import Wiretap
 from netns.living import Living
 from netns.test_vxlan_pmtu import NARROW, OVERHEAD, learned_mtu, route_between, speak_ipv6
 from netns.test_wireguard_device import make_encrypted
-from netns.vxlan_lab import BRIDGE, MTU, PORT, Node, Postman, connect, full_mesh, make_nodes, transfer
+from netns.vxlan_lab import (
+    BRIDGE,
+    MTU,
+    PORT,
+    Node,
+    Postman,
+    connect,
+    full_mesh,
+    make_nodes,
+    survey_uplinks,
+    transfer,
+)
 from tulle.datapath.tables import Tables
 from tulle.host.bpf import hook_order
 from tulle.host.bpf.filters import Direction
@@ -141,7 +152,7 @@ def pair(lab: Lab) -> tuple[list[Node], Conversation]:
 
 def reconcile(node: Node, peer: Node) -> str | None:
     """What a daemon does every few seconds; returns the obstacle of the status."""
-    node.host.inside(node.path.fast_path.reconcile)
+    survey_uplinks(node)
     return node.path.fast_path.obstacle(peer.id)
 
 

@@ -156,7 +156,12 @@ def connect(nodes: Sequence[Node], links: Links, sleeves: Links = ()) -> None:
             node.path.apply(replace(tables, trees=others))
     for node, tables in wanted:
         node.path.apply(tables)
-        node.host.inside(node.path.fast_path.reconcile)
+        survey_uplinks(node)
+
+
+def survey_uplinks(node: Node) -> None:
+    """Reconcile the fast path, as a daemon does every few seconds."""
+    node.host.inside(lambda: asyncio.run(node.path.fast_path.reconcile()))
 
 
 def _parents(neighbours: Mapping[int, Sequence[int]], source: int) -> dict[int, int]:

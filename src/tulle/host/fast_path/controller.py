@@ -97,7 +97,7 @@ class FastPath:
         """What the map has in place of IPv6 addresses."""
         self._survey: Survey = {}
         self._ipsec: Notifications | None = None
-        self._check = Check("the fast path", self._reconcile, CHECK_INTERVAL, pace=_PACE)
+        self._check = Check("the fast path", self.reconcile, CHECK_INTERVAL, pace=_PACE)
         self._task: asyncio.Task[None] | None = None
         undo.callback(self.close)
 
@@ -113,7 +113,7 @@ class FastPath:
             self._off = "" if enabled else "--no-bypass"
         except OSError as error:
             self._off = _failure(error)
-        await self._reconcile()
+        await self.reconcile()
         if not self._off:
             self._task = asyncio.create_task(self._check.run(immediately=False))
 
@@ -159,13 +159,8 @@ class FastPath:
             return f"no tunnel packet has left through {uplink.name} unchanged yet"
         return ""
 
-    def reconcile(self) -> None:
-        """Survey the host, and apply the result. Blocking: for callers without an event loop."""
-        ipsec_changes = self._ipsec_counts.get(IPSEC_CHANGES) or 0
-        self._allow(self._survey_host(self._neighbours))
-        self._ipsec_counts.set(IPSEC_SURVEYED, ipsec_changes)
-
-    async def _reconcile(self) -> None:
+    async def reconcile(self) -> None:
+        """Survey the host, and apply the result."""
         ipsec_changes = self._ipsec_counts.get(IPSEC_CHANGES) or 0
         self._allow(await asyncio.to_thread(self._survey_host, self._neighbours))
         self._ipsec_counts.set(IPSEC_SURVEYED, ipsec_changes)
