@@ -1,5 +1,4 @@
-"""Chooses the transport (WireGuard, VXLAN, or the userspace UDP *sleeve*) for the link to one neighbour: the
-best transport that works and has not failed recently.
+"""Chooses the transport for the link to one neighbour: the best that works and has not failed recently.
 
 After a failure, a transport must work for some time before frames use it again, and longer after several
 failures. So a path that flaps does not interrupt the traffic each time. On a new link, the best transport has
@@ -26,12 +25,10 @@ _FREE_FAILURES = 2
 
 
 class TransportChoice:
-    """Tracks which of the transports that both ends have work, and picks one, with a trial period after
-    failures. Times are monotonic seconds.
-
-    ``offered`` are the transports of both ends, the best first. ``usable`` are those of them that may work,
-    as far as this is known for a new link. ``extra_timeout`` extends ``GRACE`` and ``NEW_LINK_TIMEOUT``,
-    because both hosts must first write their forwarding tables.
+    """``offered`` are the transports of both ends, the best first. ``usable`` are those of them that may
+    work, as far as this is known for a new link. ``extra_timeout`` extends ``GRACE`` and
+    ``NEW_LINK_TIMEOUT``, because both hosts must first write their forwarding tables. Times are monotonic
+    seconds.
     """
 
     def __init__(
@@ -70,7 +67,7 @@ class TransportChoice:
         recent = [failed for failed in self._failures.get(transport, ()) if failed > now - FAILURE_MEMORY]
         self._failures[transport] = [*recent, now]
 
-    def is_doubtful(self, now: float) -> bool:
+    def take_doubt(self, now: float) -> bool:
         """Whether no transport worked in the first seconds of the link; True only once."""
         if now < self._report_at:
             return False
@@ -98,7 +95,7 @@ class TransportChoice:
         return until - now if until > now and transport != self.chosen else None
 
     def next_review(self) -> float:
-        """When the result of ``best`` or ``is_doubtful`` may change without an event."""
+        """When the result of ``best`` or ``take_doubt`` may change without an event."""
         if self.chosen is None:
             return min(self._report_at, self._wait_until if self._working else math.inf)
         review = math.inf

@@ -195,7 +195,7 @@ class Transports:
         for transport in self._transports.values():
             transport.tick(now)
         for link in self._reviews.take(now.mono):
-            if self.choices[link].is_doubtful(now.mono):
+            if self.choices[link].take_doubt(now.mono):
                 self._chosen.append(("", NoTransportYet(link)))
             self._choose(link, "it has worked for a while", now)
 

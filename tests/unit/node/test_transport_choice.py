@@ -90,9 +90,9 @@ def test_a_transport_that_the_other_end_lacks_is_never_chosen() -> None:
 def test_a_new_link_without_a_working_transport_is_reported_once() -> None:
     dead = TransportChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 10.0)
     assert dead.next_review() == 10.0 + NEW_LINK_TIMEOUT
-    assert not dead.is_doubtful(9.9 + NEW_LINK_TIMEOUT)
-    assert dead.is_doubtful(10.0 + NEW_LINK_TIMEOUT)
-    assert not dead.is_doubtful(20.0 + NEW_LINK_TIMEOUT)
+    assert not dead.take_doubt(9.9 + NEW_LINK_TIMEOUT)
+    assert dead.take_doubt(10.0 + NEW_LINK_TIMEOUT)
+    assert not dead.take_doubt(20.0 + NEW_LINK_TIMEOUT)
     assert dead.next_review() == float("inf")
 
 
@@ -101,7 +101,7 @@ def test_a_link_that_has_worked_is_not_reported() -> None:
     both.fails("fast", 1.0)
     both.fails("slow", 1.0)
     assert review(both, 1.0) is None
-    assert not both.is_doubtful(NEW_LINK_TIMEOUT)
+    assert not both.take_doubt(NEW_LINK_TIMEOUT)
 
 
 def test_a_new_link_waits_briefly_for_its_best_transport() -> None:

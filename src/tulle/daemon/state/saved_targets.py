@@ -46,11 +46,18 @@ def restored_seeds(
     if options.kubernetes or options.plugin_v2:
         return []
     saved = _decoded(records, SEEDS, list[str])
-    # Version 0.11 saved no seeds. An encrypted host whose options lack the password has joined by token.
-    had_token = saved is None and was_encrypted(records) and not options.password
-    is_joining = options.invitation is not None or had_token
-    new = {peer for peer in options.peers if saved is None or targets.get(peer) is None}
-    return [target for target in targets if target in (saved or ()) or (is_joining and target in new)]
+    if saved is None:
+        return _first_seeds(records, targets, options)
+    if options.invitation is not None:
+        saved += [peer for peer in options.peers if targets.get(peer) is None]
+    return [target for target in targets if target in saved]
+
+
+def _first_seeds(records: Sequence[Record], targets: Iterable[str], options: LaunchOptions) -> list[str]:
+    """The seeds at the first start, or after version 0.11, which saved none: the launch peers of a host that
+    joins or has joined by token. An encrypted host whose options lack the password has."""
+    by_token = options.invitation is not None or (was_encrypted(records) and not options.password)
+    return [target for target in targets if by_token and target in options.peers]
 
 
 def seen_preference_record(preference: int) -> Record:
@@ -80,14 +87,20 @@ def restored_targets(records: Sequence[Record], peers: Sequence[str] | None) -> 
     if peers is None:
         return targets
     former = _decoded(records, LAUNCH_PEERS, list[str])
-    if former is None:  # before version 0.12
+    if former is None:  # not saved before version 0.12
         former = [peer for peer in peers if peer in targets]
-    # A new launch peer goes to the front. If the user has reordered them, so do all that are still targets.
+    return _with_launch_peers(targets, former, peers)
+
+
+def _with_launch_peers(
+    targets: Mapping[str, int | None], former: Sequence[str], peers: Sequence[str]
+) -> dict[str, int | None]:
+    """Apply the difference between the ``former`` launch peers and ``peers``. A new one goes to the front. If
+    the user has reordered them, so do all that are still targets."""
     is_reordered = [peer for peer in peers if peer in former] != [peer for peer in former if peer in peers]
-    specified = [peer for peer in peers if peer not in former or (is_reordered and peer in targets)]
-    for peer in (set(former) - set(peers)).union(specified):
-        targets.pop(peer, None)
-    return dict.fromkeys(specified) | targets
+    front = [peer for peer in peers if peer not in former or (is_reordered and peer in targets)]
+    dropped = (set(former) - set(peers)).union(front)
+    return dict.fromkeys(front) | {target: targets[target] for target in targets if target not in dropped}
 
 
 def _decoded(records: Sequence[Record], name: tuple[str, str], kind: type[Value]) -> Value | None:

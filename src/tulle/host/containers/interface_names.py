@@ -2,7 +2,13 @@
 
 A remote driver can only give Docker a prefix, to which Docker appends a number (``Join`` in moby's
 libnetwork/drivers/remote/driver.go, still in 29.7). Other names are set after the move. Docker finds an
-interface by the name that it chose, so that name stays as its altname.
+interface by the name that it chose, so that name stays as its altname. The container's end of a veth is:
+
+    tiXXXX               created by tulle, with its waiting name
+    tulle0               after Docker has moved it, with the prefix that tulle gave
+    eth1, altname tulle0 after ``rename``
+
+If Docker's interface on docker_gwbridge is already ``eth1``, ``borrowed_names`` frees that name first.
 """
 
 import errno

@@ -5,7 +5,11 @@ in a chain that it calls in the same way, such as a firewalld zone. In input cha
 TCP or UDP. Elsewhere such a rule is explicit: a VPN's kill switch, or the isolation of a bridge.
 
 The difference matters because tulle puts its accept rules before a default deny, but lets explicit rules take
-precedence.
+precedence. In an input chain:
+
+    tcp dport 22 accept; policy drop           the end of the chain is a default deny
+    ip saddr 192.0.2.1 drop; iif eth0 reject   the drop is explicit; the reject is a partial default deny
+    jump f, with f: ip saddr @ok return; drop  f is an allowlist, so its drop is explicit
 """
 
 from collections.abc import Iterator
@@ -79,35 +83,30 @@ class _Search:
         ``is_partial``: a jump on the path here had conditions. ``return_drops``: packets that return from
         this chain meet the drop policy, so a return is a default deny too.
         """
-        rules, has_returned, is_allowlist = self._table.rules(chain), False, False
+        rules = self._table.rules(chain)
+        can_return = False
+        is_allowlist = False  # after `-s TRUSTED -j RETURN`, a drop means "all other sources": it is explicit
         for position in range(first_position(self._table, chain), len(rules)):
             rule, place = rules[position], Place(chain, position)
             if rule.verdict in (Verdict.LOG, Verdict.NONE) or rule.target.startswith(_EXPLICIT_CHAINS):
                 continue
             if not _is_broad(rule):
-                # After `-s TRUSTED -j RETURN`, a drop means "all other sources", which is explicit.
                 is_allowlist |= rule.verdict is Verdict.RETURN and not return_drops
                 continue
-            scope = tuple(
-                each
-                for each in rule.conditions
-                if each.field not in _NEW_CONNECTION and each not in _NOT_LOOPBACK
-            )
-            deny, continues = DefaultDeny(place, scope, is_partial or bool(scope)), False
+            deny, next_rule_is_reached = _as_deny(rule, place, is_partial), bool(rule.conditions)
             if self._denies(rule) or (rule.verdict is Verdict.RETURN and return_drops):
                 if not is_allowlist and self._is_default(deny):
                     self.found.append(deny)
             elif rule.target.startswith(_ANONYMOUS_CHAINS):
-                continues = True
+                next_rule_is_reached = True
             elif rule.verdict is Verdict.JUMP:
-                continues = self.visit(rule.target, deny.is_partial, return_drops=False)
+                next_rule_is_reached |= self.visit(rule.target, deny.is_partial, return_drops=False)
             elif rule.verdict is Verdict.GOTO:
-                has_returned |= self.visit(rule.target, deny.is_partial, return_drops)
+                can_return |= self.visit(rule.target, deny.is_partial, return_drops)
             else:
-                has_returned |= rule.verdict is Verdict.RETURN
-            # No packet gets past this rule.
-            if not continues and not rule.conditions:
-                return has_returned or is_allowlist
+                can_return |= rule.verdict is Verdict.RETURN
+            if not next_rule_is_reached:
+                return can_return or is_allowlist
         if return_drops:
             self.found.append(DefaultDeny(Place(chain, len(rules)), is_partial=is_partial))
         return True
@@ -137,6 +136,14 @@ class _Search:
 
     def _jumps_to(self, chain: str) -> Iterator[ForeignRule]:
         return (rule for rules in self._table.chains.values() for rule in rules if rule.target == chain)
+
+
+def _as_deny(rule: ForeignRule, place: Place, is_partial: bool) -> DefaultDeny:
+    """The default deny that a broad rule would be."""
+    scope = tuple(
+        each for each in rule.conditions if each.field not in _NEW_CONNECTION and each not in _NOT_LOOPBACK
+    )
+    return DefaultDeny(place, scope, is_partial or bool(scope))
 
 
 def _is_broad(rule: ForeignRule) -> bool:

@@ -11,12 +11,15 @@ from tulle.host.bpf.filters import PRIORITY
 from tulle.host.netlink.notifications import attributes
 from tulle.host.netlink.requests import SCOPE_LINK
 
-_LINKS, _ADDRESSES, _TC_CHAINS = (16, 17), (20, 21), (100, 101)
-_NEW_QDISC, _NEW_FILTER, _NEW_SETTINGS, _DELETED_SETTINGS = 36, 44, 80, 81
+_LINKS = RTM_NEWLINK, RTM_DELLINK = 16, 17
+_ADDRESSES = RTM_NEWADDR, RTM_DELADDR = 20, 21
+_TC_CHAINS = RTM_NEWCHAIN, RTM_DELCHAIN = 100, 101
+RTM_NEWQDISC, RTM_NEWTFILTER, RTM_NEWNETCONF, RTM_DELNETCONF = 36, 44, 80, 81
 _LINK_HEADER, _NAME_OFFSET = 16, 20
 """In a message about a link, whose first attribute is its name."""
-_FEATURES_CHANGED = 44, struct.pack("=I", 2)
-"""The attribute IFLA_EVENT with which a bridge reports its offloads, after each change of its ports."""
+IFLA_EVENT, IFLA_EVENT_FEATURES = 44, 2
+_FEATURES_CHANGED = IFLA_EVENT, struct.pack("=I", IFLA_EVENT_FEATURES)
+"""The attribute with which a bridge reports its offloads, after each change of its ports."""
 _DOCKER_ENDPOINT = b"te", b"ti"
 """The name prefixes of the two ends of the veth pairs that tulle creates for Docker."""
 _ONE_SETTING = 20
@@ -25,7 +28,7 @@ _FILTER_INFO = struct.Struct("=16xI")
 
 # NFT_MSG_NEWRULE and NFT_MSG_DELRULE, in the netlink subsystem of nftables.
 _NFT_RULES = 10 << 8 | 6, 10 << 8 | 8
-_TABLE, _CHAIN = 1, 2
+NFTA_RULE_TABLE, NFTA_RULE_CHAIN = 1, 2
 _CONTAINER_CHAINS = {
     (b"raw\0", b"PREROUTING\0"),
     (b"filter\0", b"DOCKER\0"),
@@ -45,12 +48,12 @@ def is_routine_for_links(kind: int, body: bytes) -> bool:
     if kind in _ADDRESSES:
         family, _length, _flags, scope = body[:4]
         return (family, scope) == (socket.AF_INET6, SCOPE_LINK)
-    if kind == _NEW_FILTER:
+    if kind == RTM_NEWTFILTER:
         # tulle's own tc filters have this priority.
         return bool(_FILTER_INFO.unpack_from(body)[0] >> 16 == PRIORITY)
-    if kind == _NEW_SETTINGS:
+    if kind == RTM_NEWNETCONF:
         return len(body) > _ONE_SETTING
-    return kind in (_NEW_QDISC, _DELETED_SETTINGS, *_TC_CHAINS)
+    return kind in (RTM_NEWQDISC, RTM_DELNETCONF, *_TC_CHAINS)
 
 
 def is_routine_for_firewall(kind: int, body: bytes) -> bool:
@@ -58,4 +61,4 @@ def is_routine_for_firewall(kind: int, body: bytes) -> bool:
     if kind not in _NFT_RULES:
         return False
     rule = dict(attributes(body[4:]))
-    return (rule.get(_TABLE), rule.get(_CHAIN)) in _CONTAINER_CHAINS
+    return (rule.get(NFTA_RULE_TABLE), rule.get(NFTA_RULE_CHAIN)) in _CONTAINER_CHAINS

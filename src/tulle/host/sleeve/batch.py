@@ -5,9 +5,12 @@ The bodies of a unit's datagrams belong together, but a header precedes each of 
 write headers and bodies into two separate buffers, for datagrams of the same size as the last ones. If the
 new ones have another size, they are copied apart here.
 
-The sleeve is the userspace UDP transport. The *stride* is the size of each datagram of a batch, except the
-last. Each header names its *path* (the tunnel to one neighbour) by an index, and the datagram's position in
-its unit. A *superframe* is a GSO packet of up to 64 KB.
+    in one piece:  | H0 | body 0 | H1 | body 1 | H2 | body 2 |      datagram n begins at n * stride
+    apart:         | H0 | H1 | H2 |                                 header n at n * HEADER.size
+                   | body 0 | body 1 | body 2 |                     body n at n * (stride - HEADER.size)
+
+The *stride* is the size of each datagram of a batch, except the last. Each header has the index of its path,
+and the datagram's position in its unit.
 """
 
 from typing import NamedTuple
@@ -41,8 +44,8 @@ class Unit(NamedTuple):
 class Run(NamedTuple):
     """Consecutive datagrams of one unit, ``number`` of them beginning at ``position``.
 
-    ``body`` has their contents without headers. ``header`` is the first datagram's header and ``size`` its
-    length in bytes; ``path`` is the receiver's index of the path.
+    ``body`` has their contents without headers. ``header`` and ``size`` are the first datagram's header and
+    length; ``path`` is the receiver's index of the path.
     """
 
     header: bytes

@@ -57,23 +57,21 @@ class DirectSelector(selectors.EpollSelector):
         """Wait until the loop has something to do, for at most ``timeout`` seconds (None: no limit)."""
         until = None if timeout is None else time.monotonic() + timeout
         while True:
-            # ``others``: one of asyncio's own descriptors is ready. ``concerned``: a served descriptor may
-            # have created work for the loop.
-            others = concerned = False
+            asyncio_is_ready = loop_has_work = False
             ready = self._all.poll(timeout, _MAX_EVENTS)
             for descriptor, _ in ready:
                 serve = self._served.get(descriptor)
                 try:
                     if serve is None:
-                        others = True
+                        asyncio_is_ready = True
                     elif serve():
-                        concerned = True
+                        loop_has_work = True
                 except Exception as error:
                     log_error("frames were not carried", error)
-                    concerned = True
-            if others:
+                    loop_has_work = True
+            if asyncio_is_ready:
                 return super().select(0)
-            if concerned or not ready:
+            if loop_has_work or not ready:
                 return []
             if until is not None:
                 timeout = until - time.monotonic()

@@ -1,7 +1,7 @@
 """Decides when to dial hosts that this host has lost, so that a partition heals quickly, but a failed host is
 not flooded with connection attempts.
 
-The links (TCP connections) that ``link_plan`` asks for are dialled without this module. It paces all other
+The links that ``link_plan`` asks for are dialled without this module. It paces all other
 dials: to lost hosts, and *fallback* dials to any host while this host has too few links.
 
 A host is *lost* while the address book has it and frames do not reach it. It may have failed, or only the
@@ -50,9 +50,7 @@ longer head start finds those hosts sooner, and all others later."""
 
 
 class Search:
-    """The schedule of the search for lost hosts: one quick sweep after a loss, and then slow retries in turn.
-
-    The connector passes it the candidate addresses, and dials those that ``choose`` returns. Times are
+    """The connector passes it the candidate addresses, and dials those that ``choose`` returns. Times are
     monotonic seconds.
     """
 
@@ -71,9 +69,7 @@ class Search:
         self._fallback_at = math.inf
 
     def update(self, lost: Set[PeerName], reached: Set[PeerName], needs_fallbacks: bool, now: float) -> None:
-        """Set the lost and the reached hosts, and compute the delay of the sweep from the ratio of
-        the two.
-        """
+        """Set the lost and the reached hosts, and compute the delay of the sweep from their ratio."""
         if lost and not self._lost_at:
             self._jitter = self._rng.random()
         # The news that a new host's links work must cross the cluster, or all hosts would dial it.
@@ -140,8 +136,12 @@ class Search:
         """The order of retries: the lowest value goes first. Hosts that are gone for good must not delay the
         end of a later partition.
         """
-        is_old_loss = self._lost_at.get(target.peer, math.inf) < self._last_loss - ABSENCE
-        return target.due + _HEAD_START * (is_old_loss - is_promising)
+        head_start = _HEAD_START if is_promising else 0.0
+        if (
+            self._lost_at.get(target.peer, math.inf) < self._last_loss - ABSENCE
+        ):  # lost long before the others
+            head_start -= _HEAD_START
+        return target.due - head_start
 
     def _is_unswept(self, target: DialTarget) -> bool:
         """Whether the target's host is lost, and this address was not dialled since the loss."""
