@@ -4,8 +4,7 @@ such as the MTU. This host has no daemon yet.
 The query is a handshake with the password or a join token, and a throwaway key. The other host sends its
 features, admits nobody, and closes the connection.
 
-*Features* are the key-value pairs that hosts exchange in a handshake. ``shared`` holds the options as the
-command line has them, by field name; None means not given.
+``shared`` holds the options as the command line has them, by field name; None means not given.
 """
 
 import os

@@ -1,7 +1,6 @@
 """Makes click commands from the table in ``command_tree``. A command's module is imported when it runs.
 
-A *personality* has the defaults for the name under which the executable runs: ``tulle``, or ``weave`` for
-scripts that were written for Weave Net. *Released* commands are the spellings of earlier versions.
+*Released* commands are the spellings of earlier versions.
 """
 
 import copy

@@ -1,8 +1,7 @@
 """The command ``daemon run``, released as ``launch``: checks the options, and starts the daemon.
 
 Flags and environment variables take precedence over the service's settings, which apply only with the
-service's state directory. The defaults come last. They depend on the *personality*: whether the executable is
-called ``tulle`` or ``weave``.
+service's state directory. The defaults come last. They depend on the executable's name.
 
 A daemon is *unconfigured* if no option concerns its cluster, or if the service's options are left over from a
 cluster that the host has left. A new host then asks for ``init`` or ``join``, and opens other firewalls only

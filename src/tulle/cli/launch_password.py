@@ -53,7 +53,7 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
 
 
 def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str, Any], path: str) -> None:
-    """Print a note for each *lost* setting: one that a user wrote, but that has no effect.
+    """Print a note for each lost setting: one that a user wrote, but that has no effect.
 
     Raises instead if the host would start unencrypted, or start for the first time without its peers.
     """

@@ -1,4 +1,6 @@
-"""The differences between the executable names ``tulle`` and ``weave``."""
+"""The differences between the executable names ``tulle`` and ``weave``, which has the defaults for scripts
+that were written for Weave Net.
+"""
 
 import os
 from dataclasses import dataclass

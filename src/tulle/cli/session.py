@@ -1,7 +1,4 @@
-"""What all commands share: the ``Session`` with the daemon's client, common options, output and errors.
-
-A *personality* has the defaults for the name under which the executable runs: ``tulle`` or ``weave``.
-"""
+"""What all commands share: the ``Session`` with the daemon's client, common options, output and errors."""
 
 import json
 import os
