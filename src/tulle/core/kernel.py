@@ -4,9 +4,7 @@
 for the reconciler. All of them stay when the daemon stops. The firewall starts before the data path, and
 accepts tunnelled frames only from current neighbours and, for ``SENDER_GRACE``, from former neighbours.
 
-Container frames reach other hosts by kernel VXLAN, by VXLAN inside WireGuard, or by the *sleeve*, the
-userspace UDP transport. The daemon exchanges frames with the bridge through a TAP device. A *relay* is a
-third host that forwards between two hosts that do not reach each other.
+The daemon exchanges frames with the bridge through a TAP device.
 """
 
 import asyncio

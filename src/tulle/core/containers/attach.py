@@ -3,8 +3,8 @@
 Each request takes the container's lock, changes its records, and then reconciles. After an error, the
 container has what it had before.
 
-A *record* (``Attachment``) stores what a container should have on one network. The *engine* of a request says
-who manages the container; ``NAMESPACE`` is a bare network namespace that a user attaches.
+The engine of a request says who manages the container; ``NAMESPACE`` is a bare network namespace that a user
+attaches.
 """
 
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,7 @@
 records as a request.
 
 A record belongs to ``container.id``: Docker's id, or else a reference to the container's network namespace.
-The *inventory* stores what Docker and Podman report about this host's containers. It knows a Podman container
-by Podman's id instead, which is the record's ``runtime_id``.
+The inventory knows a Podman container by Podman's id instead, which is the record's ``runtime_id``.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator

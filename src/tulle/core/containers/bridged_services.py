@@ -3,8 +3,7 @@
 A project can keep its bridge and put only its front end on a tulle network, where another project also has
 a ``db``. The project's own service comes first, so tulle leaves its names to Docker's resolver.
 
-A *bridge* here is any network of another driver than tulle's. A *client* is a container that sends DNS
-queries, and *links* are the aliases of Docker's ``--link``.
+A bridge here is any network of another driver than tulle's.
 """
 
 from tulle.core.containers.inventory import ContainerInfo, Inventory

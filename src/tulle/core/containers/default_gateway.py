@@ -4,8 +4,8 @@ Containers of Podman and CNI (``engine.routed``) leave through their host. As so
 firewall forwards and masquerades for all networks that allow it (``RoutedNetworks``). Docker's network driver
 (``moves_interface``) does that for its own networks.
 
-*Attached* containers, which a user has connected while they ran, share these networks. The host is not their
-gateway, so the firewall gets their addresses and keeps them from the host's services.
+Attached containers share these networks. The host is not their gateway, so the firewall gets their addresses
+and keeps them from the host's services.
 """
 
 import asyncio

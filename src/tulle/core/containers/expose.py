@@ -31,10 +31,6 @@ KIND = "exposed"
 
 
 class Exposures:
-    """Carries out ``expose`` and ``hide``: allocates the host's own overlay addresses, adds them to the
-    bridge, and restores them after a restart.
-    """
-
     def __init__(
         self,
         addresses: Addresses,

@@ -5,12 +5,11 @@ Each runtime has one writer (``runtimes/docker/inventory.py``, ``runtimes/podman
 published ports, DNS names and Traefik only read, and hear of each write through
 ``Feature.container_changed``. A container that is missing here is not known yet, or has no such runtime.
 
-On disk (kind ``container``) are the containers with labels or with an endpoint, and Compose
+On disk (kind ``container``) are the containers with labels, an endpoint or a restart policy, and Compose
 services, without their run state. So which labels are a container's own is decided only once, although its
 image may be deleted later, and policy and DNS work while the runtime is unreachable.
 
-An *endpoint* is a container's interface on a tulle network. A *guest* is a container that uses another
-container's network namespace (``--network container:NAME``).
+A *guest* is a container that uses another container's network namespace (``--network container:NAME``).
 
 A container's ``id`` is its runtime's. Its ``attachment_id`` is the id under which tulle records the
 interfaces that it puts into the container: the same id for Docker, but the network namespace for Podman.
@@ -162,7 +161,7 @@ Listener = Callable[[ContainerInfo | None, ContainerInfo | None], None]
 
 class Inventory:
     """Holds the ``ContainerInfo`` of every local container, finds it by id, endpoint or address, and notifies
-    listeners of changes. Every look-up takes the same time, however many containers there are.
+    listeners of changes. Look-ups by id, endpoint and address use indexes.
     """
 
     def __init__(

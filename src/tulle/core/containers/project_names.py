@@ -1,8 +1,8 @@
 """Tracks which DNS names belong to each Compose project and Nomad job of this host, including the names of
 its containers on other hosts.
 
-A container contributes *words*: its service name, its aliases, and a marked word that identifies it as a
-member of the project. Hosts gossip (*advertise*) the words of the containers that use tulle's networks.
+A container contributes words: its service name, its aliases, and a marked word that identifies it as a member
+of the project. Hosts gossip (advertise) the words of the containers that use tulle's networks.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,8 +24,8 @@ WordsByHost = dict[PeerName, set[str]]
 
 
 class ProjectNames:
-    """Collects each project's names (*words*) from the inventory and from other hosts' advertisements, so
-    that DNS can tell a client's own project's services from equally named ones.
+    """Collects each project's words from the inventory and from other hosts' advertisements, so that DNS can
+    tell a client's own project's services from equally named ones.
 
     A project has a name for as long as it has a container with that name, running or not.
     """

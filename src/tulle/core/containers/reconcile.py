@@ -11,9 +11,8 @@ A container's life cycle:
 Every change takes the container's lock, reads the state, changes the records, reconciles, and waits for the
 disk. Anything read before taking the lock is stale. An address is released when no interface has it any more.
 
-A *record* (``Attachment``) is what a container should have on one network, and an *endpoint* is what it has
-in the kernel. A ``reference`` locates its network namespace. An endpoint ``lacks_interface`` if its veth has
-disappeared, and ``lacks_network`` while this daemon does not know the definition of its network.
+An endpoint ``lacks_interface`` if its veth has disappeared, and ``lacks_network`` while this daemon does not
+know the definition of its network.
 """
 
 import logging

@@ -2,8 +2,6 @@
 stopped, and get their previous addresses back if possible.
 
 The caller holds the container's lock.
-
-*Attached* means connected by tulle while it ran, rather than by Docker's network driver.
 """
 
 import logging

@@ -2,9 +2,8 @@
 
 The endpoints are found in the kernel and compared with the records. Addresses in use are claimed again.
 
-An *endpoint* is a container's interface on a network, and a *record* (``Attachment``) what it should have
-there. Endpoints of Docker's network driver (``moves_interface``) have no such record. After a loss of state,
-an endpoint ``lacks_network`` until gossip brings the isolated network whose number is in its MAC address.
+Endpoints of Docker's network driver (``moves_interface``) have no record. After a loss of state, an endpoint
+``lacks_network`` until gossip brings the isolated network whose number is in its MAC address.
 """
 
 import logging

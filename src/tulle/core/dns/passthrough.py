@@ -30,8 +30,7 @@ CLEANUP_DELAY = 60.0
 class Passthrough:
     """Keeps the kernel's list of DNS suffixes in step with the cluster's names and the containers' views.
 
-    A *view* is what one container can resolve: its networks, whose DNS labels are *zones*, and its Docker
-    ``--link`` aliases (*links*). ``redirects`` manages the DNS rules inside the containers.
+    ``redirects`` manages the DNS rules inside the containers.
 
     Create it before ``views`` and ``redirects`` start.
     """

@@ -3,9 +3,7 @@
 The resolver recognizes a container by its source address. This module keeps the view of each local address up
 to date, in memory. A change of one endpoint updates only the views of its container.
 
-A *view* holds the facts about a container that its DNS answers depend on; ``_view`` lists them. A *zone* is
-the names of one isolated network, under a DNS label derived from the network's name. All other "labels" here
-are Docker labels. An *endpoint* is a container's interface on one network. Zones are *rivals* if their
+Except for the DNS label of a network's zone, "labels" here are Docker labels. Zones are rivals if their
 subnets overlap. ``Endpoints.beside`` returns all endpoints of one container.
 
 A container on a network of tulle's Docker driver (``engine.moves_interface``) starts in three steps:
@@ -224,7 +222,7 @@ class DnsViews:
     def _view(self, endpoints: Sequence[Endpoint]) -> View:
         """The view of the container with these endpoints. ``is_unknown``: its labels have not arrived yet.
 
-        - ``zones``: its isolated networks. Their *rank* is Docker's order, which decides between equal names.
+        - ``zones``: its isolated networks. Their rank is Docker's order, which decides between equal names.
         - ``shared``: it is on the shared network. ``internal_only``: all of its networks are internal.
         - ``hidden``: its own addresses while it is not ready or the host is drained. Others do not get them
           then, but it must still resolve itself. This omits ``one_off`` containers (``compose run``).

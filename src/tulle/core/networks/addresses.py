@@ -1,15 +1,13 @@
 """Allocates addresses on isolated networks.
 
-IPAM divides only the shared address range among the hosts (the *ring*). The end of that range, the *reserve*,
-also decides who may allocate on isolated networks (``networks.address_choice``):
+The reserve decides who may allocate there (``networks.address_choice``):
 
 - A network's *window* maps the upper half of its subnet to addresses of the reserve. A container holds two
-  addresses: its own, and the corresponding address in the ring (its *stand-in*).
-- A host without a free address in the window uses a *share*: an address in the subnet's second quarter, which
-  belongs to the owner of a whole *piece* of the reserve. Ephemeral hosts borrow pieces from permanent hosts.
+  addresses: its own, and the corresponding address in the ring (its stand-in).
+- A host without a free address in the window uses a share: an address in the subnet's second quarter, which
+  belongs to the owner of a whole piece of the reserve. Ephemeral hosts borrow pieces from permanent hosts.
 
-Addresses without a stand-in in the window are advertised, so that other hosts avoid them. ``ident`` is the
-*holder* under which the allocator records an address, usually a container's id.
+Addresses without a stand-in in the window are advertised, so that other hosts avoid them.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 its routes and its Compose projects' names. See ``networks.host_advertisements``.
 
 The advertisement is a set of *facts*, grouped by their source, such as one veth, so that each source replaces
-only its own. ``ident`` is the holder of addresses in IPAM. With ``ON`` in it, it ends with a network's id.
+only its own. If an ``ident`` has ``ON`` in it, it ends with a network's id.
 """
 
 from collections.abc import Iterable, Iterator

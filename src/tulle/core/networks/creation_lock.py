@@ -63,7 +63,7 @@ class _Attempt(msgspec.Struct):
 
 
 class CreationLock:
-    """Requests the cluster-wide lock from the other hosts over RPC, and responds to their requests.
+    """Requests the lock from the other hosts over RPC, and responds to their requests.
 
     Creations on one host do not exclude each other, because their engine keeps them apart.
     """

@@ -2,12 +2,9 @@
 
 Their definitions are gossiped (``networks.channel``), so a network that is created here exists on all hosts.
 
-A container engine needs a network object of its own for each, its *copy*. A network is *pruned* if it was
-removed only as unused, not by name: a host that turns out to need it *restores* it. Hosts on both sides of a
-partition get the same network if they create equal definitions, because its id is their digest.
-
-Each network also has a *number*. It is part of the containers' MAC addresses, which is how eBPF isolates
-networks, and it changes if two networks turn out to have the same number.
+A network is *pruned* if it was removed only as unused, not by name: a host that turns out to need it restores
+it. Hosts on both sides of a partition get the same network if they create equal definitions, because its id
+is their digest.
 """
 
 import asyncio
@@ -94,8 +91,9 @@ class IsolatedNetworks:
         self._just_ended: dict[str, asyncio.TimerHandle] = {}
         """Networks whose last container here exited less than ``RESTART_TIME`` ago, by id."""
         self.reusable: dict[IPv4Network, asyncio.TimerHandle] = {}
-        """The subnets of existing networks that Docker may choose at the moment. Routes on this host
-        *reserve* the others, because Docker avoids routed subnets."""
+        """The subnets of existing networks that Docker may choose at the moment. Routes on this host reserve
+        the others, because Docker avoids routed subnets.
+        """
         self.listeners: list[Callable[[], None]] = []
         """Called when networks were created or removed, and when one is no longer ``used``."""
         self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.hosts, rpc)

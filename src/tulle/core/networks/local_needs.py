@@ -2,8 +2,7 @@
 
 The runtime may be unreachable when another host wants to know, so the last result applies until the next.
 
-A runtime has its own *copy* of each network. To *prune* a network is to remove it as unused, as ``docker
-network prune`` does. That is undone if a host still needs it.
+A network that was pruned as unused, as by ``docker network prune``, is restored if a host still needs it.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,7 +17,7 @@ _NEEDED, _VACATED = b"needed", b"vacated"
 class LocalNeeds:
     """Tracks the networks that one runtime of this host uses, so that other hosts do not prune them.
 
-    A network is *needed* while it has containers in the runtime, and then *vacated* until a user removes it
+    A network is needed while it has containers in the runtime, and then vacated until a user removes it
     there. ``keep`` saves a record soon.
     """
 

@@ -9,7 +9,7 @@ The hosts take turns by peer ID. The first that gets all confirmations announces
 ask, and a removal costs two requests per host.
 
 Networks whose removal is confirmed must not return: the other side may not know them, or may have given their
-subnets to bridges. Temporary (*ephemeral*) hosts are not asked, and their networks are not remembered.
+subnets to bridges. Ephemeral hosts are not asked, and their networks are not remembered.
 """
 
 import time

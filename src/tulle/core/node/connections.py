@@ -59,9 +59,7 @@ class LinkHandler(Protocol):
 
 
 class Links:
-    """Listens for and dials the mesh's TCP connections (*links*), numbers them, and reports their events to a
-    ``LinkHandler``.
-    """
+    """Listens for and dials the mesh's TCP connections, numbers them, and reports to a ``LinkHandler``."""
 
     def __init__(self, handler: LinkHandler) -> None:
         self._handler = handler

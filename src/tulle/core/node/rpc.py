@@ -29,8 +29,6 @@ MAX_SECONDS = 10.0
 
 
 class Rpc:
-    """Calls other hosts, and serves their calls."""
-
     def __init__(self, runner: NodeRunner) -> None:
         self._runner = runner
         self._handlers: dict[str, Handler] = {}

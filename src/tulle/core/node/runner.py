@@ -1,5 +1,5 @@
-"""Runs the pure node (this host's protocol state machines) in asyncio: passes network and timer events to it,
-and executes the effects that it returns.
+"""Runs the pure node in asyncio: passes network and timer events to it, and executes the effects that it
+returns.
 
 Everything runs in one event loop. Every call of the node must be followed by ``pump``. ``pump`` executes the
 node's events until there are no more, and then sets one timer to the node's next deadline. For events that
@@ -188,7 +188,7 @@ class NodeRunner:
     async def saved(self) -> None:
         """Wait until all records until now are on disk. Raises StorageError.
 
-        A change of the cluster settings is *staged* until it is on disk. It has taken effect if this returns,
+        A change of the cluster settings is staged until it is on disk. It has taken effect if this returns,
         and is dropped if it raises.
         """
         staged = self.node.settings.staged[-1] if self.node.settings.staged else None
