@@ -1,8 +1,8 @@
 """Gives an ephemeral host a new identity if its state file was written on another machine.
 
-An *ephemeral* host, such as an autoscaled VM, is a member only while it renews a lease. Such state comes from
-an image that was taken after ``join``. Its clones would share one lease, and allocate the same addresses. A
-permanent host keeps its identity, because that is how its backup is restored on another machine.
+Such state comes from an image that was taken after ``join``. Its clones would share one lease, and allocate
+the same addresses. A permanent host keeps its identity, because that is how its backup is restored on another
+machine.
 """
 
 import logging

@@ -1,8 +1,6 @@
 """Reports the connections of this host, and how peers without one are reached.
 
-A *link* is a TCP connection of the mesh, and a *target* an address that this host dials. A *direct path* is a
-tunnel that NAT traversal has opened to a peer without a link; its ``encounter`` records the attempts. The
-*transports* of a link are listed best first. In the *fast path*, tunnel packets bypass the host's IP stack.
+The ``encounter`` of a direct path records its attempts. The transports of a link are listed best first.
 """
 
 from collections.abc import Sequence
