@@ -5,8 +5,7 @@ An entry keeps the host's last route and broadcast tree, so its containers stay 
 restarts. Each echo reply from its kernel extends the entry. If no connection to the host is expected any
 more, the entry expires despite the replies.
 
-An *echo* is a probe that the other host's eBPF program returns without a daemon. The tables identify hosts
-only by *short id*, a small number, so a host that is known only from them has no ``name`` (peer ID).
+The tables identify hosts only by short id, so a host that is known only from them has no ``name``.
 """
 
 import math
