@@ -7,8 +7,8 @@ this cluster is only upgraded; a host of another cluster is refused.
 Stopping after any step is safe: the service is enabled only while the file has the token or the state has the
 credentials, and the undo script disables it first.
 
-A *survey* is what was found on the host beforehand. Its ``caller`` is the address from which that host sees
-the SSH connection. The *place* is a temporary directory there, with the package and the undo script.
+The survey's ``caller`` is the address from which that host sees the SSH connection. ``place`` is a temporary
+directory there, with the package and the undo script.
 """
 
 import json
