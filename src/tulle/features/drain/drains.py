@@ -1,5 +1,4 @@
-"""Adds, removes and lists drains: the cluster settings that keep new connections away from a host's backends
-and gateways, for maintenance.
+"""Adds, removes and lists drains.
 
 A command first stores its change in the cluster settings. Then it asks every host by RPC to confirm that the
 change is applied, and reports the hosts that do not. A drain for a shutdown ends when the host has restarted,
@@ -47,9 +46,7 @@ class DrainResult(msgspec.Struct, frozen=True):
 
 
 class Drains:
-    """Carries out ``tulle drain`` and its undoing, which keep new connections away from a host, and answers
-    other hosts' requests to confirm a drain.
-    """
+    """Carries out ``tulle drain`` and its undoing, and confirms drains to other hosts."""
 
     def __init__(self, runner: NodeRunner, rpc: Rpc, apply: Callable[[], Awaitable[bool]]) -> None:
         """``apply`` updates this host's published ports, and returns whether that worked."""

@@ -12,8 +12,7 @@ from tulle.problems import Problem
 
 
 class Draining(Feature):
-    """The ``Feature`` for drains, which keep new connections away from a host. It also removes drains that
-    have ended.
+    """The ``Feature`` for drains. It also removes drains that have ended.
 
     ``update_ports`` brings this host's published ports up to date, and returns whether that succeeded.
     """

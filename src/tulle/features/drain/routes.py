@@ -1,4 +1,4 @@
-"""HTTP routes for ``tulle drain``, which keeps new connections away from a host during maintenance."""
+"""The HTTP routes of ``tulle drain``: they list the drained hosts, and begin or end a drain."""
 
 import msgspec
 from aiohttp import web
@@ -16,8 +16,6 @@ class DrainBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class DrainRoutes:
-    """Serves ``/drains``: lists the drained hosts, and begins or ends a drain."""
-
     def __init__(self, drains: Drains) -> None:
         self._drains = drains
 

@@ -1,9 +1,8 @@
 """Keeps the egress gateway routes that a previous daemon left in the kernel, until this daemon can replace
 them.
 
-A route is an entry of an eBPF map, such as 192.0.2.0/24 -> host h2, with the host given by its number (*short
-id*). A route to this host itself is *local*: its packets leave here, and bypass any gateway for a larger
-subnet.
+A route is an entry of an eBPF map, such as 192.0.2.0/24 -> the short id of host h2. A route to this host
+itself is *local*: its packets leave here, and bypass any gateway for a larger subnet.
 
 A new daemon knows no other host yet, and no gateway if its database is damaged. Without a route, packets
 would leave through this host. So each inherited route stays until one of these calls:

@@ -5,7 +5,7 @@ Gateways are cluster settings (``SettingsChannel``). Each host chooses the activ
 packets like its own containers' packets. A subnet with a gateway always has a route in the maps, so it fails
 closed: without a usable host, its packets are dropped.
 
-The maps identify a host by its *short id* (``NOBODY``: drop), and a container network by its number. The
+The maps identify a host by its short id (``NOBODY``: drop), and a container network by its number. The
 *standby* map lists all working hosts of a gateway, so that open TCP connections stay with their host when the
 active host changes. Subnets that are directly connected to this host bypass a wider gateway.
 

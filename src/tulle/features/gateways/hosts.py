@@ -1,5 +1,4 @@
-"""Tracks which hosts can be egress gateways or VPN endpoints, with their host names and their short ids, by
-which the eBPF maps identify hosts.
+"""Tracks which hosts can be egress gateways or VPN endpoints, with their host names and short ids.
 
 These are remembered while a host's daemon is down, because its kernel keeps forwarding.
 """

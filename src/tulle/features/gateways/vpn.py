@@ -3,9 +3,6 @@
 A VPN client is a cluster setting. It is signed by the host that added it, which also holds its address in
 IPAM. It loses access and is removed when that host is no longer a member. ``vpn_presence`` configures its
 WireGuard peer on its VPN endpoints.
-
-The *gateways* of a client are its VPN endpoints: the hosts to which it may connect. A *member* is a host
-whose key the encrypted cluster has admitted.
 """
 
 import asyncio

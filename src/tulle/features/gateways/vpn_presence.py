@@ -5,8 +5,7 @@ address, whichever endpoint it uses. The endpoint that receives its packets goss
 (``gateway_reports``), and every host writes it to its eBPF map. The eBPF programs also learn it from the
 client's packets, which needs no daemon.
 
-A client's ``holder`` is the ID under which its address, its DNS name and the reports about it are kept. The
-eBPF map identifies an endpoint by its *short id*, a small number; ``NOBODY`` is no host.
+A client's ``holder`` is the ID under which its address, its DNS name and the reports about it are kept.
 """
 
 import asyncio
@@ -47,8 +46,6 @@ class _Heard(NamedTuple):
 
 
 class VpnPresence:
-    """Reconciles this host's WireGuard peers, DNS names and eBPF routes with the cluster's VPN clients."""
-
     def __init__(
         self, node: Node, hosts: GatewayHosts, reports: GatewayReports, tunnels: ClientTunnels
     ) -> None:

@@ -5,6 +5,11 @@
 ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects. ``migration`` runs tulle beside
 flannel, and reports the ``leftovers`` of other pod networks. ``node_routes`` reaches nodes ``behind_nat``.
 
+- The API server: ``client``, ``registry``, ``policy_peers``.
+- The node's runtime: ``runtime``, ``cni_files``, ``containerd_config``, ``namespace_mount``, ``bandwidth``.
+- Other nodes: ``underlay``, ``unreached``.
+- Policies: ``denials``, ``stale_connections``.
+
 The feature writes the Secret and the ConfigMap ``tulle``, its records in the state file (``stored``), the
 nftables tables ``tulle-pods``, and missing CNI plugins. It removes Weave Net's CNI network, and the state of
 a former Node. Running pods need neither the API server nor, on the kernel paths, this daemon. Nothing here is

@@ -1,8 +1,7 @@
 """Recognizes the nodes that connect through NAT, so that no other site can dial their address.
 
-A *target* is an address that this node dials. A Node's ``peer_address`` is its InternalIP, unless an
-annotation specifies another address. A node behind NAT connects outwards instead, so failed attempts to dial
-it are no problem, and are left out of the report.
+A Node's ``peer_address`` is its InternalIP, unless an annotation specifies another address. A node behind NAT
+connects outwards instead, so failed attempts to dial it are no problem, and are left out of the report.
 """
 
 from collections.abc import Iterable, Mapping

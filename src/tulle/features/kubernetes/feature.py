@@ -66,8 +66,8 @@ _NOT_FOR_PODS = {
 
 
 class Kubernetes(Feature):
-    """The ``Feature`` of a Kubernetes node: routes CNI calls to ``Pods``, runs the controllers for nodes,
-    policies and migration, and collects their problems.
+    """Routes CNI calls to ``Pods``, runs the controllers for nodes, policies and migration, and collects
+    their problems.
 
     ``restart`` stops the daemon and starts it again.
     """

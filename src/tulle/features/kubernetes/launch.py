@@ -3,9 +3,9 @@
 A node without an IPAM ring waits for the API server. Later starts ask it briefly, and otherwise use the
 stored state. State that belongs to a former Node is discarded: `kubeadm reset` leaves it on the disk.
 
-The *ring* is the table of which node owns which part of the pod range. A new node takes the copy in the
-ConfigMap ``tulle``. Without a copy, it starts as an ``Observer``, which does not vote: the first ring is then
-created through the ConfigMap, unless there are peers that do not read it.
+A new node takes the copy of the ring in the ConfigMap ``tulle``. Without a copy, it starts as an
+``Observer``, which does not vote: the first ring is then created through the ConfigMap, unless there are
+peers that do not read it.
 """
 
 import asyncio

@@ -10,7 +10,7 @@
 
 Until the Nodes are known, the kernel stays as the previous daemon left it.
 
-A *site* is a group of nodes that reach each other at their InternalIPs on the underlay. nftables marks the
+A site here is a group of nodes that reach each other at their InternalIPs on the underlay. nftables marks the
 connections to the other addresses, and routes send them to the target node's address on the pod network.
 """
 

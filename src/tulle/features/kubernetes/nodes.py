@@ -4,8 +4,7 @@ A peer loses its addresses only if it has announced that it is a node (``registr
 ``GRACE``, and its Node is deleted or has another peer now. The first node that claims the peer in the
 ConfigMap reclaims them: nodes on both sides of a partition would choose different recipients.
 
-A *peer* is a tulle daemon, identified by its peer ID. The *ring* is the gossiped table of which peer owns
-which part of the pod range. The ConfigMap ``tulle`` has the announcements, the claims and a copy of the ring.
+The ConfigMap ``tulle`` has the announcements, the claims and a copy of the ring.
 """
 
 import logging

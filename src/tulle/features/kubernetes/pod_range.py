@@ -4,8 +4,7 @@ The API server accepts only one write for each version of the ConfigMap. So ther
 the nodes cannot reach each other. A daemon proposes it only when it runs: a node that cannot start must not
 own the range.
 
-The *ring* is the table of which node owns which part of the pod range. To change the range, each node
-discards its state and restarts.
+To change the range, each node discards its state and restarts.
 """
 
 import logging

@@ -5,8 +5,7 @@ to the kernel, so the event loop never waits for either. Until everything was li
 previous daemon stay as they are.
 
 A pod's address reaches the API server only after the pod has started. So nodes gossip the addresses of their
-*starting pods*, and policies admit such a pod from its first packet. A *sandbox* is the network namespace of
-a pod on this node.
+*starting pods*, and policies admit such a pod from its first packet.
 
 A new pod waits until ``knows`` is true and ``is_behind`` is false, and is then connected inside
 ``protecting``. If it waits long, ``misses`` tells whether a watch is dead. A pod's ``key`` is NAMESPACE/NAME.

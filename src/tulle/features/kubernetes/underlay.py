@@ -1,8 +1,7 @@
 """Finds out what the underlay has at the InternalIPs of other nodes, from the mesh's links or by a probe.
 
-The *underlay* is the network between the nodes, and the *mesh* is the daemons' connections over it. Private
-addresses repeat between sites, so an InternalIP may reach its node, an unrelated machine, or nothing. A probe
-is a TCP connection to the mesh port.
+Private addresses repeat between sites, so an InternalIP may reach its node, an unrelated machine, or nothing.
+A probe is a TCP connection to the mesh port.
 """
 
 import asyncio

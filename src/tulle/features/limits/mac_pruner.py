@@ -3,8 +3,7 @@
 Silence does not show that a container is gone, and frames to a deleted address are flooded, so that all hosts
 could read them. So an address is deleted only when its host reports that no container has it.
 
-The table is the eBPF map that says on which host each MAC address is. It identifies hosts by a number, their
-*short ID*.
+The table is the eBPF map that says on which host each MAC address is.
 """
 
 import asyncio

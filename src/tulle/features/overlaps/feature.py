@@ -3,7 +3,7 @@
 Local containers come first, then containers whose egress gateway this host is, then backends of published
 ports. An address is blocked while it moves to another network, until nothing refers to its former owner.
 
-The host's IP stack knows no networks, so it can serve each address on only one of them. A *claim* says that a
+The host's IP stack knows no networks, so it can serve each address on only one of them. A claim says that a
 network needs an address here; the first claim wins (``claimed``). An unclaimed address belongs to the
 *default* owner of its subnet (``defaults``): the first network for which this host is an egress gateway or
 has VPN clients.
@@ -40,9 +40,7 @@ _MAX_SHOWN = 5
 
 
 class OverlappingNetworks(Feature):
-    """The ``Feature`` that chooses which network owns each ambiguous address on this host, and writes that to
-    the kernel. It is also a ``reconciler.Part``.
-    """
+    """The ``Feature`` for overlapping networks. It is also a ``reconciler.Part``."""
 
     def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways) -> None:
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node

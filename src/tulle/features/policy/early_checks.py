@@ -25,7 +25,7 @@ from tulle.host.vxlan.device import EARLY_CHECKS, KernelPath
 from tulle.networks.endpoints import Endpoint, Endpoints
 
 _PAUSE_PER_CONTAINER = 0.005
-"""Seconds between two scans. Each container that starts requests one, so they must get rarer with many."""
+"""Seconds between two scans, for each container. Each start requests one, so they must get rarer."""
 
 
 class _Hook(NamedTuple):

@@ -6,10 +6,9 @@ request that connected its container, the container's label, and its network's d
 addresses of a name in them have changed. A new endpoint that may get rules accepts nothing until then
 (``hold``), and an endpoint whose rules are not known stays as it is in the kernel.
 
-An *endpoint* is one container on one network, identified by its host-side veth. The *inventory* has what the
-engines report about containers, such as labels. An *attachment* is the stored record of a request to connect
-a container, which can bring rules. A *permit* is one entry in the kernel: a sender's address, with a protocol
-and port. ``engine.routed`` means that Podman or a CNI runtime connects the container.
+An *attachment* is the stored record of a request to connect a container, which can bring rules. A *permit* is
+one entry in the kernel: a sender's address, with a protocol and port. ``engine.routed`` means that Podman or
+a CNI runtime connects the container.
 
 A container has up to two ids. Its attachments and endpoints have ``container.id``, the *attachment id*. The
 inventory and the store use the engine's own id (``owner``, ``runtime_id``, ``ident``), which outlasts a

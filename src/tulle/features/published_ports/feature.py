@@ -23,9 +23,7 @@ from tulle.resources.unapplied import Unapplied
 
 
 class PublishedPorts(Feature):
-    """The ``Feature`` for published ports: creates the parts of this package, and passes changes of
-    containers, names and networks to them.
-    """
+    """Creates the parts of this package, and passes changes of containers, names and networks to them."""
 
     def __init__(self, core: Core) -> None:
         self._core, options, kernel = core, core.options, core.kernel

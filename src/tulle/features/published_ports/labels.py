@@ -1,4 +1,5 @@
-"""The label ``tulle.publish``: turns it into the DNS names that make a container a backend on all hosts.
+"""The label ``tulle.publish``: turns it into the DNS names, or claims, that make a container a backend on all
+hosts.
 
 It writes only this host's names (see ``resources.published_ports``). They follow the container's
 readiness like all its names, and are removed with its address.
@@ -6,10 +7,6 @@ readiness like all its names, and are removed with its address.
 The names include the network, so replicas share a port only if they publish it on the same network. A
 container on several networks therefore uses the network on which it, or a replica, has the port already.
 A claim that no replica shares moves to the Compose project's network, where later replicas will claim it.
-
-A *claim* is such a name: ``_443-8443._tcp.web`` asks for port 443 to be forwarded to port 8443 of ``web``. If
-different services claim a port, they queue, and each name also has its *place* in that queue. A *holder* is
-the id under which an endpoint's names are registered.
 """
 
 import logging
@@ -106,10 +103,6 @@ def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, doma
 
 
 class PublishLabels:
-    """Registers and removes the DNS names that announce this host's containers as backends, as their labels
-    ask.
-    """
-
     def __init__(self, containers: Containers, open_ports: OpenPorts) -> None:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
         self._open_ports = open_ports
@@ -159,7 +152,7 @@ class PublishLabels:
 
         1. If its service has not claimed the first port on any of them, the usual endpoint stays.
         2. Otherwise the network whose claim is first in the port's queue wins.
-        3. But if that claim is this container's alone and outside its Compose project's networks (*foreign*),
+        3. But if that claim is this container's alone and outside its Compose project's networks (foreign),
            it moves to the usual endpoint, provided that this is on a network of the project.
         """
 

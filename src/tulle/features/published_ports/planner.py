@@ -2,9 +2,8 @@
 
 It plans only the ports whose backends have changed, and keeps the plans of the others.
 
-A backend's *zone* is the label of its network in DNS names. Networks with the same name (*namesakes*) share a
-zone. Networks can also overlap, and this host then serves each address on only one of them, its *owner*. A
-*draining* backend gets no new connections, but keeps its open ones.
+Networks with the same name share a DNS zone. Networks can also overlap, and this host then serves each
+address on only one of them.
 """
 
 from collections.abc import Callable, Collection, Mapping

@@ -24,8 +24,6 @@ def project_of(container: ContainerInfo) -> str:
 
 
 class ProjectRecords:
-    """Registers and removes the DNS records that name the Compose project of this host's backends."""
-
     def __init__(self, containers: Containers, settings: SettingsChannel) -> None:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
         self._settings = settings

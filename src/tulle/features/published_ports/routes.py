@@ -1,4 +1,4 @@
-"""HTTP routes for ports that all hosts publish."""
+"""The HTTP routes of ``tulle port ls``, ``tulle port add`` and ``tulle port rm``."""
 
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Network, IPv6Network
@@ -31,8 +31,6 @@ class PublishBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PublishedPortRoutes:
-    """Serves the HTTP requests of ``tulle port ls``, ``tulle port add`` and ``tulle port rm``."""
-
     def __init__(
         self,
         settings: PortSettings,

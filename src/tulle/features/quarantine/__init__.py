@@ -4,5 +4,6 @@ Docker's own IPAM driver gives a released address to any container (``getAddress
 libnetwork/ipams/defaultipam), and a driver can neither change that nor make Docker choose again. A host that
 is partitioned or has no daemon still takes the address for its former holder. So the new holder is
 *quarantined*: the kernel drops its unicast frames from and to each other host, until that host confirms that
-it has dropped the former names. A successor of the former holder is exempt.
+it has dropped the former names. A *successor* is exempt: a container that may take the former holder's place,
+such as the same container after a restart.
 """

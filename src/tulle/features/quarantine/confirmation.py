@@ -1,8 +1,5 @@
-"""The RPC that ends the quarantine of a container with a reused address: another host confirms that it has
-dropped the DNS names of the address's former holder.
-
-Until then, that host's allow rules and published ports could take the new container for the former holder, so
-the *quarantine* blocks unicast frames between the two.
+"""The RPC that ends a quarantine: another host confirms that it has dropped the DNS names of the address's
+former holder.
 """
 
 from collections.abc import Awaitable, Callable, Collection

@@ -1,11 +1,7 @@
-"""Quarantines a Docker container that got another container's former address: the kernel drops its traffic
-with each other host, until that host confirms that it no longer takes it for the former holder.
+"""Detects reused addresses, asks the other hosts for confirmations, and quarantines the containers meanwhile.
 
-Otherwise, a host with outdated DNS records would give the new container the policy rights and published ports
-of the former *holder*. The eBPF map lists the hosts that have confirmed by their *short id*, the number that
-identifies a host in tunnel packets. A *successor* is a container that may take the former holder's place,
-such as the same container after a restart. To avoid most quarantines, hosts also confirm in advance for
-stopped containers.
+An eBPF map lists the short ids of the hosts that have confirmed. To avoid most quarantines, hosts also
+confirm in advance for stopped containers.
 
 A quarantine is a stored ``Reuse``, and lives like this:
 
@@ -62,10 +58,6 @@ _MAX_SHOWN = 5
 
 
 class Quarantine(Feature):
-    """The ``Feature`` that detects reused addresses, asks the other hosts for confirmations, and writes the
-    hosts that have confirmed into the eBPF map.
-    """
-
     def __init__(
         self, core: Core, docker: Docker | None, update_policy: UpdatePolicy, update_ports: UpdatePorts
     ) -> None:

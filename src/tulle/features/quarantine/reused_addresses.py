@@ -1,9 +1,4 @@
-"""Stores which hosts have confirmed that they no longer take a reused address for its former holder.
-
-Until a host has confirmed, the new container is *quarantined* from it. A *successor* is a container that may
-take the former holder's place, such as the same container after a restart, so it needs no further
-confirmations. A *short id* is the number that identifies a host in the eBPF maps.
-"""
+"""Stores which hosts have confirmed that they no longer take a reused address for its former holder."""
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 

@@ -35,10 +35,7 @@ _SECONDS = 1.0
 
 
 class ExternalProbes:
-    """Responds to other hosts' requests about this host's published ports, gateways and firewall.
-
-    It serves the RPC subjects ``trace-entrance``, ``trace-reach``, ``trace-exit`` and ``trace-egress``.
-    """
+    """Serves the RPC subjects ``trace-entrance``, ``trace-reach``, ``trace-exit`` and ``trace-egress``."""
 
     def __init__(
         self,

@@ -1,7 +1,6 @@
 """Tells ``tulle trace`` how this host sends frames to another host, or why it cannot.
 
-Frames take a direct connection, a *direct path* through NAT, or a route through other hosts (``via``).
-Reports call a host's peer ID its ``name``.
+Frames take a direct connection, a direct path, or a route through other hosts (``via``).
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 It asks this host first, then the hosts that DNS points to, then all hosts, by RPC.
 
 A ``Location`` is one address of a container on its host. ``denials`` are the responses of the hosts that have
-no such container. Reports call a host's peer ID its ``name``.
+no such container.
 """
 
 import asyncio

@@ -62,10 +62,7 @@ MAX_NAMESAKES = 4
 
 
 class Tracer:
-    """Runs one ``tulle trace``: finds both ends, has their hosts probe the path, and returns the diagnosis.
-
-    ``report`` returns the current report of this host.
-    """
+    """Runs one ``tulle trace``. ``report`` returns the current report of this host."""
 
     def __init__(
         self,

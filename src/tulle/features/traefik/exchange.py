@@ -1,5 +1,4 @@
-"""Exchanges *offers* between hosts, without polling. A host's offer lists its Traefik containers and its
-backends, the containers with ``traefik.*`` labels.
+"""Keeps a copy of each other host's offer, without polling.
 
 When a host's offer changes, it sends a request to the hosts that need to know, and they request its offer in
 turn. All hosts need to know the Traefiks, and only hosts with a Traefik need backends. So a cluster without
@@ -46,10 +45,6 @@ class _Link:
 
 
 class Exchange:
-    """Keeps a copy of each other host's offer, and tells the hosts that need to know when this host's offer
-    changes.
-    """
-
     def __init__(self, runner: NodeRunner, rpc: Rpc, offers_changed: Callable[[], None]) -> None:
         self._runner, self._node, self._rpc = runner, runner.node, rpc
         self._offers_changed = offers_changed

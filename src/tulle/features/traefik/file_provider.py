@@ -1,9 +1,6 @@
 """Reconciles the directories that Traefik containers mount with the containers of all hosts.
 
 The mount is the only setting: a container that has it is a Traefik, and gets the backends on its networks.
-
-Each host's *offer* lists its Traefiks (``proxies``) and its *backends*, the containers with ``traefik.*``
-labels.
 """
 
 import asyncio

@@ -1,7 +1,5 @@
 """Writes the dynamic configuration into the directories that Traefik containers mount, and keeps a copy of
-the other hosts' backends. Functions that touch these files block, and raise OSError.
-
-An *offer* is one host's list of Traefiks and of *backends*, the containers with ``traefik.*`` labels.
+the other hosts' backends. Blocking. Writing raises OSError.
 """
 
 import errno
