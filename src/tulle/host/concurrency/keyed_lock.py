@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 
 class KeyedLock:
-    """A lock for each key, which exists only while it is used."""
+    """Each lock exists only while it is used."""
 
     def __init__(self) -> None:
         self._locks: dict[str, asyncio.Lock] = {}

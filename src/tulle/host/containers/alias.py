@@ -3,8 +3,7 @@
 So a new daemon finds all endpoints in the kernel. One form is written. The two forms of earlier versions, one
 for attached containers and one for Docker's networks, are read.
 
-An *endpoint* is one container on one network. The alias (``IFLA_IFALIAS``) is a line of up to 255 bytes, with
-the words that ``write`` lists. A container's *reference* is the name or path of its network namespace.
+The alias (``IFLA_IFALIAS``) is a line of up to 255 bytes, with the words that ``write`` lists.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,5 +1,4 @@
-"""Connects and disconnects the containers on tulle's bridge, and keeps the list of their *endpoints*. An
-endpoint is one container on one network, with its veth pair.
+"""Connects and disconnects the containers on tulle's bridge, and keeps the list of their endpoints.
 
 The kernel removes a veth pair when its container exits; that is noticed here.
 

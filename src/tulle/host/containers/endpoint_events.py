@@ -1,7 +1,4 @@
-"""The events in the life of an endpoint, and the order in which their subscribers are called.
-
-An *endpoint* is one container on one network, with its veth pair. Each subscriber is a part of the daemon.
-"""
+"""The events in the life of an endpoint, and the order in which their subscribers are called."""
 
 from bisect import insort
 from collections.abc import Awaitable, Callable, Iterator, Sequence

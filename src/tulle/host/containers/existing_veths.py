@@ -1,8 +1,7 @@
 """Reads from the kernel which endpoints exist on a bridge, no matter what created them.
 
-An *endpoint* is one container on one network. The alias of its host-side veth describes it, so a new daemon
-can take it over. Aliases of earlier versions lack some properties, which are then read from the container's
-end.
+The alias of an endpoint's host-side veth describes it, so a new daemon can take it over. Aliases of earlier
+versions lack some properties, which are then read from the container's end.
 """
 
 import asyncio

@@ -26,10 +26,6 @@ _MAX_LABEL_LENGTH = 15
 
 
 class Exposure:
-    """Adds and removes the host's own addresses on the bridge, with their firewall rules, and
-    restores them.
-    """
-
     def __init__(self, bridge: Bridge, firewall: Firewall) -> None:
         self._bridge = bridge
         self._firewall = firewall

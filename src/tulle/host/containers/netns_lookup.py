@@ -1,7 +1,7 @@
 """Finds the network namespace of a container by name or process id.
 
-A *reference* names a namespace: ``netns:NAME``, ``pid:N``, or the path of its file. Such a name can be
-reused, so ``Container.namespace``, the namespace's unique id, is compared when a thread enters it.
+A reference names a namespace: ``netns:NAME``, ``pid:N``, or the path of its file. Such a name can be reused,
+so ``Container.namespace``, the namespace's unique id, is compared when a thread enters it.
 """
 
 import errno

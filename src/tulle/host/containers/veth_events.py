@@ -1,7 +1,7 @@
 """Finds in netlink notifications what other processes have done to host-side veths.
 
-An *endpoint* is a container's connection to a tulle network. ``data`` holds the notifications, and
-``with_index`` returns the endpoint of a host-side veth by its ifindex, or None for other links.
+``data`` holds the notifications, and ``with_index`` returns the endpoint of a host-side veth by its ifindex,
+or None for other links.
 """
 
 import socket

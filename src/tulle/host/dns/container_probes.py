@@ -7,9 +7,7 @@ path of an application's query, even during a suspension, so the redirection res
 Some applications ask port 53 of the server directly, which the host's firewall can block for all containers.
 So each round has one more probe, to that port, from one container after another.
 
-The *redirection* is a set of nftables rules in the container that sends its queries to tulle's DNS server,
-instead of the servers in its resolv.conf. A container in the state ``REFUSED`` has opted out, and is not
-probed.
+A container in the state ``REFUSED`` has opted out, and is not probed.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Sends the packets that renew and end the *DNS lease*: the redirection of a container's DNS queries to the
+"""Sends the packets that renew and end the DNS lease: the redirection of a container's DNS queries to the
 daemon expires unless the daemon keeps renewing it.
 
 The packets are sent directly on each host-side veth, so no other host gets them, and no namespace has to be

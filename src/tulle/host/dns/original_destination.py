@@ -3,9 +3,8 @@
 The kernel knows both sides of a redirected connection (conntrack). It is queried, and the socket opened, in
 the container's network namespace.
 
-nftables rules in each container redirect its queries to tulle, which forwards those that it cannot answer.
-The daemon's own sockets there have a mark that exempts them. ``locate`` finds the tulle container with an
-address.
+The daemon's own sockets there have a mark that exempts them from the redirection. ``locate`` finds the tulle
+container with an address.
 """
 
 import asyncio

@@ -3,9 +3,7 @@
 All functions work in the network namespace of the calling thread and raise OSError. Besides the nftables
 rules, a container needs routes: only a packet that has a route can be redirected.
 
-The rules (``redirect_rules``) DNAT the container's queries to the DNS server on its host. Their *scope* lists
-the servers whose queries are redirected. With the *passthrough*, an eBPF program exempts queries for external
-names. Empty marker tables keep a container's state across daemons.
+Empty marker tables keep a container's state across daemons.
 """
 
 import enum

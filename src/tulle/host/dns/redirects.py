@@ -15,10 +15,7 @@ head start. Nothing simple holds these engines:
 - The process: only the API proxy can replace the entrypoint (``start_gate.py``).
 - The query: it goes to Docker's resolver over the loopback, and need not pass tulle's veth.
 
-The rules are a *lease*: they stop redirecting unless the daemon renews them with a packet. After its end,
-they still redirect for a *grace period*, so that clients wait for a restarting daemon. Their *scope* is the
-servers in the container's resolv.conf. With the *passthrough*, an eBPF program exempts queries for external
-names. ``applied`` stores a fingerprint of the rules that all containers have, for the next daemon.
+``applied`` stores a fingerprint of the rules that all containers have, for the next daemon.
 """
 
 import asyncio

@@ -42,9 +42,7 @@ AskUpstream = Callable[[bytes], Awaitable[bytes]]
 
 
 class SearchDomains:
-    """Decides by the module's rule whether a query with a search domain gets a container's address, for the
-    containers of ``redirects``.
-    """
+    """Applies this rule to the containers of ``redirects``."""
 
     def __init__(self, redirects: Redirects) -> None:
         self._locate, self._scope = redirects.locate, redirects.scope

@@ -2,7 +2,7 @@
 
 The program (``host/bpf/dns.bpf.c``) runs in each container's nftables rules. It looks up the end of the
 queried name in a map of suffixes, which this module writes (``names/suffixes.py`` computes them). A name with
-such a suffix may be a container's, and is redirected to the daemon. Other names *pass through* to the
+such a suffix may be a container's, and is redirected to the daemon. Other names pass through to the
 container's own DNS server.
 
 The rules of all containers share the map, and keep it alive without a daemon. The next daemon reopens it, so

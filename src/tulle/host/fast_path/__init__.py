@@ -1,6 +1,8 @@
 """Decides for which neighbours tunnel packets may skip the host's IP stack (``host/bpf/fast_path.h``).
 
-It attaches two eBPF programs to each uplink that reaches a neighbour, and lists the allowed neighbours in a
-map. Both stay when the daemon stops. The regular path is complete without them, so any doubt or error turns
-the fast path off, with a reason for the status.
+On this fast path, eBPF programs add and remove the VXLAN headers themselves. Here a neighbour is a host with
+a direct tunnel, and its *uplink* the interface through which that tunnel leaves. The package attaches two
+programs to each uplink, and lists the allowed neighbours in a map. Both stay when the daemon stops. The
+regular path is complete without them, so any doubt or error turns the fast path off, with a reason for the
+status.
 """

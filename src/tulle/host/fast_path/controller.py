@@ -1,12 +1,11 @@
-"""Turns the fast path on and off for each neighbour. On the fast path, eBPF programs on the host's uplinks
-let tunnel packets skip the IP stack, which is only safe if the host's configuration does not need them there.
+"""Turns the fast path on and off for each neighbour. That is only safe if the host's configuration does not
+need the tunnel packets in the IP stack.
 
 A thread surveys the host and attaches the programs. Only the event loop writes the map, so a survey cannot
 allow a former neighbour. After a change of the IPsec policies, the kernel keeps the fast path off until a
 survey that began later has been applied.
 
-A *neighbour* is a host with a direct tunnel, and its *uplink* the interface through which that tunnel leaves.
-A *survey* finds each neighbour's uplink, or the reason why the fast path is unsafe for it. The kernel counts
+A survey finds each neighbour's uplink, or the reason why the fast path is unsafe for it. The kernel counts
 IPsec changes in ``IPSEC_CHANGES``, and the daemon copies that count to ``IPSEC_SURVEYED`` after a survey.
 """
 

@@ -1,9 +1,4 @@
-"""The keys and values of the fast path's eBPF maps that the daemon writes, as in ``fast_path.h``.
-
-On the *fast path*, eBPF programs add and remove the VXLAN headers themselves, so that tunnel packets skip the
-VXLAN device and the IP stack. A *neighbour* is a host with a direct tunnel, and its *uplink* the interface
-that reaches it.
-"""
+"""The keys and values of the fast path's eBPF maps that the daemon writes, as in ``fast_path.h``."""
 
 import socket
 from typing import NamedTuple

@@ -1,5 +1,4 @@
-"""Attaches the eBPF programs of the fast path, on which tunnel packets skip the IP stack, to the host's
-uplinks with TCX (Linux 6.6).
+"""Attaches the eBPF programs of the fast path to the host's uplinks with TCX (Linux 6.6).
 
 A tc filter would need the qdisc ``clsact``. Adding that to a running device drops packets (``qdisc_graft`` in
 Linux 6.12's net/sched/sch_api.c deactivates the device), and it takes the place of the qdisc ``ingress`` that

@@ -1,6 +1,4 @@
-"""Finds the interface (*uplink*) through which tunnel packets to a neighbour leave, and checks that the eBPF
-fast path, which skips the IP stack, may use it. Changes nothing.
-"""
+"""Finds the uplink to a neighbour, and checks that the fast path may use it. Changes nothing."""
 
 import socket
 import struct

@@ -1,10 +1,8 @@
 """Runs the firewall check: whether containers' traffic really passes this host's other firewalls.
 
-It writes and reads the nftables tables with the counters (``checkpoints``). They slow every packet, so they
-are removed when the daemon stops, and when ``outcome`` finds the host busy and no traffic lost.
-
-The tables count packets where they enter and leave the IP stack. ``outcome`` reports a kind of traffic if it
-enters and never leaves.
+It writes and reads the nftables tables with the counters (``checkpoints``), which ``outcome`` judges. They
+slow every packet, so they are removed when the daemon stops, and when ``outcome`` finds the host busy and no
+traffic lost.
 """
 
 import asyncio

@@ -4,9 +4,9 @@ The global setting of IPv4 stays as it is, because Docker sets its forward polic
 that setting on itself. If it is on already, versions before 28 leave the unpublished ports of containers open
 (``setupIPForwarding`` in moby 27's bridge driver).
 
-So tulle turns forwarding on for each interface (*link*) instead. While the global setting is off, nothing
-else routes here. Then an nftables table drops packets between the links that did not forward before. That
-table is also the record of these links.
+So tulle turns forwarding on for each interface instead. While the global setting is off, nothing else routes
+here. Then an nftables table drops packets between the links that did not forward before. That table is also
+the record of these links.
 """
 
 import asyncio

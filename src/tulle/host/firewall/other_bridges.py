@@ -26,7 +26,7 @@ _USUAL_NAMES = re.compile(rf"{_ENGINE_NAMES.pattern}|(vir|lx[cd]|incus)br\d+")
 
 
 def route_to_other_bridges(own: str) -> tuple[str, ...]:
-    """Copy the routes of all bridges, except tulle's ``own`` and the *uplinks*, which have a route to a
+    """Copy the routes of all bridges, except tulle's ``own`` and the uplinks, which have a route to a
     gateway.
 
     Returns the names of the uplinks, sorted. Blocking. Raises OSError.

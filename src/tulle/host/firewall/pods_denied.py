@@ -4,8 +4,7 @@ Only packets that are about to be dropped pass these rules. The kernel counts th
 the daemon reads the sets only on request, so a flood causes it no work. Each pod may add new flows only at a
 limited rate: a port scan against one pod does not displace the flows of the others.
 
-In Kubernetes' terms, a pod is *isolated* in a direction if any policy selects it. Here, a *flow* is a source,
-destination, protocol and destination port.
+Here, a *flow* is a source, destination, protocol and destination port.
 """
 
 import struct

@@ -13,8 +13,8 @@ A change replaces only the rules of its ports. Their comments end with a digest 
 keeps those that it would write again.
 
 A *forward* is the unit of such a change: one port or range, or a group of ports with the same backends. A
-table is *adopted* if a previous daemon wrote it. The ``retry`` rules let a TCP client that one backend
-refuses try another.
+table is adopted if a previous daemon wrote it. The ``retry`` rules let a TCP client that one backend refuses
+try another.
 
 ``publish`` prepares the firewall and the neighbour entries, changes the rules (``_load``), and then deletes
 the UDP conntrack entries of removed backends. To change few rules, ``_load`` sorts ports into sets of

@@ -1,6 +1,6 @@
 """Removes tables of tulle that a saved ruleset brings back, at boot or when the firewall is reloaded.
 
-A table that is in use is repaired by its *owner*, the part of the daemon that writes it. Nothing repairs the
+A table that is in use is repaired by its owner, the part of the daemon that writes it. Nothing repairs the
 other tables, so they would forward ports that are no longer published, to addresses that other containers
 have by now.
 """
@@ -35,7 +35,7 @@ _OBSOLETE = {TableName("netdev", "tulle")}
 
 
 class StaleTables:
-    """Finds and removes tulle's tables that no part of this daemon maintains. It is a ``reconciler.Part``."""
+    """A ``reconciler.Part``."""
 
     def __init__(self, takes_over: bool) -> None:
         """``takes_over``: a previous daemon has run since the boot. Its tables carry traffic, so they stay

@@ -3,7 +3,7 @@
 ``differences`` compares both with their desired state, for ``host.reconcile``.
 
 ``Wanted`` is the input of tulle's own table; each change replaces the whole table, except for the sets of
-addresses. *Foreign* tables belong to other firewalls. tulle adds accept rules to those of their chains that
+addresses. Foreign tables belong to other firewalls. tulle adds accept rules to those of their chains that
 drop by default, and only reports explicit rules that block it (*obstacles*). A *protected* table can only be
 changed by its owner, so firewalld is configured through D-Bus instead. The *check* counts packets, to notice
 losses that the rules do not reveal.

@@ -13,8 +13,8 @@ Except for these queries, connections are not tracked. So no NAT rule changes th
 survive when a client fails over to another host as its VPN endpoint.
 
 Subnets can overlap, so a container's network is recognized by its MAC address. On an isolated network, that
-begins with ``PREFIX`` and the network's 16-bit *number*. All MAC addresses without ``PREFIX`` belong to the
-shared network, which is called number 0.
+begins with ``PREFIX`` and the network number. All MAC addresses without ``PREFIX`` belong to the shared
+network.
 """
 
 from collections.abc import Collection, Mapping, Sequence

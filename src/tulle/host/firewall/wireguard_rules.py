@@ -5,11 +5,10 @@ Tunnelled frames to addresses inside WireGuard are not encrypted yet. They may o
 WireGuard device, even while no daemon runs. Other packets to these addresses are not tulle's: some clouds use
 them for hosts.
 
-WireGuard shares the mesh's UDP port with the *sleeve*, the daemon's own UDP transport, so that firewalls and
-NAT routers see one connection. Its messages begin with a byte from 1 to 4 and three zeros. Datagrams of the
-sleeve begin with a random number or the name of a Weave Net peer, which may look the same, so length and
-fixed parts are checked too. The port is translated after all other packet filters for incoming packets, and
-before them for outgoing ones.
+WireGuard shares the mesh's UDP port with the sleeve, so that firewalls and NAT routers see one connection.
+Its messages begin with a byte from 1 to 4 and three zeros. Datagrams of the sleeve begin with a random number
+or the name of a Weave Net peer, which may look the same, so length and fixed parts are checked too. The port
+is translated after all other packet filters for incoming packets, and before them for outgoing ones.
 """
 
 from collections.abc import Sequence

@@ -1,10 +1,8 @@
 """The eBPF maps of the addresses that each container may use (``guard.h``).
 
 ``guards`` has the MAC address and subnet of the container at each host-side veth, and ``guarded`` the IPv4
-addresses that it may use. ``owned`` is a bitmap of all addresses that containers have on the *shared*
-(default) network, on any host. A network's *number* identifies it in MAC addresses; the shared network has 0.
-
-The maps continue without the daemon, like the programs that use them.
+addresses that it may use. ``owned`` is a bitmap of all addresses that containers have on the shared network,
+on any host.
 """
 
 import errno

@@ -1,8 +1,6 @@
 """The maps that control the traffic of each container: anti-spoofing, policy, quarantine, egress.
 
-A container's *rules* are its network policy. A *quarantined* container may reach only some hosts, because the
-others may still mistake it for the former holder of its address. The map lists these hosts for its MAC
-address, by *short id*, the 12-bit alias of a peer ID.
+The quarantine map lists the hosts that a container may reach, by its MAC address and their short ids.
 """
 
 from collections.abc import Callable

@@ -2,8 +2,7 @@
 (``bpf/gateway.h``).
 
 ``gateways`` has the egress gateway for each external prefix, ``standby`` all its working gateways, and
-``clients`` the host of each VPN client. Hosts appear as *short ids*, the 12-bit aliases of their peer IDs. A
-network appears as its *number*, which is part of its containers' MAC addresses.
+``clients`` the host of each VPN client. Hosts appear as short ids, and networks as their numbers.
 
 On each network, one MAC address stands for the IP layer of every other host: ``GATEWAY_MAC`` with the
 network's number. So the eBPF programs choose the host by these maps, not by the MAC address.

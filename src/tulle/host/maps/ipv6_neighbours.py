@@ -1,12 +1,11 @@
 """Lets the eBPF forwarding tables, which only have room for IPv4 addresses, refer to neighbours with IPv6
 underlay addresses.
 
-Each such neighbour has a placeholder IPv4 address there, its *stand-in* (``datapath.tables.stand_in``). For
+Each such neighbour has a placeholder IPv4 address there, its stand-in (``datapath.tables.stand_in``). For
 sending, one map has each neighbour's IPv6 addresses. For receiving, another map has the stand-in of each IPv6
 source address.
 
-Peers appear as *short ids*, the 12-bit aliases of their peer IDs. A *hop* is a neighbour's address with the
-local source address; ``BY_ROUTE`` leaves the source to the routing table.
+A hop has the local source address too; ``BY_ROUTE`` leaves it to the routing table.
 """
 
 import socket

@@ -1,8 +1,8 @@
 """Writes the eBPF maps with which multicast frames go only towards hosts that want them (``multicast.h``).
 
-Each host's frames are copied along its own broadcast tree. A *branch* is all hosts behind one of this host's
-children in such a tree. ``branches`` has the branch of each (source, child), ``listeners`` has the (branch,
-group) pairs that are wanted, and ``pruned_until`` the time at which both expire.
+Each host's frames are copied along its own broadcast tree, of which ``datapath.multicast.pruning`` computes
+the branches. ``branches`` has the branch of each (source, child), ``listeners`` has the (branch, group) pairs
+that are wanted, and ``pruned_until`` the time at which both expire.
 """
 
 import time

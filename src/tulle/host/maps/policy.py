@@ -1,12 +1,10 @@
 """The eBPF maps of each container's policy, and of what it has refused (``bpf/rules.h``).
 
 ``allowed`` has the *permits* of each host-side veth: the prefixes that may connect to a protocol and port.
-Packets from a host's IP layer count as *outside*; ``host_macs`` helps to recognize them. A refused TCP
+Packets from a host's IP layer count as outside; ``host_macs`` helps to recognize them. A refused TCP
 connection is reset if it is from outside, or if its sender is in ``named``, the addresses whose DNS names are
 known. Others are dropped silently, because a name that allows them may still arrive. ``refusals`` has the
 latest refused flows, and ``refused`` a packet count for each veth.
-
-The maps continue without the daemon, like the programs that use them.
 """
 
 import struct

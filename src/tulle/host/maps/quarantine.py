@@ -1,6 +1,5 @@
 """The layout of the eBPF map that lists, for each quarantined container, the hosts that it may reach
-(``quarantine.h``). A container is quarantined while other hosts may mistake it for the former holder of its
-address.
+(``quarantine.h``).
 """
 
 from collections.abc import Mapping

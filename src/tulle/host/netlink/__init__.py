@@ -1,7 +1,12 @@
-"""Reads and changes network interfaces (*links*, as in ``ip link``), addresses, routes, rules and conntrack
+"""Reads and changes network interfaces (links, as in ``ip link``), addresses, routes, rules and conntrack
 entries through netlink.
 
 ``encoding`` and ``netlink_socket`` implement the protocol, and ``requests`` builds the messages. A socket
 belongs to the network namespace of the thread that created it. Requests block; ``notifications`` are read in
 the event loop.
+
+- Interfaces: ``links``, ``interfaces``, ``own_interfaces``, ``aliases``, ``link_reach``, ``qdiscs``.
+- Addresses: ``host_addresses``, ``floating_addresses``, ``arp``.
+- Routes and settings: ``route_conflicts``, ``reserved_subnets``, ``ipv6_forwarding``, ``sysctl``,
+  ``conntrack``.
 """

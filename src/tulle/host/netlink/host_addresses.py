@@ -1,7 +1,7 @@
 """Reads the addresses of this host, and reports changes.
 
-Each address is reported with its ``Reach``: whether it is on the underlay, *floating* (an additional address
-that may move to another host, as with keepalived), on a container bridge, or on a tunnel.
+Each address is reported with its ``Reach``: whether it is on the underlay, floating, on a container bridge,
+or on a tunnel.
 """
 
 import asyncio

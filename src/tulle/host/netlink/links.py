@@ -1,6 +1,4 @@
-"""Lists and looks up network interfaces (*links*) through netlink, as values with the attributes that tulle
-needs.
-"""
+"""Lists and looks up network interfaces, as values with the attributes that tulle needs."""
 
 from typing import Any
 

@@ -2,9 +2,8 @@
 
 ``NextHops`` checks the route, the link state and the neighbour table; ``Ping`` checks one address.
 
-Egress gateways use this to notice that they cannot reach an external subnet, a *site*. The *witnesses* are
-the neighbours whose ARP replies show that the path works: the router, or a few machines in a connected
-subnet.
+Egress gateways use this to notice that they cannot reach an external subnet. The *witnesses* are the
+neighbours whose ARP replies show that the path works: the router, or a few machines in a connected subnet.
 """
 
 import errno
@@ -72,7 +71,7 @@ class NextHops:
     """Probes the next hop to a subnet or, if the subnet is directly connected, known neighbours in it.
 
     They need to answer only ARP or neighbour discovery, which no firewall drops. A default route does not
-    replace the host's former route to a site, and an IPv6 route does not replace an IPv4 route.
+    replace the host's former route to a subnet, and an IPv6 route does not replace an IPv4 route.
     """
 
     def __init__(self, subnet: Subnet) -> None:

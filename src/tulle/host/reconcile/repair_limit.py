@@ -4,7 +4,7 @@ import msgspec
 
 PERIOD = 60.0
 LIMIT = 8
-"""So many repairs within PERIOD seconds make an object *contested*. It stays so until PERIOD seconds pass
+"""So many repairs within PERIOD seconds make an object contested. It stays so until PERIOD seconds pass
 between two repairs.
 """
 PAUSE = 10.0

@@ -24,7 +24,7 @@ _INVERTED = 2
 """The flag of a rule for all packets that do not match it."""
 _LOCAL_TABLE = 255
 _LOWEST = 10
-"""Rules with a lower priority stay before ours, which would not fit before them."""
+"""Below this priority number there is no room for our rules, so such rules stay first."""
 OWN_TABLES = range(6783, 6790)
 """All tulle routing tables."""
 _FORMER_MARKS = range(0x74756D, 0x747571)

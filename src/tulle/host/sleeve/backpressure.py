@@ -1,5 +1,4 @@
-"""Decides whether the daemon waits or drops datagrams when the send buffer of the sleeve (the userspace UDP
-transport) is full.
+"""Decides whether the daemon waits or drops datagrams when the sleeve's send buffer is full.
 
 A fast interface has room again soon, and frames wait in the TAP device meanwhile. Waiting for a slow
 interface would slow the whole event loop to its rate, so its datagrams are dropped, as in any full queue.

@@ -1,5 +1,4 @@
-"""Splits sleeve datagrams that the kernel received as one batch (UDP GRO) into *units*, the groups of
-datagrams that were encrypted as a whole.
+"""Splits sleeve datagrams that the kernel received as one batch (UDP GRO) into units.
 
 The bodies of a unit's datagrams belong together, but a header precedes each of them. So the kernel is told to
 write headers and bodies into two separate buffers, for datagrams of the same size as the last ones. If the

@@ -1,7 +1,4 @@
-"""Preallocated buffers in which the sleeve (the userspace UDP transport) encrypts and decrypts, so that it
-allocates no memory for each packet. A *unit* is what is encrypted as a whole. It is sent in *pieces*, each of
-which is the body of one datagram. A *superframe* is a GSO packet of up to 64 KB.
-"""
+"""Preallocated buffers for the sleeve's encryption, so that it allocates no memory for each packet."""
 
 from tulle.host.sleeve.datagram_format import HEADER
 from tulle.host.sleeve.sendmsg import COUNT

@@ -1,5 +1,4 @@
-"""The ciphers and key rotation of the sleeve, the userspace UDP transport. A *unit* is what is encrypted as a
-whole, and an *epoch* is the lifetime of one key.
+"""The ciphers and key rotation of the sleeve. An *epoch* is the lifetime of one key.
 
 Each direction of a path starts with its own secret. From the secret of an epoch, HKDF derives one key for
 each cipher and the secret of the next epoch. The ends exchange no messages for this, because every header

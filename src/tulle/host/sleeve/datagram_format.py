@@ -1,7 +1,7 @@
-"""The wire format of the header of each datagram that the sleeve (the userspace UDP transport) sends.
+"""The wire format of the header of each sleeve datagram.
 
-A *unit* is encrypted as a whole: a frame, several small frames, or a message. It is sent in ``last + 1``
-datagrams, whose headers differ only in the position::
+A unit has a frame, several small frames, or a message. It is sent in ``last + 1`` datagrams, whose headers
+differ only in the position::
 
     u64  index      the path, chosen by the receiver; random, and known only to the two ends
     u64  sequence   16 bits epoch of the key, 48 bits number of the unit's first datagram on this path

@@ -1,5 +1,4 @@
-"""Encrypts frames end to end when they travel through another host (a relay), so that the relay cannot read
-them. This is part of the sleeve, the userspace UDP transport.
+"""Encrypts frames end to end when they travel through a relay, so that the relay cannot read them.
 
 A frame from this host that reaches its destination over a relay is encrypted like on any path (``sending``).
 But its datagrams are not sent by the socket. They are packed into another frame (``relayed_datagrams``),
@@ -7,9 +6,9 @@ which takes the route of the original one, and looks to relays like any frame be
 destination unpacks and decrypts the datagrams (``receiving``).
 
 A *session* covers frames from one sender to one receiver. The sender chooses a random number for it. Each
-datagram's header has this number in its *index* field, which otherwise tells the receiver the path. The
-secret is derived from this number and the secret that both ends share, so no message is needed before the
-first frame.
+datagram's header has this number in its index field, which otherwise tells the receiver the path. The secret
+is derived from this number and the secret that both ends share, so no message is needed before the first
+frame.
 
 The receiver remembers ended sessions, to reject replays. It is *crowded* when one peer has used so many
 sessions with our current key pair that this list could fill up. A new key pair lets it forget them.
@@ -19,9 +18,6 @@ VM that returns to a snapshot loses its paths, and would repeat nonces if it con
 
 A packet of the containers' MTU takes two such datagrams, and so is lost twice as often. MSS clamping avoids
 that for TCP. A connection keeps its MSS, so it is not clamped while a direct path may still follow.
-
-A *path* is the tunnel to one neighbour, and a *short id* the 12-bit alias of a peer ID in frame headers. A
-*pairing* is one of our key pairs together with a public key of the peer, which yield the shared secret.
 """
 
 import secrets
@@ -83,10 +79,6 @@ class _Sender(msgspec.Struct):
 
 
 class EndToEndEncryption:
-    """Encrypts this host's relayed frames and decrypts those that it receives, with sessions for each peer
-    and direction.
-    """
-
     def __init__(self, outlets: EndToEndOutputs, clock: Callable[[], float] = time.monotonic) -> None:
         self.active = False
         """Whether the cluster is encrypted."""
@@ -207,8 +199,8 @@ class EndToEndEncryption:
         """Decrypt and deliver the datagrams that another host has packed into a frame for this host.
 
         The caller recognizes such a frame by a reserved destination MAC address (``relayed_datagrams.MAC``).
-        Each datagram has ``stride`` bytes, but the last may be shorter. They are decrypted in *runs*:
-        consecutive datagrams that were encrypted together.
+        Each datagram has ``stride`` bytes, but the last may be shorter. They are decrypted one ``Run`` at a
+        time.
         """
         found = unpack(frame)
         peer = self._outlets.names.get(ROUTE.unpack_from(frame)[2])

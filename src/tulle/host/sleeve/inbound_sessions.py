@@ -4,10 +4,9 @@ replayed ones.
 A relay can repeat a session for as long as its keys are valid. So the position of an ended session is
 remembered until our key pair expires.
 
-The sender picks a random number for each session, and derives its key from that number and a *pairing*: one
-of our key pairs and one of its own. Several pairings are valid while keys are renewed, and a datagram does
-not say which it uses. So a new session tries all of them as *candidates*, until one decrypts. A *generation*
-numbers our key pairs, and a ``Run`` is consecutive datagrams of one encrypted *unit*.
+The sender picks a random number for each session, and derives its key from that number and a ``Pairing``.
+Several pairings are valid while keys are renewed, and a datagram does not say which it uses. So a new session
+tries all of them as candidates, until one decrypts.
 """
 
 from collections.abc import Callable

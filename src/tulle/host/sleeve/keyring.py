@@ -1,7 +1,7 @@
-"""The candidate keys with which the sleeve (the userspace UDP transport) tries to decrypt one sender's data.
+"""The candidate keys with which the sleeve tries to decrypt one sender's data.
 
 A header does not say which secret was used, so the receiver tries them in turn. There are several only around
-a key renewal, and at the start of a session through a relay. A *unit* is what is encrypted as a whole.
+a key renewal, and at the start of a session through a relay.
 """
 
 import math

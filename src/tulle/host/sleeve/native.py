@@ -1,8 +1,8 @@
 """Carries frames and messages between this host and one other tulle host, in the sleeve's own datagram
 format. ``weave`` is the counterpart for Weave Net peers.
 
-The sleeve is the userspace UDP transport, and a *path* its tunnel to one neighbour. *Messages* are the
-daemons' own probes and replies. On an encrypted path, they also carry the exchange that renews its keys.
+Messages are the daemons' own probes and replies. On an encrypted path, they also carry the exchange that
+renews its keys.
 """
 
 import time

@@ -1,10 +1,4 @@
-"""The interfaces between the packet loop of the sleeve (the userspace UDP transport) and its *paths*, the
-tunnels to single neighbours.
-
-The *pure part* is ``datapath.sleeve``, which decides without I/O which paths to open. A *superframe* is a GSO
-packet of up to 64 KB, a *unit* is what is encrypted as a whole, and a *short id* is the 12-bit alias of a
-peer ID in frame headers.
-"""
+"""The interfaces between the sleeve's packet loop and its paths."""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol

@@ -1,5 +1,4 @@
-"""Lowers the latency of the sleeve (the userspace UDP transport) by keeping CPUs out of deep sleep while
-small frames arrive one by one.
+"""Lowers the latency of the sleeve by keeping CPUs out of deep sleep while small frames arrive one by one.
 
 Waking a sleeping CPU takes tens of microseconds, especially in a virtual machine, and each frame wakes
 several. With the kernel's power management (PM QoS) a process can limit the wake-up time as long as it holds

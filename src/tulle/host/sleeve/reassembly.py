@@ -1,4 +1,4 @@
-"""Reassembles the sleeve's *units* (what is encrypted as a whole) from the UDP datagrams that carry them.
+"""Reassembles the sleeve's units from the UDP datagrams that carry them.
 
 The number and size of incomplete units are limited, because an attacker who sees a path's index could start
 units without end. The oldest unit is dropped first.

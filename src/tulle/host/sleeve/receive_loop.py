@@ -1,5 +1,5 @@
-"""Reads the socket of the sleeve, the userspace UDP transport: large datagrams in batches, for throughput,
-and small ones one by one, for latency. The size of the latest reads selects the mode.
+"""Reads the socket of the sleeve: large datagrams in batches, for throughput, and small ones one by one, for
+latency. The size of the latest reads selects the mode.
 """
 
 import time

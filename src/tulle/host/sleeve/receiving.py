@@ -1,7 +1,7 @@
-"""The inbound direction of a sleeve path (a userspace UDP tunnel to one neighbour): from datagrams to frames.
+"""The inbound direction of a sleeve path: from datagrams to frames.
 
-*Units*, the groups of datagrams that were encrypted as a whole, are reassembled, checked against the replay
-window, and decrypted if the path has keys. On such a path, only an authenticated unit advances the window.
+Units are reassembled, checked against the replay window, and decrypted if the path has keys. On such a path,
+only an authenticated unit advances the window.
 """
 
 import time

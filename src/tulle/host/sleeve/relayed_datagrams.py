@@ -1,9 +1,9 @@
-"""Packs the end-to-end encrypted datagrams of the sleeve (the userspace UDP transport) into Ethernet frames,
-so that other hosts relay them like container traffic, but cannot read them.
+"""Packs the end-to-end encrypted datagrams of the sleeve into Ethernet frames, so that other hosts relay them
+like container traffic, but cannot read them.
 
-The frame contains an IPv4/UDP packet, or a *superframe* (one GSO packet) of many, with addresses that no host
-uses (RFC 7600). The receiver recognizes it by its MAC address. Two headers of the TAP device precede it: the
-offload header, and the route, which names hosts by *short ids*, the 12-bit aliases of their peer IDs.
+The frame contains an IPv4/UDP packet, or a superframe of many, with addresses that no host uses (RFC 7600).
+The receiver recognizes it by its MAC address. Two headers of the TAP device precede it: the offload header,
+and the route.
 """
 
 import struct

@@ -1,9 +1,8 @@
-"""Segments large TCP and UDP packets (GSO).
+"""Splits TCP and UDP superframes into segments, as the kernel would when it sends them (GSO).
 
-A superframe is a TCP or UDP packet of up to 64 KB that the kernel would split when it sends it. Each segment
-gets a copy of the headers with its own lengths, sequence number, flags and checksums.
+Each segment gets a copy of the headers with its own lengths, sequence number, flags and checksums.
 
-A frame of the TAP device begins with ``PREFIX`` bytes before its Ethernet header: the *vnet header*
+A frame of the TAP device begins with ``PREFIX`` bytes before its Ethernet header: the vnet header
 (``virtio_net_hdr``), which has the segment size and where the checksum starts, and tulle's TAP header.
 """
 

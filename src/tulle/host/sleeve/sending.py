@@ -1,13 +1,11 @@
-"""The outbound direction of a sleeve path (a userspace UDP tunnel to one neighbour): from frames to
-datagrams.
+"""The outbound direction of a sleeve path: from frames to datagrams.
 
-Small frames are coalesced into one datagram. Large frames are encrypted in one or more *units*, and split
-into datagrams that fit the path MTU. The datagram number is part of the nonce, so it only ever increases.
+Small frames are coalesced into one datagram. Large frames are encrypted in one or more units, and split into
+datagrams that fit the path MTU. The datagram number is part of the nonce, so it only ever increases.
 
-A unit is encrypted as a whole, so one lost datagram loses all of it. The *group* is the number of datagrams
-that a unit should have at most. A *superframe* (a GSO packet of up to 64 KB) that needs more is split into
-smaller superframes, one for each unit; with a group of 0 it is never split. A *piece* is the part of a unit
-in one datagram.
+One lost datagram loses its whole unit. The *group* is the number of datagrams that a unit should have at
+most. A superframe that needs more is split into smaller superframes, one for each unit; with a group of 0 it
+is never split.
 
 ``frame`` queues a small frame for ``flush``, and passes a large one to ``_whole`` (one unit) or to ``_split``
 (several). ``alone`` is the quick path for a single small frame. ``_piece`` is the size of a full piece.

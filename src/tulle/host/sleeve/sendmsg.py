@@ -1,9 +1,8 @@
-"""Sends and receives many UDP messages in one system call, through ctypes, for the packet loop of the sleeve,
-the userspace UDP transport.
+"""Sends and receives many UDP messages in one system call, through ctypes, for the sleeve's packet loop.
 
 The socket module converts every buffer in every call. Here all C structures are reused, and only changes are
-written. Handling several superframes (GSO packets of up to 64 KB) step by step also keeps the code and data
-of each step in the CPU's cache.
+written. Handling several superframes step by step also keeps the code and data of each step in the CPU's
+cache.
 """
 
 import ctypes

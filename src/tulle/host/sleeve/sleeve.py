@@ -1,12 +1,9 @@
-"""The packet loop of the *sleeve*, the userspace UDP transport: one UDP socket and one TAP device for all
-neighbours.
+"""The packet loop of the sleeve: one UDP socket and one TAP device for all neighbours.
 
-It executes the commands of the *pure part*, ``datapath.sleeve``, which decides without I/O which *paths*
-(tunnels to single neighbours) to open. Hosts appear in TAP headers as *short ids*, 12-bit aliases of their
-peer IDs. A *unit* is what is encrypted as a whole, and may span several datagrams.
+It executes the commands of the pure part, and runs in the event loop in which it is started.
 
 Outbound, ``_send_frames`` gives each frame from the TAP device to the path of the next hop (``via``) in its
-TAP header. If that hop is only a *relay* to ``dst``, the frame is first encrypted end to end, and comes back
+TAP header. If that hop is only a relay to ``dst``, the frame is first encrypted end to end, and comes back
 through ``forward``. Paths collect small frames until ``_flush``.
 
 Inbound, ``receive`` reads the socket, which calls ``take`` or ``take_one``. A datagram belongs to the path
@@ -61,8 +58,7 @@ _NO_COUNT = PathCounters(0, 0, 0, 0)
 
 
 class Sleeve:
-    """Moves frames between the TAP device and the UDP socket, over the paths that the pure part opens by
-    commands. Runs in the event loop in which it is started.
+    """Moves frames between the TAP device and the UDP socket.
 
     Implements ``paths.PathOutputs`` and ``end_to_end.EndToEndOutputs``.
     """

@@ -1,9 +1,9 @@
 """The TAP device through which the daemon exchanges frames with the eBPF programs.
 
 It is not a port of the bridge. The eBPF programs send what the daemon writes there to a peer. The daemon
-reads two kinds of frames from the device. *Control frames*, such as replies to probes, are for the daemon
-itself. *Data frames* are container traffic for hosts that are reached by the sleeve, the userspace UDP
-transport. The device is removed when the daemon stops.
+reads two kinds of frames from the device. Control frames, such as replies to probes, are for the daemon
+itself. Data frames are container traffic for hosts that are reached by the sleeve. The device is removed when
+the daemon stops.
 
 Every frame has a header of ten bytes (``virtio_net_hdr``) for checksum offload and GSO. It is empty for
 control frames.

@@ -1,5 +1,4 @@
-"""The socket of the sleeve, the userspace UDP transport: sends and receives batches on the mesh's UDP port,
-over IPv4 and IPv6.
+"""The sleeve's socket: sends and receives batches on the mesh's UDP port, over IPv4 and IPv6.
 
 The kernel splits a buffer into datagrams of a given size (UDP_SEGMENT), and returns datagrams of one size and
 source as one buffer (UDP_GRO). Every datagram is sent with DF, and the kernel's path MTU is ignored, because

@@ -1,9 +1,9 @@
-"""Reads and writes the two headers before each frame on the TAP device of the userspace UDP transport.
+"""Reads and writes the two headers before each frame on the sleeve's TAP device.
 
 The offload header (``struct virtio_net_hdr``, 10 bytes) says whether a frame is a superframe, which must be
 split into packets of ``gso_size`` bytes of payload, and which checksum is incomplete. The TAP header (14
-bytes, see ``datapath.tap_frame``) has the destination and source host of a data frame, as *short ids*: 12-bit
-aliases of their peer IDs. The Ethernet frame follows.
+bytes, see ``datapath.tap_frame``) has the destination and source host of a data frame, as short ids. The
+Ethernet frame follows.
 """
 
 import struct

@@ -1,9 +1,7 @@
-"""Carries frames between this host and a Weave Net peer, in the packet format of Weave Net's sleeve (its
-userspace UDP transport).
+"""Carries frames between this host and a Weave Net peer, in the packet format of Weave Net's sleeve.
 
-Its datagrams contain ordinary Ethernet frames, so superframes (GSO packets of up to 64 KB) are split and
-checksums completed here. ``datapath.sleeve.weave_fit`` fits frames to the MTU, and
-``datapath.sleeve.weave_packet`` has the format.
+Its datagrams contain ordinary Ethernet frames, so superframes are split and checksums completed here.
+``datapath.sleeve.weave_fit`` fits frames to the MTU, and ``datapath.sleeve.weave_packet`` has the format.
 """
 
 import errno

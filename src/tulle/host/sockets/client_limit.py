@@ -54,7 +54,7 @@ def in_reserve(descriptor: int) -> bool:
 class ClientLimit:
     """Admits at most ``limit`` clients to one listener. A further client displaces an existing one.
 
-    The caller groups clients by *owner*, such as their address. The owner with the most clients loses the one
+    The caller groups clients by owner, such as their address. The owner with the most clients loses the one
     that was idle longest. If all of its clients have a request, it loses one only to an owner with at least
     two fewer. So no owner can keep out others.
     """

@@ -1,7 +1,7 @@
 """Dual-stack sockets for IPv4 and IPv6, and the forms of their addresses.
 
 Such a socket has IPv4 addresses as ``::ffff:192.0.2.7``. Everywhere else they are ``192.0.2.7``, and
-link-local IPv6 addresses end with their interface, the *zone*: ``fe80::7%eth0``.
+link-local IPv6 addresses end with their zone: ``fe80::7%eth0``.
 """
 
 import socket

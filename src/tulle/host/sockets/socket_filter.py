@@ -1,10 +1,9 @@
-"""A socket filter for the mesh's UDP port, with which the kernel drops datagrams that belong to no known path
-before the daemon has to read them.
+"""A socket filter for the mesh's UDP port, with which the kernel drops datagrams that belong to no known
+sleeve path before the daemon has to read them.
 
-A *path* is a tunnel to one neighbour in the sleeve, the userspace UDP transport. Every datagram begins with
-bytes that identify its path: the index chosen by its receiver, or the name of a Weave Net peer. The source
-address does not matter, so peers may move. The filter is a classic BPF program, which every kernel has: a
-binary search for the first four bytes, then a comparison of the rest.
+Every datagram begins with bytes that identify its path: the index chosen by its receiver, or the name of a
+Weave Net peer. The source address does not matter, so peers may move. The filter is a classic BPF program,
+which every kernel has: a binary search for the first four bytes, then a comparison of the rest.
 """
 
 import ctypes

@@ -1,6 +1,5 @@
 """Removes the kernel objects of version 0.3: its WireGuard routes in the main table, and the VXLAN device
-that 0.3.3 had for each busy neighbour, its *lane*. Hosts tested their lanes with *echoes*, probes that the
-other host's eBPF program answers.
+that 0.3.3 had for each busy neighbour, its *lane*. Hosts tested their lanes with echoes.
 """
 
 import errno
@@ -61,7 +60,7 @@ class Lanes:
         named = [(index, found) for index, name in socket.if_nameindex() if (found := pattern.match(name))]
         self._closed_at = 0.0
         self._peers: dict[int, int] = {}
-        """The neighbour's short id (the 12-bit alias of its peer ID), by the index of the device."""
+        """The neighbour's short id, by the index of the device."""
         with Rtnl() as rtnl:
             for index, found in named:
                 link = rtnl.get(netlink.get_link(found[0]))

@@ -1,8 +1,7 @@
 """The data path in user space, for machines without eBPF.
 
 It removes any kernel data path, and adds a TAP device to the bridge. All frames between hosts pass through
-the daemon, which sends them over UDP (the *sleeve* transport). This is slower, and works only while the
-daemon runs. Peers appear as *short ids*, the 12-bit aliases of their peer IDs.
+the daemon, which sends them by the sleeve. This is slower, and works only while the daemon runs.
 """
 
 import asyncio

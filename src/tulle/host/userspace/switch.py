@@ -1,12 +1,11 @@
 """A learning switch in user space: forwards frames between the bridge and other hosts.
 
 It follows the same rules as the eBPF program (``host/bpf/tulle.bpf.c``) and uses its headers, so it works
-with the sleeve (the userspace UDP transport) and with other hosts. It floods all multicast to all hosts.
+with the sleeve and with other hosts. It floods all multicast to all hosts.
 
-Frames begin with the vnet header, for offloads, and the tap header. That has the destination host, the source
-host and the neighbour (``via``), each as a *short id*, the 12-bit alias of a peer ID. Unicast follows
-``tables.routes``. Floods follow the broadcast *tree* of their source host: we accept them from our parent in
-it, and copy them to our children.
+Frames begin with the vnet header, for offloads, and the tap header. That has the short ids of the destination
+host, the source host and the neighbour (``via``). Unicast follows ``tables.routes``. Floods follow the
+broadcast tree of their source host: we accept them from our parent in it, and copy them to our children.
 """
 
 import time

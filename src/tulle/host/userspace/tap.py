@@ -1,10 +1,10 @@
 """The TAP device of the user-space data path.
 
-Without eBPF, this device is a port of the bridge, and the daemon switches its frames. The sleeve (the
-userspace UDP transport) uses it like the TAP device of the kernel path (``host.sleeve.tap``): frames that are
-read have a header with their destination, and frames that are written have one with their source. The bridge
-knows no such *tap header*, so it is inserted after reading and cut out before writing, which shifts the
-offsets in the offload (vnet) header.
+Without eBPF, this device is a port of the bridge, and the daemon switches its frames. The sleeve uses it like
+the TAP device of the kernel path (``host.sleeve.tap``): frames that are read have a header with their
+destination, and frames that are written have one with their source. The bridge knows no such *tap header*, so
+it is inserted after reading and cut out before writing, which shifts the offsets in the offload (vnet)
+header.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Moves a WireGuard peer back to its working UDP endpoint after WireGuard has roamed to a wrong one.
-The right endpoint is the one at which the peer replies to the sleeve, the userspace UDP transport on the same
-port. ``datapath.wireguard`` compares the two, and orders the corrections.
+"""Moves a WireGuard peer back to its working UDP endpoint after WireGuard has roamed to a wrong one. The
+right endpoint is the one at which the peer replies to the sleeve, which uses the same port.
+``datapath.wireguard`` compares the two, and orders the corrections.
 
 WireGuard replies to the source of the last packet (``wg_packet_consume_data_done`` in Linux 6.12's
 drivers/net/wireguard/receive.c). Under load, packets are always under way on the old path, and the first of

@@ -95,7 +95,7 @@ class RelayRules:
 
     def problems(self) -> list[Problem]:
         """A kernel without ``dup`` is only a problem on a host that others need as their relay. Without a
-        relay in the kernel, their frames take the sleeve, the userspace UDP transport.
+        relay in the kernel, their frames take the sleeve.
         """
         if not self._rejection or time.monotonic() >= self._rejected_at + REJECTION_LIFETIME:
             return []
