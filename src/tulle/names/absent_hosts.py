@@ -1,9 +1,7 @@
 """Keeps resolving the last known DNS names of hosts whose daemons are unreachable.
 
 Their containers may still run, but no daemon announces their names, so these are outside the shared state.
-
-A host's kernel *replies* to probes without its daemon, which shows that its containers are still reachable.
-*Learning* is the period after this daemon's start in which other hosts' names may still arrive.
+They resolve while the host's kernel replies to echoes.
 """
 
 import math

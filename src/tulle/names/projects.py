@@ -3,8 +3,8 @@ containers, its service names never resolve to another project's containers.
 
 DNS records do not have the project of a container. So hosts gossip *words* for each project: its service
 names and aliases, and after ``@`` a name by which the records of its containers are recognized. The container
-``shop-web-1`` gives ``web`` and ``@shop-web``. A container with a custom name gives its *short ID* instead,
-the first 12 characters of its ID, which is one of its DNS names.
+``shop-web-1`` gives ``web`` and ``@shop-web``. A container with a custom name gives the first 12 characters
+of its ID instead, which are one of its DNS names.
 """
 
 import re

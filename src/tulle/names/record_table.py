@@ -1,8 +1,8 @@
 """This host's copy of the cluster's DNS records, with indexes.
 
-An entry's *key* is its name, *origin* (the host that registered it), container and address. The entry is
-*live*, or else the tombstone of a removed name. ``directory`` indexes the live entries for queries, and
-``digest`` is their hash, which neighbours compare.
+An entry's key is its name, origin (the host that registered it), container and address. The entry is live, or
+else the tombstone of a removed name. ``directory`` indexes the live entries for queries, and ``digest`` is
+their hash, which neighbours compare.
 """
 
 from collections import defaultdict
