@@ -2,6 +2,9 @@
 
 A DNS name that exists on several of them resolves on the first. The first network with egress gets the
 container's port mappings and its default route.
+
+Docker has two more keys, which do not separate tulle's endpoints: ``docker_gwbridge`` comes last, and an
+endpoint with gateways for both IP versions comes first. tulle's driver gives Docker no IPv6 gateway.
 """
 
 from collections.abc import Iterable, Mapping
