@@ -1,9 +1,7 @@
 """The transports of this host, and which of them carries frames to each neighbour.
 
-A *link* is the TCP connection to a neighbour, and a *transport* is a tunnel beside it for containers' frames:
-kernel VXLAN, VXLAN inside WireGuard, or the *sleeve* (userspace UDP), in order of preference. Each probes its
-own path, and reports ``Established``, ``Silent`` (a reply is overdue) or ``Lost``. Frames name the neighbour
-by its *short id*, a 12-bit number.
+They are kernel VXLAN, VXLAN inside WireGuard, and the sleeve, in order of preference. Each probes its own
+path, and reports ``Established``, ``Silent`` (a reply is overdue) or ``Lost``.
 
 The ``TransportChoice`` of a link decides which working transport is used. A link is established while there
 is one. Every change is reported with its reason.
