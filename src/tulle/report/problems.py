@@ -1,9 +1,7 @@
 """Derives problems from the state in the report: connections, members, IPAM and DNS.
 
-In the report, a host's ``name`` is its peer ID, and ``nick_name`` its host name. A *share* is the part of the
-address range that one host owns. The *ring* (``ipam.entries``) lists these parts; it is empty until the hosts
-have first divided the range by a vote (``ipam.paxos``). An *awaited* host is unreachable, but may only be
-restarting, so no remedy suggests removing it.
+The ring (``ipam.entries``) is empty until the IPAM bootstrap (``ipam.paxos``) has ended. An *awaited* host is
+unreachable, but may only be restarting, so no remedy suggests removing it.
 """
 
 from collections import Counter

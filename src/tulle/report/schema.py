@@ -2,10 +2,6 @@
 
 It has the keys of Weave Net's report, so that existing tools work. tulle adds keys of its own.
 The status tables, the metrics and templates read only the report, so it has everything that they show.
-
-As in Weave Net, a host's ``name`` is its peer ID, and ``nick_name`` its host name. A *target* is an address
-that this host was told to connect to. The *sleeve* is the userspace UDP transport, and ``fastdp`` is kernel
-VXLAN.
 """
 
 from itertools import takewhile

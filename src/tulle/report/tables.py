@@ -1,8 +1,4 @@
-"""Formats the report as text: the summary of ``status``, and its tables. The layout follows Weave Net.
-
-In the report, a host's ``name`` is its peer ID, and ``nick_name`` its host name. The *sleeve* is the
-userspace UDP transport. A *direct path* reaches a peer through NAT without a TCP connection.
-"""
+"""Formats the report as text: the summary of ``status``, and its tables. The layout follows Weave Net."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

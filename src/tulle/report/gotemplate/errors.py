@@ -1,4 +1,4 @@
-"""The error of the Go template interpreter behind ``tulle report -f``."""
+"""The error of the template interpreter."""
 
 from tulle.errors import UserError
 
