@@ -1,6 +1,6 @@
 """Divides the connections of a published port among its backends, in the same way on all hosts.
 
-The kernel hashes each connection to a *share* (a hash bucket), and each share belongs to one backend. A few
+The kernel hashes each connection to a share (a hash bucket), and each share belongs to one backend. A few
 backends divide ``SHARES`` by rendezvous hashing. For many that would be uneven, so there are more shares, and
 the backends take turns in choosing them (``_dealt``).
 """

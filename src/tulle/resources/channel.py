@@ -4,7 +4,7 @@ An entry never changes, and has a unique id. Removing it leaves only the id as a
 away cannot bring it back. If both sides of a partition create the same setting, there are two entries.
 Removing a setting removes all its entries. Invalid entries are left out, whichever host sends them.
 
-A command's changes are *staged* until they are on disk: other hosts hear nothing of them, and a failed write
+A command's changes are staged until they are on disk: other hosts hear nothing of them, and a failed write
 drops them. So call ``add`` and ``remove``, and then ``NodeRunner.saved`` with no ``await`` between them: the
 changes take effect together, or ``saved`` raises and none does.
 """

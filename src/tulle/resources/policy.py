@@ -3,8 +3,8 @@
 A rule names senders: containers by a name, addresses, or ``outside``. ``permits`` turns rules into what the
 kernel compares packets with (``host/bpf/rules.h``).
 
-A sender is *outside* if its packets enter the container network through a host instead of from a container:
-a host's process, a client of a published port, or a VPN client.
+A sender is outside if its packets enter the container network through a host instead of from a container: a
+host's process, a client of a published port, or a VPN client.
 """
 
 import re

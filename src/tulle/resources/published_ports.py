@@ -1,8 +1,8 @@
-"""Computes which containers (*backends*) get the connections to each port that the cluster publishes.
+"""Computes which containers (backends) get the connections to each port that the cluster publishes.
 
 There is no separate registry of ports. The result follows from the gossiped DNS names and the cluster
 settings, so all hosts compute the same. The module has three parts: the syntax of ports (``parse_ports``),
-the encoding of a *claim* for a port as a DNS name (``names_for``, ``claim_of_name``, ``queued``), and the
+the encoding of a claim for a port as a DNS name (``names_for``, ``claim_of_name``, ``queued``), and the
 choice of backends among the claims (``services``, ``overridden``).
 
 A container claims a port by a DNS name of its own: ``_443-8443._tcp.web`` forwards connections to TCP port

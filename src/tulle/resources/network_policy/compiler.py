@@ -1,10 +1,9 @@
 """Compiles Kubernetes NetworkPolicy, Pod and Namespace objects into the ruleset of one node, incrementally:
 the cost of a change depends on its size, not on the cluster's size.
 
-Addresses are IPv4 addresses as integers, and the *holder* of one is the pod that has it. A *sandbox* is the
-network namespace of a pod on this node. A policy's *subjects* are this node's pods that it selects. Its rules
-refer to named sets, of the pods that a ``Selection`` matches or of the ports with a ``PortName``. The members
-of these sets are cached, and corrected only for the addresses whose holder has changed.
+A policy's subjects are this node's pods that it selects. Its rules refer to named sets, of the pods that a
+``Selection`` matches or of the ports with a ``PortName``. The members of these sets are cached, and corrected
+only for the addresses whose holder has changed.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,9 +1,8 @@
 """Indexes Kubernetes pods by address and by label, to evaluate the selectors of NetworkPolicies.
 
-Addresses are IPv4 addresses as integers, and the *holder* of one is the pod that has it. For this node, the
-*sandboxes* (the pods' network namespaces) decide that: the API server learns of their addresses late, and may
-forget a pod that still runs. For other nodes, the Pod objects decide. An address that two of them list
-belongs to neither.
+For this node, the sandboxes decide which pod holds an address: the API server learns of their addresses late,
+and may forget a pod that still runs. For other nodes, the Pod objects decide. An address that two of them
+list belongs to neither.
 """
 
 from collections import defaultdict
