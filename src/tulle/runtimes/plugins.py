@@ -41,10 +41,6 @@ def installed_files(
 
 
 class Plugins(Feature):
-    """Passes the plugins' calls to their protocol handlers, and periodically reinstalls the plugins and the
-    network configurations.
-    """
-
     def __init__(self, core: Core, create: Callable[[NetworkRequest], Awaitable[object]]) -> None:
         """``create`` creates a network on all hosts."""
         name = core.options.plugin_name

@@ -5,8 +5,7 @@ all its networks if it finds a configuration at its first start (``defaultNetwor
 containers/common's libnetwork/network), containerd connects containers to the first configuration (go-cni's
 ``loadFromConfDir``), and Kubernetes uses it as the pod network.
 
-The *shared* network is tulle's default network, and *isolated* networks are those that users create. A
-*description* is a parsed network configuration.
+A description is a parsed network configuration.
 """
 
 import json
@@ -56,8 +55,7 @@ _FORMER = "99-tulle-{}.conflist"
 
 
 class CniFiles:
-    """Installs and removes tulle's CNI plugin and ``.conflist`` files, in the directories where runtimes
-    look.
+    """Installs and removes these files, in the directories where runtimes look.
 
     ``shared`` is the name of the shared network. ``wanted``: whether there are networks for CNI; None: only
     if an earlier version has installed them. ``has_pods``: this host is a Kubernetes node.

@@ -1,7 +1,5 @@
 """Writes Docker's containers into the inventory: one check for each container, with one ``inspect``.
 
-The *inventory* is the daemon's table of containers, from which features read labels, names and health.
-
 Docker tells a network driver neither the container nor its labels. But it reports a container with its labels
 when that is created, before its first endpoint. So the container is entered immediately, with labels that are
 pending (not ``decided``) until its image has been read, because labels that come from an image are ignored.

@@ -22,9 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class ResolverFlows:
-    """Deletes the stale conntrack entries in each container after the engine has restarted. It is a service
-    of ``runtime.Docker``.
-    """
+    """A service of ``runtime.Docker``."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints

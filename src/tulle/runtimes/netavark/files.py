@@ -43,7 +43,7 @@ _IS_CNI = re.compile(r"""^\s*network_backend\s*=\s*["']cni["']|\Acni\s*\Z""", re
 
 
 class PodmanFiles:
-    """Installs and removes tulle's netavark plugin and its network definitions in Podman's directories.
+    """Installs and removes these files in Podman's directories.
 
     ``shared`` is the name of the shared network.
     """

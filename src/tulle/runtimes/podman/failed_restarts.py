@@ -5,7 +5,7 @@ The daemon restarts such containers for Docker, but not for Podman. Podman has n
 and a container that `podman start` creates would inherit the daemon's sandbox. Also, Podman's database is
 the same whether a user has stopped a container before or after a failed start.
 
-A *sidecar* uses the network namespace of another container, its *owner*.
+A sidecar's owner is the container whose network namespace it uses.
 """
 
 import re

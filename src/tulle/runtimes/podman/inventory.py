@@ -1,7 +1,6 @@
 """Writes Podman's containers into the inventory.
 
-The *inventory* is the daemon's table of containers, from which features read labels, names and health. An
-entry has a ``namespace`` only while tulle has connected it. A *storage* is a set of Podman's directories,
+An entry has a ``namespace`` only while tulle has connected it. A *storage* is a set of Podman's directories,
 with its own database.
 
 A container is read before it is connected, so it is never reachable without its network policy. Podman

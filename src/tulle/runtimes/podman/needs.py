@@ -10,8 +10,8 @@ from tulle.runtimes.engine_files import second_name
 
 
 class PodmanNeeds:
-    """Translates the network names of Podman's containers into tulle's network IDs, and stores them as
-    this host's *needs*: the networks that it asks other hosts to keep.
+    """Translates the network names of Podman's containers into tulle's network IDs, and stores them as this
+    host's needs.
 
     ``shared`` is the name of the shared network.
     """

@@ -6,8 +6,7 @@ Podman lists a network for a container before it calls the plugin, and stores th
 address, or while its network is listed and its namespace is mounted. A sidecar keeps an unmounted namespace
 alive, so the kernel does not report the end of its owner.
 
-An *endpoint* is a container on one network, and has a stored record (``Attachment``). ``kind.routed`` marks
-the records of the CNI and netavark plugins.
+``kind.routed`` marks the ``Attachment`` records of the CNI and netavark plugins.
 """
 
 import asyncio

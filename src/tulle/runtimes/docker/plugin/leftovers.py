@@ -2,8 +2,7 @@
 
 They remain after a crash of Docker or of the daemon. This needs no engine.
 
-``Ipam`` allocates each address under an id, its *ident*. *Idle* addresses, which a user chose and Docker
-has released, are not collected.
+Idle addresses, which a user chose and Docker has released, are not collected.
 """
 
 from collections.abc import Awaitable, Callable

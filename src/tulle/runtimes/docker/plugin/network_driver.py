@@ -6,14 +6,13 @@ routes. Docker then moves the interface into the container, names it, and gives 
 ``Finisher`` adds what a driver cannot ask Docker for, such as DNS names. Docker 28 calls ``EndpointOperInfo``
 (``endpoint_info``) before the container's process starts, so that call waits for the ``Finisher``.
 
-A Docker network is a part of the *shared* network, tulle's default, or this engine's *copy* of a cluster-wide
-*isolated* network (``Scope``). It is *routed* if the host is its default gateway, at the ``resolver``
-address, which is the same on all networks. With ``own_ipam``, tulle has allocated an endpoint's address.
-Otherwise Docker has chosen it, and the driver *claims* it, which fails if another host uses it.
+A record's ``Scope`` says what its Docker network is in the cluster. A network is *routed* if the host is its
+default gateway, at the ``resolver`` address, which is the same on all networks. With ``own_ipam``, tulle has
+allocated an endpoint's address. Otherwise Docker has chosen it, and the driver claims it, which fails if
+another host uses it.
 
-A *record* is the driver's stored description of a Docker network. Its ``ident`` is Docker's network ID, as
-are a request's ``network_id`` and an endpoint's ``engine_network``; but a record's ``network_id`` is the
-cluster-wide ID. An endpoint's *siblings* are the other endpoints of its container.
+A record's ``ident`` is Docker's network ID, as are a request's ``network_id`` and an endpoint's
+``engine_network``; but a record's ``network_id`` is the cluster-wide ID.
 """
 
 import asyncio

@@ -1,9 +1,5 @@
 """Rewrites the container creation requests that pass the Docker API proxy, so that the containers are
-attached before their command starts.
-
-The *wait helper*, a small executable, is mounted into the container and put before its entry point. It waits
-until the daemon has *attached* the container (given it a tulle interface), and then executes the real
-command.
+attached before their command starts. The wait helper is mounted into the container.
 """
 
 import copy

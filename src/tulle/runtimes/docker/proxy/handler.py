@@ -2,9 +2,6 @@
 
 ``create`` adds the wait helper, and ``commit`` removes it. ``start``, ``restart`` and ``exec`` wait until the
 container is attached. With ``--rewrite-inspect``, ``inspect`` shows the tulle address.
-
-The *wait helper* is put before a container's entry point. It connects to the daemon's ``StartGate``, waits
-until the container is *attached* (has its tulle interface), and then executes the real command.
 """
 
 import asyncio

@@ -43,10 +43,6 @@ MAX_CLIENTS = 1024
 
 
 class Proxy:
-    """Listens on the proxy's unix and TCP sockets, and passes each Docker client's connection to the
-    ``Handler``.
-    """
-
     def __init__(
         self,
         daemon: DaemonApi,

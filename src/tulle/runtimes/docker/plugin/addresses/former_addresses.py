@@ -1,13 +1,13 @@
 """Remembers the last holder of each address, so that a restarted or updated Docker container gets it again.
 
 Other hosts may still associate the address with its last holder: they learn of changes late, and not at all
-during a partition or while their daemon is down. So only a *successor* gets it, which is meant to have the
+during a partition or while their daemon is down. So only a successor gets it, which is meant to have the
 names, policy rights and published ports of that holder anyway. For all other containers, released addresses
 come last (``ipam.released``), and ``features.quarantine`` covers those that get one nevertheless.
 
 A successor is the same container, a replica of the same Compose service, or else a container with the same
 name, if the holder had no other names. It must publish at least the holder's ports. A quarantined container
-is cut off from each other host until that host *confirms* that it has dropped the last holder's names.
+is cut off from each other host until that host confirms that it has dropped the last holder's names.
 
 The quarantine asks ``displaced_by`` about each new endpoint. It finds no holder to beware of in two cases:
 

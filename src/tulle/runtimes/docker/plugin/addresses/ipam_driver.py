@@ -1,15 +1,13 @@
 """Docker's remote IPAM driver: allocates the addresses of containers from tulle's IPAM.
 
-Docker does not say for which container an address is, so each address has a holder id of its own (its
-*ident*). Only the allocator stores them, so nothing is lost when the daemon stops. A *chosen* address was not
-picked by tulle: it is static (``--ip``), or from Docker's own IPAM driver. When Docker releases it, it
-becomes *idle*: it stays allocated until its container is removed, or another container on this host asks for
-it.
+Docker does not say for which container an address is, so each address has a holder id of its own (its ident).
+Only the allocator stores them, so nothing is lost when the daemon stops. A *chosen* address was not picked by
+tulle: it is static (``--ip``), or from Docker's own IPAM driver. When Docker releases it, it becomes *idle*:
+it stays allocated until its container is removed, or another container on this host asks for it.
 
 A *pool* has a ``subnet``, and the ``part`` of it for automatic addresses (``--ip-range``). It belongs to the
-*shared* network, tulle's default, or to an *isolated* network that a user created. tulle creates a *copy* of
-each isolated network in this engine. A container that restarts or replaces another one (a *successor*) gets
-the former address if it is free.
+shared network or to an isolated network. A container's successor (``former_addresses``) gets the former
+address if it is free.
 
 A container's IPv6 address follows from its IPv4 address, but Docker requests it separately. So ``ipv6`` keeps
 the IPv4 addresses that may still get such a request: ``starts`` adds one, and ``has_started`` drops it.

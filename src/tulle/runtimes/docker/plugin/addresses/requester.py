@@ -1,8 +1,5 @@
 """Finds out whether Docker requests an address for the successor of a former container.
 
-A *holder* is the last container that had an address. Its *successor*, such as the same container after a
-restart or its replacement in a Compose update, gets that address again.
-
 Before version 29, Docker does not tell an IPAM driver for which container an address is. But it holds that
 container's lock until the driver has responded, and ``inspect`` needs the lock (``containerStart`` and
 ``ContainerInspect`` in moby 28's daemon package). So the requester is among the containers whose inspection
@@ -11,7 +8,7 @@ addresses, unless they are replicas of one service. Such a group is a *crowd*.
 
 Without a name from Docker, ``predecessor`` takes these steps:
 
-1. List the containers that may be starting. If possible, only those whose root file system is *mounted*, so
+1. List the containers that may be starting. If possible, only those whose root file system is mounted, so
    that a start does not cost more in a large project.
 2. Stop unless one of them would succeed a holder (``_candidates``).
 3. Inspect all containers that could join the network, and keep the locked ones (``_possible_requesters``).

@@ -8,7 +8,7 @@ removed, for example by `tulle reset`.
 
 There are two repairs, both through Docker's API. ``_revive`` gives a stopped container its current networks,
 and starts it. ``_reconnect`` disconnects a running container and connects it again, with a stored *intent*
-(``Reconnection``) in between. A *sidecar* uses the network namespace of another container, its *owner*.
+(``Reconnection``) in between. A sidecar's owner is the container whose network namespace it uses.
 """
 
 import asyncio
@@ -65,8 +65,9 @@ TURN_TIME = 10.0
 the fixed address of a disconnected container to another container."""
 
 _FORMER = "tulle is not running on this host; start it with"
-"""The error of a *responder*, the process that serves Docker while no daemon runs, up to version 0.5. It
-lacks the code ``NOT_READY``. Such a responder survives upgrades until the host restarts."""
+"""The error of a responder up to version 0.5. It lacks the code ``NOT_READY``. Such a responder survives
+upgrades until the host restarts.
+"""
 
 _OWNER_STOPPED = re.compile("cannot join network")
 """Docker's error for a sidecar (``network_mode: service:web``) whose owner does not run."""

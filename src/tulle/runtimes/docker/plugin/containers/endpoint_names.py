@@ -1,8 +1,7 @@
 """Registers the DNS names of containers on Docker networks, as the inventory describes them.
 
-Docker does not pass names to drivers, so they come from the *inventory*, the daemon's table of inspected
-containers. They are stored under the *ident* of their address, the id under which IPAM has allocated it, and
-removed when the address is freed. Each isolated network has its own *zone*, a subdomain for its names.
+Docker does not pass names to drivers. The names are stored under the ident of their address, and removed when
+the address is freed.
 """
 
 import logging

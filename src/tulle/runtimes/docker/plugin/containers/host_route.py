@@ -1,10 +1,10 @@
 """Chooses a new interface's route to the host, which is the container's resolver and default gateway.
 
-Docker sets up interfaces in any order, refuses duplicate routes, and puts the default route on the
-interface with the best route to the gateway (``allocateNetwork``, ``setInterfaceRoutes`` and
-``programGateway`` in moby 28). So each interface reaches the host's address through a prefix of a
-different length. *Routed* networks, whose default gateway is the host, get /32 to /27, and so win the
-default route. Others get /26 to /24. When these are used up, all further interfaces share the last prefix.
+Docker sets up interfaces in any order, refuses duplicate routes, and puts the default route on the interface
+with the best route to the gateway (``allocateNetwork``, ``setInterfaceRoutes`` and ``programGateway`` in moby
+28). So each interface reaches the host's address through a prefix of a different length. Routed networks,
+whose default gateway is the host, get /32 to /27, and so win the default route. Others get /26 to /24. When
+these are used up, all further interfaces share the last prefix.
 """
 
 from collections.abc import Collection, Sequence

@@ -1,8 +1,7 @@
 """Gathers the facts from which the pure ``network_plan`` decides which copies an engine gets or loses.
 
-A *copy* is the local Docker network that stands for a cluster-wide network. It cannot be changed, only
-removed and created again, which gives it a new Docker ID. So a copy is *pinned*, and stays, while a container
-refers to it by that ID. A *vacated* copy has had its containers disconnected for its replacement.
+A copy is *pinned*, and stays, while a container refers to it by its Docker ID. A *vacated* copy has had its
+containers disconnected for its replacement.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

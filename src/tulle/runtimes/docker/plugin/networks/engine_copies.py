@@ -1,7 +1,5 @@
 """Names, creates and removes the local Docker engine's copies of the cluster's isolated networks.
 
-A *copy* is the Docker network that stands for a cluster-wide network in one engine.
-
 An engine can have a local network with the name of a cluster network. The copy then gets the driver's name as
 a suffix, as in ``shop.tulle``, so containers can join either.
 """

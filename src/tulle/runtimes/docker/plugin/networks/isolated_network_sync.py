@@ -1,22 +1,20 @@
 """Keeps the local Docker engine and the cluster in agreement about isolated networks.
 
-Each engine has its own *copy* of a cluster network, and changes flow in both directions:
+Changes flow in both directions:
 
 - **From the engine.** Docker calls the driver when a user creates or removes a network. ``network_publisher``
   gossips a new network to all hosts, and ``network_lifecycle`` decides whether a removal applies to them.
 - **To the engine.** ``synchronize`` compares the engine's list with the cluster's networks, and creates,
   replaces and removes copies.
 
-A copy cannot be changed, only replaced. That is needed above all in the engine where a user has created the
-network. Docker's own IPAM driver allocates the lower half of the subnet there, knows nothing of other hosts,
-and can choose the address of a remote container again and again. So if other hosts use low addresses, that
-copy is replaced once it has no containers, and then tulle allocates everywhere. A new network that cannot
-keep Docker's choices is replaced immediately.
+A copy must be replaced above all in the engine where a user has created the network. Docker's own IPAM driver
+allocates the lower half of the subnet there, knows nothing of other hosts, and can choose the address of a
+remote container again and again. So if other hosts use low addresses, that copy is replaced once it has no
+containers, and then tulle allocates everywhere. A new network that cannot keep Docker's choices is replaced
+immediately.
 
-Each Docker network of the driver has a stored *record*, which is *linked* to its cluster network by that
-network's ID. A network that a user created with ``--ipam-driver tulle`` is no copy, but a *part* of the
-shared network, tulle's default. Docker removes unused networks with ``prune``, and tulle restores those that
-are needed.
+Each Docker network of the driver has a stored record, which is linked to its cluster network by that
+network's ID. Docker removes unused networks with ``prune``, and tulle restores those that are needed.
 """
 
 import asyncio
@@ -74,8 +72,7 @@ name, which in turn waits for the user's creation."""
 
 
 class IsolatedNetworkSync(NetworkSync):
-    """Creates, replaces and removes networks in the local Docker engine until they match the cluster's
-    isolated networks.
+    """The ``NetworkSync`` of an engine outside a swarm.
 
     ``driver`` is the name of tulle's driver. While this host ``is_leaving`` the cluster, its engine loses all
     networks, but other hosts keep them.

@@ -1,10 +1,9 @@
 """Decides what happens in the cluster when a user removes a network from this Docker engine: it is removed on
 all hosts, or restored here if other hosts need it. ``networks.lifecycle`` has the rules.
 
-A host *needs* a network while it has running or stopped containers on it. A *copy* is the Docker network that
-stands for it in one engine. Docker does not say which command has removed a copy, so the ``Removal`` is
-inferred: a prune, ``compose down``, a removal by name, or UNCLEAR for a Compose network that had no
-containers here. Only a removal by name overrides the needs of stopped containers.
+Docker does not say which command has removed a copy, so the ``Removal`` is inferred: a prune,
+``compose down``, a removal by name, or UNCLEAR for a Compose network that had no containers here. Only a
+removal by name overrides the needs of stopped containers.
 
 Hosts decide without asking each other, so a removal can cross a new need. The host with that need then
 restores the network: ``NetworkChannel`` for running containers, and ``LocalNeeds`` for stopped containers.

@@ -2,8 +2,8 @@
 
 API clients remember a network's Docker ID, so tulle does not recreate their networks with a common subnet
 (``id_keeping``). After the partition, the cluster has two *twins* with one name and equal settings. All hosts
-choose the same *winner*, and an engine's *copy* (its Docker network) of the other twin must be replaced.
-Docker removes no network with running containers, so a merge has three steps:
+choose the same *winner*, and an engine's copy of the other twin must be replaced. Docker removes no network
+with running containers, so a merge has three steps:
 
 1. This module *vacates* the copy: it disconnects the running containers.
 2. The same pass of ``isolated_network_sync`` replaces the empty copy by a copy of the winner.

@@ -1,6 +1,6 @@
 """Decides which isolated networks an engine must create and remove. ``isolated_network_sync`` applies that.
 
-The engine should have one *copy* of each cluster-wide network. It has more if a user creates one at the same
+The engine should have one copy of each cluster-wide network. It has more if a user creates one at the same
 time, or if the local name has to change. This module does no I/O.
 """
 

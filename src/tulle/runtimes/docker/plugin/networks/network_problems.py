@@ -1,8 +1,5 @@
 """Words the problems that keep a Docker engine's containers from using the cluster's networks, for
 ``status``.
-
-A *copy* is the Docker network that stands for a cluster-wide *isolated* network in this engine. Other Docker
-networks of the driver are parts of the *shared* network, tulle's default. A stored *record* says which it is.
 """
 
 from collections.abc import Collection, Iterable

@@ -4,11 +4,11 @@ A network that a user creates with the name of an existing network is that netwo
 a Compose file has changed, it becomes the next generation of the network; other differences are refused.
 
 Engines choose subnets and addresses independently. So a new network keeps Docker's choices only if this host
-holds the cluster-wide ``CreationLock``, which *confirms* that they are unique. Otherwise tulle *moves* it to
-a subnet derived from its settings, and replaces the Docker network (the engine's *copy*). Its definition then
-has nothing that depends on the host: equal Compose files give one network on both sides of a partition, and
-different files give different subnets. The exception is a network whose Docker ID must stay, because an API
-client remembers it (``id_keeping``): it keeps Docker's choices unconfirmed.
+holds the cluster-wide ``CreationLock``, which confirms that they are unique. Otherwise tulle *moves* it to a
+subnet derived from its settings, and replaces the Docker network. Its definition then has nothing that
+depends on the host: equal Compose files give one network on both sides of a partition, and different files
+give different subnets. The exception is a network whose Docker ID must stay, because an API client remembers
+it (``id_keeping``): it keeps Docker's choices unconfirmed.
 """
 
 import logging

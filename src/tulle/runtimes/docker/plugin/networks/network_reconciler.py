@@ -1,8 +1,7 @@
 """The reconcile pass over Docker's networks: lists them once, and then corrects the driver's records, the
 default network and the isolated networks.
 
-A *record* is the driver's stored description of one Docker network. The *default network* is named like the
-driver, and exists in every engine. *Isolated* networks are those that users create for the whole cluster.
+The *default network* is named like the driver, and exists in every engine.
 """
 
 from collections.abc import Callable

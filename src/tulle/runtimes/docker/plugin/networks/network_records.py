@@ -2,9 +2,6 @@
 
 Docker passes a network's settings only when it creates the network, so each record is on disk before it
 applies in memory. This module also validates the options of new networks.
-
-A network with ``--ipam-driver tulle`` is a part of the *shared* network, tulle's default. With Docker's own
-IPAM driver, it becomes a cluster-wide *isolated* network, of which the other engines get a *copy*.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -130,10 +127,6 @@ class RecordStore(Protocol):
 
 
 class NetworkRecords:
-    """Holds the ``NetworkRecord`` of each Docker network by its Docker ID, and saves every change in the
-    state file.
-    """
-
     def __init__(self, store: RecordStore, records: Iterable[Record], default: IPv4Network | None) -> None:
         self._store = store
         self._default = default

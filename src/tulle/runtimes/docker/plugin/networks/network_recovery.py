@@ -1,12 +1,9 @@
 """Finds out what a Docker network is in the cluster, after tulle has lost its record.
 
-The stored *record* says whether it is a part of the *shared* network, tulle's default, or this engine's
-*copy* of a cluster-wide isolated network.
+Without a record, the scope is UNKNOWN: it is reported, and no container joins it. A guess could put
+containers on the shared network, or make a second network with the name of a cluster network.
 
-Without it, the scope is UNKNOWN: it is reported, and no container joins it. A guess could put containers on
-the shared network, or make a second network with the name of a cluster network.
-
-The evidence is Docker's description of the network, and the cluster networks with its name (*namesakes*). The
+The evidence is Docker's description of the network, and the cluster networks with its name (namesakes). The
 first row that applies decides:
 
 === ====================================================================== ============================

@@ -23,8 +23,6 @@ TIMEOUT = 5.0
 
 
 class SwarmNetworks(NetworkSync):
-    """Maps each swarm network to an isolated tulle network, for the network driver."""
-
     scope = "global"
 
     def __init__(self, engine: DockerClient, networks: IsolatedNetworks) -> None:
