@@ -4,8 +4,7 @@ It runs the real ``Node``, and executes the node's events on the simulated under
 restart creates a new ``Daemon``; what must survive belongs to the ``Machine``.
 
 Every input calls the node, and then ``pump`` executes the resulting events. While the process is suspended or
-waits for a CPU, inputs are queued (``_postpone``). The *sleeve* is the daemon's userspace UDP transport. The
-*fence* is the time at which an ephemeral host's lease ends, and its kernel cuts its containers off.
+waits for a CPU, inputs are queued (``_postpone``).
 """
 
 import math

@@ -10,9 +10,7 @@ Records = dict[tuple[str, str], bytes]
 
 
 class Disk:
-    """The state file of one simulated host, in memory, with injectable faults: a full or slow disk, a lost
-    write, and a restored backup.
-    """
+    """One host's state file in memory, with faults: a full or slow disk, a lost write, a restored backup."""
 
     def __init__(self) -> None:
         self.records: Records = {}

@@ -1,10 +1,7 @@
 """Checks the simulated kernels' forwarding tables by following them hop by hop, without sending frames:
 unicast must arrive, and a broadcast must reach each host exactly once.
 
-The tables name hosts by *short id*, a 12-bit number. ``routes`` has the next ``Hop`` to each host, and
-``trees`` the hops to which a host passes on each source's broadcasts. A hop uses a kernel tunnel (VXLAN,
-perhaps inside WireGuard), or the *sleeve*, the daemons' userspace UDP transport. A *kernel relay* forwards
-WireGuard's packets without decrypting them, so such a trip has two *legs*.
+A trip through a kernel relay has two *legs*.
 """
 
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,8 @@
 Hosts without NAT are reached by their own addresses, and so are hosts of the same site. Other hosts are only
 reached by datagrams that their NAT router forwards, not by connections or the kernel's tunnels.
 
-The datagrams are WireGuard's, or those of the *sleeve*, the daemons' userspace UDP transport. A *site* is the
-hosts behind one router. Sites may use the same private subnet, so their addresses end with ``@SITE`` here.
+The datagrams are WireGuard's or the sleeve's. Sites may use the same private subnet, so their addresses end
+with ``@SITE`` here.
 """
 
 from dataclasses import dataclass
@@ -50,8 +50,8 @@ class DatagramReceiver(Protocol):
 
 
 class Internet:
-    """Delivers simulated UDP datagrams through the NAT routers on their path. Hosts are identified by their
-    own IP addresses.
+    """Delivers datagrams through the NAT routers on their path. Hosts are identified by their own IP
+    addresses.
     """
 
     def __init__(self, clock: Clock, paths: Paths, trace: blake2b) -> None:

@@ -3,9 +3,6 @@
 No address has two containers, no range has two owners, and IPAM is bootstrapped once, unless a user forced it
 or a disk was lost. What a daemon acknowledged survives its restart. No daemon spins in a loop. Memory limits
 and the isolation of DNS answers are checked at intervals.
-
-The IPAM *ring* is a host's view of who owns which range of addresses. The *bootstrap* is the election that
-first divides the addresses among some hosts, the ring's *seeds*. An *ident* is a container's id.
 """
 
 from collections import Counter, defaultdict

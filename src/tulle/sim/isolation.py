@@ -1,6 +1,6 @@
 """Checks that no frame and no DNS answer crosses networks.
 
-The data path tells networks apart by a *number* in their containers' MAC addresses, so frames are checked by
+The data path tells networks apart by a number in their containers' MAC addresses, so frames are checked by
 comparing these numbers. A *component* is a group of hosts that can reach each other.
 """
 

@@ -1,12 +1,10 @@
 """Imitates one host's eBPF data path for the simulator: forwards frames by the tables that the daemon wrote.
 
-Frames name their hosts by *short id*, a 12-bit number. A DIRECT frame goes only to a neighbour's own address
-(``Tables.direct``). A ROUTED frame follows ``Tables.routes``, so other hosts may relay it. Each hop uses
-plain VXLAN, VXLAN inside WireGuard (``is_inside`` tells such an address), or the *sleeve*, the daemon's
-userspace UDP tunnel, which the kernel reaches through the TAP device.
+A DIRECT frame goes only to a neighbour's own address (``Tables.direct``). A ROUTED frame follows
+``Tables.routes``, so other hosts may relay it. Each hop uses plain VXLAN, VXLAN inside WireGuard
+(``is_inside``), or the sleeve, through the TAP device.
 
-The containers' only traffic is pings. An *echo* is a daemon's probe, to which the other kernel replies even
-without its daemon.
+The containers' only traffic is pings.
 """
 
 import math

@@ -3,8 +3,7 @@
 The kernel's tables, the disk and the containers survive a crash of the daemon. Of these, only the disk
 survives a power failure.
 
-A command to the daemon's IPAM is a ``UserRequest``, which waits under a *ticket* number until ``answered``.
-An *ident* is a container's id. The IPAM *ring* records which host owns which addresses.
+A command to the daemon's IPAM is a ``UserRequest``, which waits under a ticket number until ``answered``.
 """
 
 import itertools

@@ -46,13 +46,13 @@ class Settings:
     from the start, without the IPAM bootstrap election. ``observers`` take no part in the election.
     ``start_spread``: all hosts start within this time. ``frames``: simulate every frame of the daemons
     instead of only their results; slow with many hosts. ``audit``: count messages of the election.
-    ``sleeve``: hosts also have the userspace UDP transport, with all its datagrams. ``sites``: hosts behind
-    NAT. With a ``password`` hosts have keys, except the ``keyless`` hosts, which have only the password.
-    ``weave_net`` hosts run Weave Net. Hosts have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in
-    ``both`` are dual-stack. A cluster above ``full_mesh_limit`` is a partial mesh. ``wireguard``:
-    kernels have WireGuard; it needs ``frames``, ``sleeve`` and a ``password``. ``readdressed`` hosts have
-    changed their IPv4 address within the subnet of their site. Hosts ``without_kernel_relays`` neither use
-    nor offer them, like version 0.11. ``quorum_of``: the cluster size that the election assumes.
+    ``sleeve``: hosts also have the sleeve, with all its datagrams. ``sites``: hosts behind NAT. With a
+    ``password`` hosts have keys, except the ``keyless`` hosts, which have only the password. ``weave_net``
+    hosts run Weave Net. Hosts have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in ``both`` are
+    dual-stack. A cluster above ``full_mesh_limit`` is a partial mesh. ``wireguard``: kernels have WireGuard;
+    it needs ``frames``, ``sleeve`` and a ``password``. ``readdressed`` hosts have changed their IPv4 address
+    within the subnet of their site. Hosts ``without_kernel_relays`` neither use nor offer them, like version
+    0.11. ``quorum_of``: the cluster size that the election assumes.
     """
 
     hosts: int = 3

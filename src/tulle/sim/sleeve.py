@@ -1,11 +1,9 @@
-"""Simulates the sockets of the sleeve, the userspace UDP transport (``host.sleeve``): sends datagrams on the
-paths that a node has opened.
+"""Simulates the sockets of the sleeve (``host.sleeve``): sends datagrams on the paths that a node has opened.
 
 Nothing is really encrypted: a relayed packet carries its end-to-end secret, and the destination compares it.
 
-A *path* is the session with one peer, and a datagram names it by the receiver's *index*. Frames name hosts by
-*short id*, a 12-bit number. A *pairing* is one combination of both hosts' keys, which overlap during a
-renewal.
+A datagram names its path by the receiver's index. During a key renewal, several ``Pairing``s of both hosts'
+keys are valid.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -52,7 +50,7 @@ class _Path:
 
 
 class SimulatedSleeve:
-    """The userspace UDP transport of one simulated host. ``report`` gets messages and packets."""
+    """The sleeve of one simulated host. ``report`` gets messages and packets."""
 
     def __init__(
         self,

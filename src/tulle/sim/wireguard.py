@@ -1,9 +1,7 @@
 """The WireGuard device of a simulated kernel: peers, roaming endpoints and relays, without handshakes.
 
-A *relay* is a third host whose kernel forwards WireGuard's packets. It numbers its clients with *slots*, and
-each relayed packet carries the slots of its sender and receiver. The relay adds ``FORWARDED`` to the sender's
-slot, to mark the second leg. WireGuard at each end knows a relayed peer by an *alias*: a made-up port at the
-relay's address.
+Relays work as in ``host.wireguard.relay``, with slots and alias ports. The relay adds ``FORWARDED`` to the
+sender's slot, to mark the second leg.
 """
 
 from collections.abc import Callable, Collection, Iterable

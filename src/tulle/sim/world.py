@@ -19,10 +19,6 @@ from tulle.sim.trace import EventLog, Line
 
 
 class World:
-    """Everything in one simulated run: the machines, the underlay between them, the clock and the invariants.
-    All randomness comes from ``seed``.
-    """
-
     def __init__(self, settings: Settings, seed: str, logged: bool = False) -> None:
         self.settings = settings
         self.network = Network(settings.quality, Random(f"{seed}/network"))

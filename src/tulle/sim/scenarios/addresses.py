@@ -1,16 +1,7 @@
 """Scenarios: IPAM bootstrap and allocation.
 
-Each function only writes a schedule, which runs later. ``plan.do`` adds steps at the time ``plan.now``, and
-``plan.wait`` advances that time. Hosts are numbers from 1: ``Start(1)`` starts host 1's daemon,
-``plan.cluster`` starts all daemons, and ``plan.launch(1)`` starts a container on host 1. Steps are sorted by
-time, so ``plan.now`` may be set back to interleave them.
-
-Every run also checks that the range is divided only once, and that no address is given out twice
-(``invariants``). After the last step, all faults end and the hosts must converge.
-
-In ``Settings``, ``universe`` is the address range, and ``quorum_of`` the cluster size that the election
-assumes. With ``targets=0``, a host dials only the hosts that ``Connect`` gives it. A container with
-``named=False`` gets no DNS name.
+With ``targets=0``, a host dials only the hosts that ``Connect`` gives it. A container with ``named=False``
+gets no DNS name.
 """
 
 from ipaddress import IPv4Network

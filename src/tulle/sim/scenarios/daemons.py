@@ -1,12 +1,7 @@
 """Scenarios: daemons stop and restart.
 
-Each function only writes a schedule, which runs later. ``plan.do`` adds steps at the time ``plan.now``, and
-``plan.wait`` advances that time. Hosts are numbers from 1: ``Start(1)`` starts host 1's daemon,
-``plan.cluster`` starts all daemons, and ``plan.launch(1)`` starts a container on host 1.
-
 ``Crash`` kills a daemon, and ``Stall`` suspends it; its kernel keeps forwarding unless the ``power`` goes
-off. ``Filter`` drops the kernel's tunnel packets between two hosts. Every run also checks that no address or
-range is given out twice (``invariants``). After the last step, all faults end and the hosts must converge.
+off.
 """
 
 from itertools import combinations

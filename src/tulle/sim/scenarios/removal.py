@@ -1,12 +1,7 @@
 """Scenarios: hosts are removed or leave.
 
-Each function only writes a schedule, which runs later. ``plan.do`` adds steps at the time ``plan.now``, and
-``plan.wait`` advances that time. Hosts are numbers from 1: ``Start(1)`` starts host 1's daemon,
-``plan.cluster`` starts all daemons, and ``plan.launch(1)`` starts a container on host 1.
-
 ``Rmpeer(a, b)`` lets host a take over the address ranges of host b, and ``Reset`` lets a host hand its ranges
-over and leave. Every run also checks that no address or range is given out twice, unless a forced removal
-excuses that (``invariants``). After the last step, all faults end and the hosts must converge.
+over and leave.
 """
 
 from ipaddress import IPv4Network
