@@ -3,13 +3,6 @@ where packets stop, and what to do.
 
 ``CHECKS`` are what a network engineer would test. Each is a function that yields a step for each
 thing that it has to say. If the destination is reached, all problems become notes.
-
-``path.start`` and ``path.end`` have what their hosts have reported; ``silence`` says why a host has not. If
-the source's host cannot be asked, the packets are sent from the destination instead (``path.returned``).
-
-``path.answered``: any packet got a reply. ``path.is_reached`` demands more: the name resolves, the port is
-open, and no policy or MTU blocks an application. A silence ``is_complete`` if nothing at all came back
-from the host, and has ``advice`` if this host has diagnosed the failure.
 """
 
 from collections.abc import Callable, Iterator, Sequence
