@@ -22,61 +22,17 @@ A ratio is tulle's figure divided by the rival's, and **bold means that tulle is
 {noise:.0f} %. tulle's own median follows in parentheses. Throughput, round trips and new connections are TCP
 rates, and CPU load is a share of one core.
 
-All hosts are network namespaces of one machine, and nothing was measured over a real network. tulle and its
-rival take turns within a run, and the run's ratio is the median of the turns. A range spans separate runs,
+All hosts are network namespaces of one machine, and nothing was measured over a real network. The developer
+pages have [the methods, and the reasons for the costs](dev/performance.md). A range spans separate runs,
 whose number is in the [last table](#repeat-the-measurements). **Trust a single run less**: between two runs,
 the ratios of kernel paths differed by up to 0.1, and the ratios of paths through the daemon by a factor of
 about two.
 
-## The WAN wire
-
-A small program between a host and the switch emulates a line between two sites: 1,500-byte packets, 100
-Mbit/s, a round trip of 30 ms, a drop-tail queue of 30 ms, and random loss in each direction. Each turn is one
-new TCP connection that sends for 4 s, so slow start is included. It uses CUBIC unless a column says BBR.
-Both turns of a round lose the same packets, by number.
-
-{bare_wire}
-## Encrypted traffic
-
-This is what `tulle init` starts, between containers on two hosts. Routing containers over WireGuard is what
-flannel's WireGuard backend does.{emulation}
-
-{encrypted}
-To measure the cost of encryption on your own hardware, run `scripts/bench-hosts root@HOST` in a checkout,
-between two idle hosts of an encrypted cluster. It restarts both daemons, and restores their settings.
-
-## Without kernel WireGuard
-
-The daemon then encrypts (`sleeve`). The rival is wireguard-go from host to host, which is a shorter path.
-On the WAN wire, expect about 0.97×: with the default MTUs of 1,376 and 1,420, a packet of tulle carries
-3 % less data. Without a limit, the CPUs decide, and the daemon uses only one.
-
-{sleeve}
-## Through a relay
-
-Two hosts of an encrypted cluster reach only a third. Nebula is measured from host to host, with an MTU of
-1,400 and a receive buffer of 8 MB. With kernel WireGuard, the relay's kernel forwards.{relay_emulation}
-
-{kernel_relay}
-Otherwise the traffic passes all three daemons (`sleeve`), and **the ratios to Nebula depend on the CPU**.
-The WAN wire is between the client's host and the relay. The measurement begins after the first attempt at a
-direct path has failed. Connections from before that keep a larger MSS, and need two datagrams per segment.
-The developer pages have [the analysis](dev/performance.md#relayed-traffic).
-
-{relay}
-## Unencrypted traffic
-
-Kernel VXLAN (`fastdp`) with the [fast path](how-it-works.md#fast-path), as in
-[trusted subnets](security.md#trusted-subnets). Client and server share one CPU, so the ratios compare the
-work done per CPU time.
-
-{unencrypted}
 ## One host
 
 A Docker host with a small project: a client with `ports:`, and a server with an allow rule. The rival is the
-same project on a user-defined bridge, on a host without tulle. `br_netfilter` is as Docker leaves it: off for
-the bridge, and on for tulle, because of `ports:`. A turn takes about a millisecond. Client and server share
-one CPU, and a stream has both ends in one thread, which gives ratios up to 0.1 lower than two processes do.
+same project on a user-defined bridge, on a host without tulle. Client and server share one CPU. The
+*added time*, here and in the README, is the difference between the reciprocals of the two rates.
 
 {one_host}
 ## Applications
@@ -86,30 +42,62 @@ five-byte response to `wrk`. Client and server share one CPU. One host has the p
 are compared without encryption.
 
 {applications}
-## Kubernetes pods
-
-The pods run in a real Kubernetes cluster with 20 Services. flannel's data path is a bridge and a VXLAN set up
-as flannel does, with a copy of kube-proxy's rules. The wire carries packets of up to 64 KB.
-
-{pods}
 ## Published ports
 
 Unless a row says otherwise, `-p` is on a user-defined network, as with Compose. The wire carries packets of
-up to 64 KB.
+up to 64 KB. Throughput through another host [depends on the kernel](dev/performance.md#through-another-host).
 
 {published_ports}
+
 ## A host's own traffic
 
 TCP between two hosts that have containers and Docker's firewall rules. The added time is the sum of both
 hosts.
 
 {host_traffic}
-This traffic, egress and published ports pass tulle's nftables chains and routing rules, which
-[explains their cost](dev/datapath.md#cost-of-the-ip-stack). They are measured after the firewall check
-has paused, as on any busy host. `make bench` also runs the previous
-release, and fails if this traffic or a published port has become more than {noise:.0f} % slower in the
-median of the runs.
+## Encrypted traffic
 
+This is what `tulle init` starts, between containers on two hosts. Routing containers over WireGuard is what
+flannel's WireGuard backend does.{emulation}
+
+{encrypted}
+To measure the cost of encryption on your own hardware, run `scripts/bench-hosts root@HOST` in a checkout,
+between two idle hosts of an encrypted cluster. It restarts both daemons, and restores their settings.
+
+## Unencrypted traffic
+
+Kernel VXLAN (`fastdp`) with the [fast path](how-it-works.md#fast-path), as in
+[trusted subnets](security.md#trusted-subnets). Client and server share one CPU, so the ratios compare the
+work done per CPU time.
+
+{unencrypted}
+## Kubernetes pods
+
+The pods run in a real Kubernetes cluster with 20 Services. flannel's data path is a bridge and a VXLAN set up
+as flannel does, with a copy of kube-proxy's rules. The wire carries packets of up to 64 KB.
+
+{pods}
+## The WAN wire
+
+The next two sections emulate a line between two sites: 100 Mbit/s, a round trip of 30 ms, and random loss.
+
+{bare_wire}
+## Without kernel WireGuard
+
+The daemon then encrypts (`sleeve`). The rival is wireguard-go from host to host, which is a shorter path.
+Without a rate limit, the CPUs decide, and the daemon uses only one.
+
+{sleeve}
+## Through a relay
+
+Two hosts of an encrypted cluster reach only a third. Nebula is measured from host to host.
+With kernel WireGuard, the relay's kernel forwards.{relay_emulation}
+
+{kernel_relay}
+Otherwise the traffic passes all three daemons (`sleeve`), and **the ratios to Nebula depend on the CPU**.
+The WAN wire is between the client's host and the relay.
+
+{relay}
 ## DNS
 
 A Docker container sends queries over UDP, on a tulle network and on a user-defined bridge: 50 concurrently
@@ -131,15 +119,8 @@ signal until a container resolves a name of the other host.
 ## Partitions
 
 Successful operations are counted on all sides, immediately after each partition begins. Each is local to one
-host: no system reaches the other side. Both rivals keep working on a side that has the majority.
-
-- **Swarm** has three managers. First one is cut off, then all are. Each host creates a network, starts a
-  container, pings it by name from the same host, removes it, and starts another on the new network. After
-  each partition, a container on every host joins these networks and pings all others by name.
-- **etcd** has three members among five hosts, and stores addresses and names with compare-and-swap and
-  linearizable reads. In three partitions, of which one leaves no majority, each host allocates and releases
-  addresses, and registers and resolves names. An operation fails after 3 s. After each partition, all hosts
-  must resolve all names, and no address may have been given twice.
+host: no system reaches the other side. Both rivals keep working on a side that has the majority. Swarm has
+three managers, and etcd three members among five hosts.
 
 {partitions}
 ## Failover
@@ -161,27 +142,19 @@ Failover ends when DNS on five hosts omits the failed host, and the recovery fro
 underlay when DNS is complete on all hosts.
 Each time is from one event. **All daemons share the machine's cores**, and each handles every failure, so
 large clusters are slower here than on hosts of their own. The CPU time of a recovery depends less on that.
-It is the mean of all daemons, from the start of the outage until they use at most twice their idle CPU time.
-An overloaded daemon handles changes in batches, so the CPU time need not grow with the cluster.
 
 The creation of a network through Podman's plugin, and its removal, last until five other hosts have the
-change. Messages are counted as the TCP data segments that a host sends on average, above its idle rate.
-That rate varies, so a small count can be negative.
+change.
 
 {network_changes}
 ## Repeat the measurements
 
 Run `make bench` as root on an idle machine; it takes over an hour, and resumes after an interruption.
-Each call adds one run to the results of the same source and machine. A timed run is discarded if the machine
-is busy before or after it. `make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100
-daemons, and needs 10 GB. Before each measurement, it waits until the topology and the IPAM ring are stable.
-To compare with another version on the same machine, run
-`.venv/bin/python -m bench.large_cluster --commit COMMIT`, which saves nothing.
+`make bench PARTS="sleeve pods"` repeats single parts. `make bench-large` runs 100 daemons, and needs 10 GB.
 
 {sources}{unrecorded}"""
 _EMULATION = """ The machine's kernel has no WireGuard, so this ran in an **emulated**
-guest with Linux {kernel} and one CPU. Its clock counts instructions, and it encrypts without vector
-instructions, so real hardware gives other ratios."""
+guest with Linux {kernel} and one CPU. Real hardware gives other ratios."""
 _TABLES = {
     "bare_wire": rows.bare_wire,
     "encrypted": rows.encrypted,

@@ -198,7 +198,7 @@ def network_changes(figures: Figures) -> Iterator[Row]:
     for size in (figures.get("cluster", {}).get("medium", {}), figures.get("large_cluster", {})):
         for prefix, case in (("", "hosts"), ("one_off_", "hosts, one of them off")):
             cells = {
-                title: f"{size[f'{prefix}{step}_s']:.2f} s, {size[f'{prefix}{step}_segments']:.0f} segments"
+                title: f"{size[f'{prefix}{step}_s']:.2f} s"
                 for step, title in _NETWORK_CHANGES.items()
                 if f"{prefix}{step}_s" in size
             }
@@ -234,11 +234,14 @@ def _rates(case: str, rates: Rates, with_absolute: bool = True) -> Row:
     return Row(case, cells)
 
 
+def added_microseconds(rate: Mapping[str, Spread]) -> Spread:
+    """The time that one operation takes longer with tulle, which a ratio does not show."""
+    runs = zip(rate["ratio"].values, rate["tulle"].values, strict=True)
+    return Spread(tuple((1 - ratio) * 1e6 / per_second for ratio, per_second in runs))
+
+
 def _with_added_time(case: str, rates: Rates) -> Row:
-    """Also the microseconds that tulle adds to a round trip, which a ratio does not show."""
-    trips = rates["round_trips"]
-    runs = zip(trips["ratio"].values, trips["tulle"].values, strict=True)
-    added = Spread(tuple((1 - ratio) * 1e6 / rate for ratio, rate in runs))
+    added = added_microseconds(rates["round_trips"])
     return Row(case, {**_rates(case, rates).cells, "Added to a round trip": f"{added:z.1f} µs"})
 
 

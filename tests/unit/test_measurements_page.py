@@ -28,6 +28,14 @@ def ratios(**by_measure: float) -> dict[str, dict[str, float]]:
     return {measure: {"ratio": ratio} for measure, ratio in by_measure.items()}
 
 
+def applications(against_overlay: float) -> dict[str, object]:
+    return {"bridge": ratios(redis=1, nginx_connections=1), "overlay": ratios(redis=against_overlay)}
+
+
+def headlines(entries: results.Entries) -> str:
+    return " ".join(with_headlines(f"{BEGIN}\n{END}", entries).split())
+
+
 def test_the_pages_are_up_to_date() -> None:
     """If this fails: python -m bench.page"""
     for path, text in pages(results.load()).items():
@@ -42,7 +50,7 @@ def test_a_part_without_a_result_is_marked(part: str) -> None:
     assert f"`{part}`" not in recorded
     assert f"`{part}`" in unrecorded
     assert not re.search(r"\| +\|", text)
-    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (2, 3, 4)
+    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (3, 4, 5)
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -76,8 +84,28 @@ def test_several_runs_give_a_range_and_absolute_figures() -> None:
     ],
 )
 def test_the_readme_puts_the_median_into_words(worst: float, median: float, words: str) -> None:
-    runs = [{"user_defined": ratios(connections=ratio)} for ratio in (worst, 2, median)]
-    assert f"port open {words} with" in with_headlines(f"{BEGIN}\n{END}", {"published": entry(*runs)})
+    runs = [applications(ratio) for ratio in (worst, 2, median)]
+    assert f"Redis is {words} on Docker's overlay" in headlines({"applications": entry(*runs)})
+
+
+@pytest.mark.parametrize(
+    ("ratio", "words"), [(0.92, "8 % slower than"), (1.04, "as fast as"), (1.2, "20 % faster than")]
+)
+def test_a_single_run_claims_no_small_gain(ratio: float, words: str) -> None:
+    assert f"Redis is {words} on Docker's overlay" in headlines({"applications": entry(applications(ratio))})
+
+
+def test_the_readme_gives_the_worst_cost_of_passing_the_host() -> None:
+    def path(ratio: float) -> dict[str, dict[str, float]]:
+        rivals = {"stream": 2000, "round_trips": 25_000, "connections": 5000}
+        return {name: {"ratio": ratio, "tulle": ratio * rate} for name, rate in rivals.items()}
+
+    host = {"egress": path(0.9), "ports": path(0.8), "loopback": path(0.95)}
+    text = headlines({"one_host": entry(host), "published": entry({"user_defined": path(0.85)})})
+    assert "10 µs more per request than on a bridge, or 50 µs with a new connection" in text
+    assert "That is 1 % or 5 %" in text
+    assert "up to 20 % lower, at 13 Gbit/s" in text
+    assert "loopback** costs 2 µs more per request, and loses 5 %" in text
 
 
 def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
@@ -90,9 +118,9 @@ def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
 
 
 def test_the_cost_of_a_network_is_shown_with_one_host_off_too() -> None:
-    large = {"hosts": 100, "bytes": 1, "create_s": 0.5, "create_segments": 6.2}
-    text = page({"large_cluster": entry(large | {"one_off_create_s": 2, "one_off_create_segments": 7})})
-    assert "| 100 hosts | 0.50 s, 6 segments |\n| 100 hosts, one of them off | 2.00 s, 7 segments |" in text
+    large = {"hosts": 100, "bytes": 1, "create_s": 0.5, "one_off_create_s": 2}
+    text = page({"large_cluster": entry(large)})
+    assert "| 100 hosts | 0.50 s |\n| 100 hosts, one of them off | 2.00 s |" in text
 
 
 def test_compose_is_on_the_page_and_in_the_readme() -> None:
@@ -145,9 +173,9 @@ def test_only_an_interrupted_run_skips_parts(tmp_path: Path) -> None:
 
 
 def test_only_the_text_between_the_markers_changes() -> None:
-    entries = {"published": entry({"user_defined": ratios(connections=2)})}
+    entries = {"applications": entry(applications(2))}
     readme = with_headlines(f"before\n{BEGIN}\nold\n{END}\nafter\n", entries)
-    assert re.fullmatch(rf"before\n{BEGIN}\n- .*100 % faster.*\n{END}\nafter\n", readme)
+    assert re.fullmatch(rf"before\n{BEGIN}\n- .*\n- .*100 % faster.*\n{END}\nafter\n", readme)
 
 
 @pytest.mark.parametrize(

@@ -35,10 +35,10 @@ class Project:
             machine.wait_booted()
 
     def install(self, package: Path, init: str = readme_command("tulle init")) -> None:
-        self.first.write(package.name, package.read_bytes())
+        self.first.write(f"build/{package.name}", package.read_bytes())
         for command in (readme_command("apt install"), init, readme_command("tulle host add")):
             self.first.sh(command)
-        self.first.sh(f"rm {package.name}")
+        self.first.sh("rm -r build")
         self.is_installed = True
         self._run_on_both("docker import busybox.tar postgres:17; docker tag postgres:17 adminer")
         for machine, service in ((self.first, "DB"), (self.second, "WEB")):
