@@ -262,7 +262,7 @@ openapi: ## docs/openapi.json, from the routes and docs/http-api.md
 	@scripts/setup test
 	@cd tests && PYTHONPATH=.:unit ../$(VENV_PYTHON) -m api.openapi
 
-screenshot: ## the picture of the map in the README
+screenshot: ## the picture of the map in the quick start
 	@scripts/setup test
 	@cd tests && PYTHONPATH=.:unit ../$(VENV_PYTHON) -m browser.screenshot ../docs/images/map.png
 

@@ -35,11 +35,11 @@ validation:
 nav:
   - Start:
       - Overview: index.md
+      - Install and uninstall: install.md
       - Quick start: getting-started.md
       - Add a second server: second-server.md
       - Deploy from your laptop: deploy.md
       - Kamal, Komodo and Coolify: deployment-tools.md
-      - Install and uninstall: install.md
       - How it works: how-it-works.md
   - Guides:
       - Docker and Compose: docker.md
@@ -82,15 +82,18 @@ nav:
       - Variables and labels: configuration.md
       - HTTP API: http-api.md
       - Compatibility: compatibility.md
+      - Changelog: CHANGELOG.md
+      - Security policy: SECURITY.md
+      - License: LICENSE.md
       - Older versions: reference/downgrades.md
       - Details:
-          - Hosts in detail: reference/hosts.md
-          - Docker in detail: reference/docker.md
-          - Kubernetes in detail: reference/kubernetes.md
-          - Networks in detail: reference/networks.md
-          - DNS in detail: reference/dns.md
-          - Traefik in detail: reference/traefik.md
-          - Security in detail: reference/security.md
+          - Host reference: reference/hosts.md
+          - Docker reference: reference/docker.md
+          - Kubernetes reference: reference/kubernetes.md
+          - Network reference: reference/networks.md
+          - DNS reference: reference/dns.md
+          - Traefik reference: reference/traefik.md
+          - Security reference: reference/security.md
           - The weave command: reference/weave.md
   - Develop:
       - Architecture: dev/architecture.md
@@ -107,6 +110,7 @@ hooks:
   - docs/dev/console_blocks.py
   - docs/dev/offline_search.py
   - docs/dev/redirects.py
+  - docs/dev/top_level_pages.py
   - docs/dev/version.py
 extra:
   polyfills: [assets/instead-of-iframe-worker.js]
@@ -130,6 +134,7 @@ extra:
     concepts/multicast: networks#multicast
     concepts/names: dns
     concepts/nat: how-it-works#nat-traversal
+    dev/datapath#cost-of-the-ip-stack: dev/performance#cost-of-the-ip-stack
     dev/dns: dev/datapath#dns-query
     dev/kernels: reference/platforms#what-was-tested
     dns#search-domains: reference/dns#search-domains

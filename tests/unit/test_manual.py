@@ -169,11 +169,8 @@ def test_the_data_path_page_lists_all_programs_maps_and_marks() -> None:
             assert f"| `{name}` | {value:#x} |" in page
 
 
-def test_the_first_page_and_the_quick_start_begin_like_the_readme() -> None:
-    readme, first_page = ROOT / "README.md", ROOT / "docs" / "index.md"
-    setup = blocks(readme, "sh")[0]
-    assert blocks(first_page, "sh") == [setup]
-    assert blocks(first_page, "yaml") == blocks(readme, "yaml") != []
+def test_the_quick_start_begins_like_the_readme() -> None:
+    setup = "".join(blocks(ROOT / "README.md", "sh"))
     assert all(f"{quick_start.command(start)} " in setup for start in ("tulle init", "tulle host add"))
 
 
