@@ -77,15 +77,11 @@ The pods run in a real Kubernetes cluster with 20 Services. flannel's data path 
 as flannel does, with a copy of kube-proxy's rules. The wire carries packets of up to 64 KB.
 
 {pods}
-## The WAN wire
-
-The next two sections emulate a line between two sites: 100 Mbit/s, a round trip of 30 ms, and random loss.
-
-{bare_wire}
 ## Without kernel WireGuard
 
 The daemon then encrypts (`sleeve`). The rival is wireguard-go from host to host, which is a shorter path.
-Without a rate limit, the CPUs decide, and the daemon uses only one.
+Without a rate limit, the CPUs decide, and the daemon uses only one. The *WAN wire* emulates a
+line of 100 Mbit/s with a round trip of 30 ms.
 
 {sleeve}
 ## Through a relay
@@ -156,7 +152,6 @@ Run `make bench` as root on an idle machine; it takes over an hour, and resumes 
 _EMULATION = """ The machine's kernel has no WireGuard, so this ran in an **emulated**
 guest with Linux {kernel} and one CPU. Real hardware gives other ratios."""
 _TABLES = {
-    "bare_wire": rows.bare_wire,
     "encrypted": rows.encrypted,
     "sleeve": rows.sleeve,
     "kernel_relay": rows.kernel_relay,

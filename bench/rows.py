@@ -50,17 +50,6 @@ class Row(NamedTuple):
     """By the title of their column."""
 
 
-def bare_wire(figures: Figures) -> Iterator[Row]:
-    if wire := figures.get("bare_wire"):
-        cells = {
-            "Throughput": f"{wire['megabits']:.0f} Mbit/s",
-            "With ten times the rate limit": f"{wire['headroom_megabits']:.0f} Mbit/s",
-            "Round trip": f"{wire['round_trip_ms']:.1f} ms",
-            "The wire's CPU": f"{wire['cpu_percent']:.0f} %",
-        }
-        yield Row("TCP without a tunnel", cells)
-
-
 def encrypted(figures: Figures) -> Iterator[Row]:
     if wireguard := figures.get("wireguard"):
         is_real = not wireguard["emulated"]
