@@ -25,7 +25,6 @@ METRICS = "/metrics"
 
 @web.middleware
 async def reject_web_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Reject requests from web pages."""
     if request.path == METRICS:
         return await handler(request)
     connection = request.transport.get_extra_info("socket") if request.transport else None

@@ -55,7 +55,6 @@ class HttpListener:
         self._accepting: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Start accepting clients."""
         await self._runner.setup()
         self._accepting = self._tasks.spawn(accept_connections(self._listener, self._handle, self._clients))
 
