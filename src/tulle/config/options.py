@@ -47,9 +47,7 @@ Raw = Mapping[str, RawValue | None]
 
 @dataclass(frozen=True, slots=True)
 class LaunchOptions(ProxyOptions):
-    """All settings of a daemon, parsed and validated from its flags.
-
-    ``conn_limit`` 0: no limit; ``ipalloc_range`` None: no address allocation.
+    """``conn_limit`` 0: no limit; ``ipalloc_range`` None: no address allocation.
 
     ``name`` None: the saved peer ID, or a random ID at the first start. ``dns_listen_address`` None: port 53
     on the bridge. ``host`` None: accept peers on every address. ``docker_api`` is Docker's socket; None: the
