@@ -27,10 +27,7 @@ from tulle.host.reconcile.objects import restore
 
 
 class RoutedNetworks:
-    """Merges the networks that each source wants routed into one firewall state.
-
-    Call ``reconcile`` when the result of a source may have changed.
-    """
+    """Call ``reconcile`` when the result of a source may have changed."""
 
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall, self._bridge = firewall, bridge

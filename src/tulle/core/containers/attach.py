@@ -31,10 +31,6 @@ from tulle.networks.network import SHARED, Network
 
 
 class Containers(AttachmentReconciler):
-    """The entry point for changing a container's networks: allocates its addresses, stores the desired state,
-    and has the reconciler apply it.
-    """
-
     async def attach(self, request: AttachRequest) -> list[IPv4Interface]:
         """Connect a container to a network, or give it more addresses there. Returns the requested ones.
 

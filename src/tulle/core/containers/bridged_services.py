@@ -11,10 +11,6 @@ from tulle.networks.endpoints import Endpoint, Endpoints
 
 
 class BridgedServices:
-    """Tracks this host's Compose containers on networks of other drivers, to tell which DNS names tulle must
-    leave to Docker for each client.
-    """
-
     def __init__(self, inventory: Inventory, endpoints: Endpoints) -> None:
         self._inventory, self._endpoints = inventory, endpoints
         self._projects: dict[str, dict[str, ContainerInfo]] = {}

@@ -54,11 +54,7 @@ async def _stay_inside(endpoint: Endpoint) -> None:
 
 
 class AttachmentReconciler:
-    """Makes the kernel, the allocator and DNS match the stored ``Attachment`` records, one container at a
-    time.
-
-    Callers hold the lock of the container that they change.
-    """
+    """Callers hold the lock of the container that they change."""
 
     def __init__(
         self,

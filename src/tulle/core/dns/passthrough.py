@@ -28,9 +28,7 @@ CLEANUP_DELAY = 60.0
 
 
 class Passthrough:
-    """Keeps the kernel's list of DNS suffixes in step with the cluster's names and the containers' views.
-
-    ``redirects`` manages the DNS rules inside the containers.
+    """``redirects`` manages the DNS rules inside the containers.
 
     Create it before ``views`` and ``redirects`` start.
     """

@@ -60,8 +60,6 @@ class Described(Protocol):
 
 
 class DnsViews:
-    """Tells this host's resolver which networks each local container is on."""
-
     def __init__(
         self,
         node: Node,

@@ -19,9 +19,7 @@ MAX_SHOWN = 3
 
 
 class WeaveLeftovers:
-    """Finds the local containers that are still on Weave Net's bridge, and holds their addresses in IPAM.
-    ``bridge`` is tulle's.
-    """
+    """``bridge`` is tulle's."""
 
     def __init__(self, addresses: Addresses, bridge: str) -> None:
         self._addresses = addresses

@@ -44,10 +44,6 @@ BORROW_PAUSE = 0.2
 
 
 class NetworkAddresses:
-    """Allocates and claims addresses on isolated networks for this host's containers, so that no other host
-    picks the same ones.
-    """
-
     def __init__(
         self, addresses: Addresses, networks: Callable[[], NetworkChannel], hosts: Hosts, rpc: Rpc
     ) -> None:

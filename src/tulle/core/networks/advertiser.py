@@ -25,10 +25,7 @@ from tulle.networks.network import Network
 
 
 class Advertiser:
-    """Turns each change of a local container or route into an update of this host's advertisement.
-
-    Without address allocation, there is nothing to advertise.
-    """
+    """Without address allocation, there is nothing to advertise."""
 
     def __init__(self, runner: NodeRunner, addresses: Addresses, on_networks: NetworkAddresses) -> None:
         """``on_networks``: the addresses on isolated networks."""

@@ -37,10 +37,7 @@ _MAX_SHOWN = 5
 
 
 class HostRoutes:
-    """Advertises the private subnets to which this host has routes, and reserves those of other hosts here.
-
-    ``reusable`` is a live view of the subnets that Docker may choose at the moment; they are not reserved.
-    """
+    """``reusable``: a live view of the subnets that Docker may choose now, which are not reserved."""
 
     def __init__(
         self,

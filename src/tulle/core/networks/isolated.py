@@ -67,10 +67,6 @@ Docker.
 
 
 class IsolatedNetworks:
-    """The daemon's interface to the cluster's isolated networks: validates and carries out the requests of
-    the HTTP API and Docker, and derives each network's DNS zone and MAC addresses.
-    """
-
     def __init__(
         self,
         runner: NodeRunner,

@@ -15,9 +15,7 @@ _NEEDED, _VACATED = b"needed", b"vacated"
 
 
 class LocalNeeds:
-    """Tracks the networks that one runtime of this host uses, so that other hosts do not prune them.
-
-    A network is needed while it has containers in the runtime, and then vacated until a user removes it
+    """A network is needed while it has containers in the runtime, and then vacated until a user removes it
     there. ``keep`` saves a record soon.
     """
 

@@ -22,10 +22,6 @@ def without_smallest_subnets(hosts: Hosts) -> list[str]:
 
 
 class NetworkProblems:
-    """Detects conflicts between hosts that cut containers off, such as an address that is used twice or a
-    network that was created twice, and words them with their remedies.
-    """
-
     def __init__(self, node: Node, channel: NetworkChannel, endpoints: Endpoints) -> None:
         self._node, self._channel, self._endpoints = node, channel, endpoints
 

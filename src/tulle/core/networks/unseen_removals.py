@@ -46,11 +46,7 @@ GOSSIP_TIMEOUT, _PAUSE = 1.0, 0.02
 
 
 class UnseenRemovals:
-    """Keeps the definitions of removed networks, and asks the other hosts over RPC whether they have seen
-    each removal.
-
-    ``others`` returns the hosts that may have networks. ``save`` stores a record.
-    """
+    """``others`` returns the hosts that may have networks. ``save`` stores a record."""
 
     def __init__(
         self,

@@ -82,10 +82,6 @@ def now() -> Instant:
 
 
 class NodeRunner:
-    """Connects the node to its TCP connections, its timer and the state file, and passes its other events to
-    subscribers.
-    """
-
     def __init__(self, node: Node, kernel: Kernel, disk: DiskWriter | None = None) -> None:
         """``disk`` writes the node's records in the background; None: they are written immediately."""
         self.node = node
