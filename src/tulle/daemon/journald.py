@@ -24,7 +24,7 @@ def with_priority(level: int, text: str) -> str:
 
 
 class JournalFormatter(logging.Formatter):
-    """Log lines for the journal, which adds the time itself."""
+    """Leaves out the time, which the journal adds itself."""
 
     def format(self, record: logging.LogRecord) -> str:
         """A priority before each line, tracebacks included."""

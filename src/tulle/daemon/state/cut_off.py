@@ -45,9 +45,7 @@ class CutOff(msgspec.Struct, frozen=True):
 
 
 class CutOffContainers:
-    """Keeps the file of the containers that ``cluster leave`` disconnected, and reports them in ``status``
-    until they are connected again or removed.
-    """
+    """Keeps the file, and reports its containers in ``status`` until they are connected again or removed."""
 
     def __init__(self, state_dir: str) -> None:
         self._state_dir = state_dir

@@ -52,7 +52,6 @@ def name_of_bridge(mac: str) -> PeerName | None:
 
 
 def bridge_record(bridge: str) -> Record:
-    """The record with the name of the bridge."""
     return Record(_KIND, _BRIDGE, bridge.encode())
 
 

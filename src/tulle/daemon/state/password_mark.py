@@ -32,5 +32,4 @@ def salt_record(salt: bytes) -> Record:
 
 
 def password_mark(password: str, salt: bytes) -> str:
-    """The hash of a password with this salt."""
     return pbkdf2_hmac("sha256", password.encode(), salt, _ROUNDS, 16).hex()

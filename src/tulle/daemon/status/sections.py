@@ -148,7 +148,6 @@ def dns_report(
     upstream_reason: str = "",
     with_tombstones: bool = False,
 ) -> DnsReport:
-    """DNS server and names."""
     return DnsReport(
         domain=names.domain,
         upstream=list(upstream),
@@ -172,7 +171,6 @@ def dns_report(
 
 
 def host_reports(node: Node) -> list[HostReport]:
-    """The table of hosts."""
     return [
         HostReport(
             name=format_name(host.id),
