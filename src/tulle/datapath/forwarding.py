@@ -108,9 +108,7 @@ class _LastView:
 
 
 class Forwarding:
-    """Keeps the forwarding tables current as the mesh changes, and keeps hosts whose daemon is down in them.
-
-    ``adopted``: the tables of an earlier daemon.
+    """``adopted``: the tables of an earlier daemon.
 
     Only ``allowed`` addresses may get unencrypted frames. For the first ``keep_cleartext`` seconds, the
     addresses in the adopted tables may, too.

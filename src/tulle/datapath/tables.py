@@ -71,7 +71,6 @@ class Hop(msgspec.Struct, frozen=True):
 
 
 def sleeve_hop(peer: ShortId) -> Hop:
-    """The hop to a neighbour that is reached by the sleeve."""
     return Hop("", "", TransportKind.SLEEVE, peer)
 
 

@@ -101,9 +101,7 @@ class _Path(msgspec.Struct, eq=False):
 
 
 class VxlanTransport:
-    """Sends heartbeats and echoes through the VXLAN tunnel to each neighbour, and reports which tunnels work.
-
-    It implements ``transport.Transport``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
+    """Implements ``transport.Transport``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
 
     That port is one above the mesh port. ``watch_uid`` is random, so replies to an earlier run are ignored.
     """
@@ -145,7 +143,6 @@ class VxlanTransport:
         self._probe(path, now.mono)
 
     def link_down(self, link: LinkId, now: Instant) -> None:
-        """A link is closed."""
         path = self._paths.pop(link, None)
         if path is not None:
             self._due_times.drop(link)
@@ -176,7 +173,6 @@ class VxlanTransport:
         self._probe(path, now.mono)
 
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
-        """Set our short id."""
         self._self_id = short_id
 
     def watch(

@@ -13,9 +13,7 @@ from tulle.mesh.peername import PeerName
 
 
 class GroupChannel(PeerRecords[Interest]):
-    """The gossip channel "tulle-groups", on which each host announces the multicast groups that it listens
-    to.
-    """
+    """The gossip channel "tulle-groups"."""
 
     name = "tulle-groups"
     records_per_message = 256

@@ -23,7 +23,6 @@ _EVERYTHING = 1
 
 
 def encode(interests: Mapping[PeerName, Interest]) -> bytes:
-    """Encode the groups of these peers."""
     return bytes([FORMAT]) + b"".join(_record(*item) for item in sorted(interests.items(), key=_by_name))
 
 

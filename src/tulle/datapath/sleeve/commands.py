@@ -20,8 +20,6 @@ PathId = NewType("PathId", int)
 
 
 class UdpAddress(NamedTuple):
-    """A UDP address."""
-
     ip: str
     port: int
 

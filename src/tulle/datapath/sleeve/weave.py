@@ -46,7 +46,6 @@ _IPV6_EXTRA = 20
 
 
 def heartbeat(conn_uid: int) -> bytes:
-    """The heartbeat of a connection."""
     return bytes(ETHERNET_HEADER) + conn_uid.to_bytes(8, "big")
 
 
