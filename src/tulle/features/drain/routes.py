@@ -20,7 +20,6 @@ class DrainRoutes:
         self._drains = drains
 
     def routes(self) -> list[web.RouteDef]:
-        """The routes of the control API."""
         return [web.get("/drains", self.list_drains), web.post("/drains", self.change)]
 
     async def list_drains(self, request: web.Request) -> web.Response:

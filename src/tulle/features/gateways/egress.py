@@ -83,11 +83,7 @@ class _Choice(msgspec.Struct, frozen=True):
 
 
 class EgressGateways:
-    """Carries out ``tulle gateway`` commands, and writes the active host of each gateway into this host's
-    eBPF maps.
-
-    ``earlier``: the routes that a previous daemon left in the kernel.
-    """
+    """``earlier``: the routes that a previous daemon left in the kernel."""
 
     def __init__(
         self,
@@ -239,7 +235,6 @@ class EgressGateways:
                     self._reconnect_until = now().mono + RECONNECT
 
     def choose(self) -> None:
-        """Choose the active host of each gateway."""
         gateways = self.all()
         self._failover.keep_only(set(gateways))
         self._choices = {gateway: self._choice(gateway) for gateway in gateways}

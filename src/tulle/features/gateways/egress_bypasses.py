@@ -23,8 +23,6 @@ PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 
 
 class EgressBypasses:
-    """Inspects the containers of this host from time to time, and reports those that bypass a gateway."""
-
     def __init__(
         self, endpoints: Endpoints, names: Nameserver | None, host_name: Callable[[PeerName], str]
     ) -> None:

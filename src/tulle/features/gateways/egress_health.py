@@ -23,7 +23,7 @@ RESULT_THRESHOLD = 3
 
 
 class EgressHealth:
-    """Health checks of this host's gateways. ``obstacle``: why it cannot be a gateway at all, or ""."""
+    """``obstacle``: why it cannot be a gateway at all, or ""."""
 
     def __init__(self, me: PeerName, reports: GatewayReports, obstacle: str) -> None:
         self._obstacle = obstacle

@@ -41,7 +41,7 @@ class _State(msgspec.Struct):
 
 
 class Failover:
-    """The active hosts of all gateways. A gateway that a user changes starts anew, without any delay."""
+    """A gateway that a user changes starts anew, without any delay."""
 
     def __init__(self) -> None:
         self._states: dict[Gateway, _State] = {}

@@ -38,9 +38,7 @@ def subnet_of(node: Node, network: Network) -> IPv4Network | None:
 
 
 class GatewayHosts:
-    """Resolves the hosts that users specify as gateways, and tells whether each is reachable and able to be
-    one. ``update`` reads that from the mesh.
-    """
+    """Resolves the hosts that users specify as gateways. ``update`` reads their state from the mesh."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

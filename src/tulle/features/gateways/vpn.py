@@ -79,9 +79,7 @@ class ClientReport(msgspec.Struct, frozen=True):
 
 
 class VpnClients:
-    """Carries out ``tulle client`` commands: allocates a VPN client's address, signs and stores its setting,
-    and removes the clients of former members. ``mtu``: the shared network's MTU.
-    """
+    """``mtu``: the shared network's MTU."""
 
     def __init__(
         self,

@@ -43,9 +43,7 @@ class VpnServer(msgspec.Struct, frozen=True):
 
 
 class VpnServers:
-    """Picks and queries the hosts that can be VPN endpoints, and responds to such queries for this host.
-    ``port``: the mesh port.
-    """
+    """``port``: the mesh port."""
 
     def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: RpcCall, port: int) -> None:
         self._node = node

@@ -34,9 +34,7 @@ MAX_UNCALLED = 120.0
 
 
 class NodePlugins:
-    """Installs the CNI plugins that each pod needs, and tells why the runtime cannot call them.
-    ``runtimes.plugins`` writes tulle's network, and its plugin in the default directory.
-    """
+    """``runtimes.plugins`` writes tulle's network, and its plugin in the default directory."""
 
     def __init__(self) -> None:
         self._files = EngineFiles(Path("/"))

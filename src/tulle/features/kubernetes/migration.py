@@ -65,10 +65,7 @@ def _pod_cidrs(nodes: Iterable[Node]) -> list[IPv4Network]:
 
 
 class Migration:
-    """Reconciles this node's routes, firewall rules and CNI precedence with the migration labels, and reports
-    the progress.
-
-    Until the Nodes are known, the kernel and the CNI files stay as the previous daemon left them.
+    """Until the Nodes are known, the kernel and the CNI files stay as the previous daemon left them.
 
     ``check`` may run only when the node has its route to the pods: without it, proxy ARP answers for all.
     """

@@ -60,11 +60,7 @@ class _Target(NamedTuple):
 
 
 class NodeRouting:
-    """Surveys which other nodes the underlay reaches, and keeps the kernel routing the rest through the pod
-    network.
-
-    ``check`` may run only when this node has its address on the pod network. A ``reconciler.Part``.
-    """
+    """``check`` may run only when this node has its address on the pod network. A ``reconciler.Part``."""
 
     def __init__(self, core: Core, client: Client, nodes: Nodes) -> None:
         self._core, self._nodes, self._underlay = core, nodes, Underlay(core.runner.node.mesh)

@@ -109,11 +109,7 @@ def departed_peers(
 
 
 class Nodes:
-    """The controller for Node objects: makes their addresses the mesh's targets, announces this node in the
-    ConfigMap, and reclaims the IPAM ranges of departed nodes.
-
-    A peer's host name is the name of its Node. ``restart`` starts the daemon again.
-    """
+    """A peer's host name is the name of its Node. ``restart`` starts the daemon again."""
 
     def __init__(self, core: Core, client: Client, restart: Callable[[], None]) -> None:
         self._restart = restart

@@ -66,10 +66,7 @@ def _digest(password: str) -> str:
 
 
 class PasswordSecret:
-    """Watches the Secret, and writes the cluster's current password there after a change.
-
-    ``restart`` starts the daemon again, which then reads the Secret.
-    """
+    """``restart`` starts the daemon again, which then reads the Secret."""
 
     def __init__(self, core: Core, client: Client, restart: Callable[[], None]) -> None:
         self._node, self._pump, self._client, self._restart = (

@@ -53,11 +53,7 @@ async def requested_range(
 
 
 class PodRange:
-    """Bootstraps IPAM through the ConfigMap, handles a user's request for another pod range, and reports a
-    range that does not fit the cluster.
-
-    ``restart`` starts the daemon again.
-    """
+    """``restart`` starts the daemon again."""
 
     def __init__(self, core: Core, client: Client, nodes: Nodes, restart: Callable[[], None]) -> None:
         self._core, self._client, self._nodes, self._restart = core, client, nodes, restart

@@ -86,11 +86,10 @@ def next_address(
 
 
 class Pods:
-    """Handles the CNI request of each new pod: waits until the node is ready and the pod's policies are
-    known, chooses its address, and connects it.
+    """Connects a new pod only when the node is ready and the pod's policies are known.
 
-    ``policies`` None: another controller enforces them. ``list_again`` is for stale watches. ``pool`` returns
-    the subnet from which new addresses come.
+    ``policies`` None: another controller enforces them. ``list_again`` is for stale watches. ``pool``
+    returns the subnet from which new addresses come.
     """
 
     def __init__(

@@ -55,11 +55,7 @@ Setter = Callable[[str, Any], None]
 
 
 class Policies:
-    """Watches Pods, Namespaces and NetworkPolicies, compiles them, and keeps this node's nftables tables
-    equal to the result.
-
-    ``sandboxes`` returns the sandboxes of the connected pods.
-    """
+    """``sandboxes`` returns the sandboxes of the connected pods."""
 
     def __init__(
         self,

@@ -24,10 +24,6 @@ _PACE = 0.05
 
 
 class PolicyPeers:
-    """Gossips the addresses of this node's starting pods, and passes those of other nodes, and the nodes' own
-    addresses, to the policies.
-    """
-
     def __init__(self, core: Core, nodes: Nodes, policies: Policies) -> None:
         assert core.runner.node.starting_pods is not None
         self._runner, self._channel = core.runner, core.runner.node.starting_pods

@@ -21,10 +21,7 @@ _INTERVAL = 30.0
 
 
 class Runtime:
-    """Wraps each CNI call, and periodically checks the plugins and whether the runtime uses them.
-
-    ``pods`` returns the pods of this node, as far as they are known.
-    """
+    """``pods`` returns the pods of this node, as far as they are known."""
 
     def __init__(self, core: Core, pods: Callable[[], Iterable[Pod]]) -> None:
         self._core, self._pods = core, pods

@@ -40,9 +40,7 @@ class Finding(NamedTuple):
 
 
 class Underlay:
-    """Finds out for each InternalIP whether the underlay reaches that node there, another machine, or
-    nothing, and caches the results of its probes.
-    """
+    """Caches the results of its probes."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh, self._port = mesh, mesh.config.port

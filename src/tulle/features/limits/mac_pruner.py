@@ -29,9 +29,7 @@ MIN_SILENCE = 60.0
 
 
 class MacPruner(Feature):
-    """Prunes the table when it has grown by ``MAX_GROWTH``: asks each host by RPC which MAC addresses it
-    uses, and deletes its other silent ones. It also responds to that request.
-    """
+    """Asks each host for its MAC addresses by RPC, whenever the table has grown by ``MAX_GROWTH``."""
 
     def __init__(self, core: Core) -> None:
         self._core, self._node = core, core.runner.node

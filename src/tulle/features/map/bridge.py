@@ -38,9 +38,7 @@ async def serve_page(path: str) -> AsyncGenerator[tuple[str, str]]:
 
 
 class _Bridge:
-    """A small reverse proxy from a loopback port to the daemon's unix socket, for requests that have the
-    secret in their path. The ``ticket`` redirects there once.
-    """
+    """The secret is in the path of each request. The ``ticket`` redirects there once."""
 
     def __init__(self, path: str) -> None:
         self._path = path

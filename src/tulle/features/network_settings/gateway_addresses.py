@@ -27,10 +27,6 @@ routes."""
 
 
 class GatewayAddresses(Feature):
-    """Reconciles the host's local routes with the gateway addresses of the networks that have containers
-    here.
-    """
-
     def __init__(self, core: Core) -> None:
         self._core = core
         self._endpoints = core.kernel.veths.endpoints

@@ -16,10 +16,7 @@ from tulle.networks.endpoints import Change, Endpoint
 
 
 class Ipv6OptOut(Feature):
-    """Turns IPv6 off at the tulle interfaces of such containers.
-
-    It reacts to changes of both containers and endpoints, because either can be known first.
-    """
+    """Reacts to changes of both containers and endpoints, because either can be known first."""
 
     def __init__(self, core: Core) -> None:
         self._core = core

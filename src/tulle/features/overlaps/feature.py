@@ -40,7 +40,7 @@ _MAX_SHOWN = 5
 
 
 class OverlappingNetworks(Feature):
-    """The ``Feature`` for overlapping networks. It is also a ``reconciler.Part``."""
+    """A ``Feature`` and a ``reconciler.Part``."""
 
     def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways) -> None:
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node

@@ -43,8 +43,7 @@ class _Change(NamedTuple):
 
 
 class EarlyChecks:
-    """Scans the host-side veths for other tools' programs, and attaches or detaches tulle's checks in front
-    of them. It is a ``reconciler.Part``.
+    """A ``reconciler.Part``.
 
     ``path`` returns the current data path. ``preceded`` is called when another tool's program gets in front
     on an endpoint's veth.

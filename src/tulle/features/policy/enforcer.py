@@ -82,11 +82,7 @@ class Reset(Enum):
 
 
 class PolicyEnforcer:
-    """Decides which allow rules each local endpoint has, resolves their names to addresses, and keeps the
-    eBPF maps equal to the result.
-
-    ``path`` returns the current data path.
-    """
+    """``path`` returns the current data path."""
 
     def __init__(
         self, runner: NodeRunner, containers: Containers, path: Callable[[], DataPath], stored: PolicyStore
@@ -135,11 +131,9 @@ class PolicyEnforcer:
         )
 
     def rules_at(self, endpoint: Endpoint) -> Rules | NoPolicy:
-        """The rules that apply to an endpoint."""
         return self._ruled.get(endpoint.veth, ALLOW_ALL)
 
     def ruled(self) -> list[Endpoint]:
-        """The endpoints with rules."""
         return list(filter(None, map(self._endpoints.at, self._ruled)))
 
     def permits_at(self, endpoint: Endpoint) -> Set[Permit] | None:

@@ -37,9 +37,7 @@ NOTHING = StoredPolicy()
 
 
 class PolicyStore:
-    """Holds each container's allow rules, by container id, in memory and in the state file. ``keep`` saves a
-    record soon.
-    """
+    """``keep`` saves a record soon."""
 
     def __init__(self, records: Iterable[Record], keep: Callable[[Save], None]) -> None:
         self._keep = keep

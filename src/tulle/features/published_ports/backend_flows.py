@@ -25,10 +25,7 @@ def _in_both_families(containers: Iterable[int]) -> set[IPv4Address | IPv6Addres
 
 
 class BackendFlows:
-    """Remembers which backends have exited or failed, and deletes their conntrack entries.
-
-    It does so only after a change, because that reads the conntrack table.
-    """
+    """Deletes entries only after a backend has exited or failed, because that reads the conntrack table."""
 
     def __init__(self) -> None:
         self._served: set[int] = set()

@@ -31,10 +31,7 @@ CHECK_INTERVAL = 2.0
 
 
 class PublishedPortsController:
-    """The reconcile loop of published ports on this host.
-
-    ``status`` has the result of the last update. ``veths``: the containers of this host.
-    """
+    """``status`` has the result of the last update. ``veths``: the containers of this host."""
 
     def __init__(
         self, node: Node, planner: PortPlanner, published: PublishedPortsTable, veths: Veths

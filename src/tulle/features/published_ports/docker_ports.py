@@ -35,9 +35,7 @@ Mappings = Mapping[IPv4Address, Sequence[Published]]
 
 
 class DockerIpv6Ports(Feature):
-    """Reconciles the DNAT rules for the IPv6 clients of this host's Docker containers.
-
-    Allow rules do not apply to ``ports``, but would to this path. So ports that they do not open to
+    """Allow rules do not apply to ``ports``, but would to this path. So ports that they do not open to
     ``outside`` stay with Docker's proxy.
     """
 

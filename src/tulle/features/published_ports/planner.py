@@ -48,11 +48,7 @@ class Plan:
 
 
 class PortPlanner:
-    """Turns each published port's backends into a ``Plan``: which of them this host can reach, and which
-    parts of the port it opens.
-
-    ``shares_gateways``: whether containers on other hosts can reply to this host's external clients.
-    """
+    """``shares_gateways``: whether containers on other hosts can reply to this host's external clients."""
 
     def __init__(
         self,

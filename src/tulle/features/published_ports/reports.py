@@ -35,10 +35,6 @@ class PortReport(msgspec.Struct, frozen=True):
 
 
 class PortReports:
-    """Turns the controller's latest result into a row for each published port, and into problems with
-    remedies.
-    """
-
     def __init__(
         self, controller: PublishedPortsController, published: PublishedPortsTable, hosts: Hosts
     ) -> None:

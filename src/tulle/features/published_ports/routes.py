@@ -46,7 +46,6 @@ class PublishedPortRoutes:
         self._networks = networks
 
     def routes(self) -> list[web.RouteDef]:
-        """The routes of the control API."""
         return [
             web.get("/published-ports", self.list),
             web.post("/published-ports", self.publish),

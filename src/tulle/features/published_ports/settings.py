@@ -13,9 +13,7 @@ from tulle.resources.published_ports import LABEL, Port, name_of, parts_outside,
 
 
 class PortSettings:
-    """Checks that a port is free and usable, and stores or removes its cluster setting. ``catch_up`` updates
-    this host's kernel.
-    """
+    """``catch_up`` updates this host's kernel."""
 
     def __init__(
         self, runner: NodeRunner, planner: PortPlanner, catch_up: Callable[[], Awaitable[bool]]

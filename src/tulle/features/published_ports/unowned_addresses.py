@@ -26,10 +26,7 @@ def _is_of_one_host(address: str) -> bool:
 
 
 class UnownedAddresses:
-    """Asks the hosts by RPC which of them has each such address, and responds for this host.
-
-    ``ports`` returns the published ports. ``opens``: whether this host may open ports on an address.
-    """
+    """``ports`` returns the published ports. ``opens``: whether this host may open ports on an address."""
 
     def __init__(
         self, rpc: Rpc, hosts: Hosts, ports: Callable[[], list[Port]], opens: Callable[[str], bool]

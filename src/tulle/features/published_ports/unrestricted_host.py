@@ -31,10 +31,7 @@ before 0.13 never respond."""
 
 
 class UnrestrictedHost:
-    """Asks other hosts for their ``--published-addresses`` by RPC, and responds with this host's.
-
-    Request ``check`` when hosts have connected or restarted.
-    """
+    """Request ``check`` when hosts have connected or restarted."""
 
     def __init__(self, rpc: Rpc, node: Node, open_ports: OpenPorts) -> None:
         self._rpc, self._node, self._open_ports = rpc, node, open_ports

@@ -61,9 +61,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Probes:
-    """Serves the ``trace-...`` RPC subjects that enter a local container's network namespace: inspect its
-    interface, send packets, look up a name, and capture packets.
-    """
+    """Serves the ``trace-...`` RPC subjects that enter a local container's network namespace."""
 
     def __init__(
         self,

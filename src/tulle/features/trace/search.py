@@ -56,10 +56,7 @@ def parse_end(text: str) -> tuple[str, int | None]:
 
 
 class Search:
-    """Resolves what a user typed as one end of a trace to containers or a host, anywhere in the cluster.
-
-    ``report`` is this host's current report.
-    """
+    """``report`` is this host's current report."""
 
     def __init__(self, rpc: TraceRpc, report: Report) -> None:
         self._rpc = rpc

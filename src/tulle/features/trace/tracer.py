@@ -428,13 +428,11 @@ def _as_written(location: Location, text: str) -> End:
 
 
 def _is_outside_address(report: Report, text: str) -> bool:
-    """Whether this is an address outside the shared network."""
     address = parse_ip_address(text)
     return address is not None and (report.ipam is None or address not in ip_network(report.ipam.range))
 
 
 def _is_outside_name(report: Report, text: str) -> bool:
-    """Whether this is a DNS name outside the cluster."""
     return (
         report.dns is not None and "." in text and not is_ip(text) and not is_under(text, report.dns.domain)
     )

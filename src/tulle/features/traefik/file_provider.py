@@ -41,10 +41,6 @@ class _Encoded(NamedTuple):
 
 
 class FileProvider:
-    """Publishes this host's offer to the other hosts, and writes the dynamic configuration of each local
-    Traefik from all hosts' offers.
-    """
-
     def __init__(self, core: Core) -> None:
         self._runner, self._node = core.runner, core.runner.node
         self._inventory, self._networks = core.inventory, core.networks

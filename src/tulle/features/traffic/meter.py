@@ -42,10 +42,6 @@ MAX_PARTNERS = 1000
 
 
 class TrafficMeter:
-    """Turns the kernel's counters into rates for each container and peer, for ``tulle top`` on this host and,
-    by RPC, on other hosts.
-    """
-
     def __init__(
         self,
         runner: NodeRunner,
