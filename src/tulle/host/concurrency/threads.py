@@ -37,7 +37,6 @@ class _Call(Generic[Result]):
         self._deliver = deliver
 
     def run(self) -> None:
-        """Run the call in the current thread."""
         try:
             outcome: Outcome = (self._work(), None)
         except BaseException as error:

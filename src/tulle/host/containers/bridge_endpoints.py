@@ -68,10 +68,6 @@ log = logging.getLogger(__name__)
 
 
 class Veths:
-    """Creates, repairs and removes the veth pairs of one bridge, watches the kernel for changes to them, and
-    announces each change to the subscribers.
-    """
-
     def __init__(self, config: VethConfig, transport: str = "") -> None:
         """``transport``: the bridge's port towards other hosts, for gratuitous ARP (``Announcer``)."""
         self.endpoints = Endpoints()

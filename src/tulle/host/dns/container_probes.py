@@ -84,10 +84,7 @@ class _Record(msgspec.Struct):
 
 
 class ContainerProbes:
-    """Periodically sends a test query from each container of ``redirects``, and suspends or resumes its DNS
-    redirection by the result.
-
-    ``ports`` get the probes. ``name_of`` is for messages.
+    """``ports`` get the probes. ``name_of`` is for messages.
 
     ``domain`` is the server's domain; None if it does not serve port 53. ``is_unprivileged``: see ``SAMPLE``.
     """

@@ -66,9 +66,7 @@ class _Channel:
 
 
 class DockerRelay:
-    """Sends each container's queries to Docker's resolver over one shared socket, and matches the replies by
-    id. ``fallback`` gets the queries that cannot be forwarded here.
-    """
+    """``fallback`` gets the queries that cannot be forwarded here."""
 
     def __init__(self, fallback: Forward) -> None:
         self._fallback = fallback

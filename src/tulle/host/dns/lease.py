@@ -23,8 +23,6 @@ _BROADCAST, _BROADCAST_MAC = IPv4Address("255.255.255.255"), "ff:ff:ff:ff:ff:ff"
 
 
 class Lease:
-    """Renews or ends the DNS redirection of all containers on this host together."""
-
     def __init__(self, resolver: IPv4Address, mac: str) -> None:
         """``mac`` is the bridge's MAC address, or isolated containers would not get the packets."""
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
@@ -42,7 +40,6 @@ class Lease:
         self._send(self._end)
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
     def _send(self, frame: bytes) -> None:

@@ -91,9 +91,7 @@ _Key = tuple[Container, socket.SocketKind]
 
 
 class OriginalServers:
-    """Connects to the servers that containers had sent their queries to.
-
-    A thread has to enter the container to open a socket there. It opens more of them each time while the
+    """A thread has to enter the container to open a socket there. It opens more of them each time while the
     container continues to send queries, so busy containers need few threads.
     """
 

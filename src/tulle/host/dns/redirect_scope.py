@@ -33,10 +33,6 @@ def namespace_of(container: Container) -> str:
 
 
 class RedirectScope:
-    """Reads which resolvers each container has, by network namespace, and updates its redirection rules when
-    they change.
-    """
-
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
         self.may_pass_through: Callable[[Container], bool] = lambda container: False

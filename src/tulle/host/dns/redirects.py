@@ -64,9 +64,7 @@ Locate = Callable[[IPv4Address | IPv6Address], Endpoint | None]
 
 
 class Redirects:
-    """Follows the endpoints on ``bridge``, installs the redirection to the host's DNS server ``resolver`` in
-    their containers, and renews it while the daemon runs.
-    """
+    """Follows the endpoints on ``bridge``. ``resolver`` is the address of the host's DNS server."""
 
     def __init__(
         self,

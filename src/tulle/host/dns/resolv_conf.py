@@ -40,7 +40,6 @@ class ResolvConf(msgspec.Struct, frozen=True):
 
     @property
     def over_tcp(self) -> bool:
-        """Whether queries use TCP."""
         return "use-vc" in self.options
 
     @property

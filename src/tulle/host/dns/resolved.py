@@ -45,9 +45,7 @@ def is_running() -> bool:
 
 
 class Resolved:
-    """Keeps the bridge's DNS server and domain set in systemd-resolved, if that runs. The reconciler polls
-    ``differences``, and runs the repairs that it returns.
-    """
+    """The reconciler polls ``differences``, and runs the repairs that it returns."""
 
     def __init__(self, bridge: str, server: IPv4Address, port: int, domain: str) -> None:
         self._bridge = bridge

@@ -50,10 +50,8 @@ _RECORD = "dns-suffixes"
 
 
 class SuffixFilter:
-    """Owns the loaded program, and keeps its map equal to the suffixes that the daemon may answer for.
-
-    Suffixes are in DNS wire form. ``program`` is the program's file descriptor. ``is_inherited``: the map is
-    the previous daemon's, which containers still use.
+    """Suffixes are in DNS wire form. ``program`` is the program's file descriptor. ``is_inherited``: the map
+    is the previous daemon's, which containers still use.
     """
 
     def __init__(self, applied: AppliedSettings) -> None:

@@ -99,7 +99,6 @@ class UdpPort:
         self.queries = 0
 
     def start(self) -> None:
-        """Start answering."""
         asyncio.get_running_loop().add_reader(self._socket, self._answer)
 
     def pause(self) -> None:

@@ -59,9 +59,7 @@ def _kernel_obstacle() -> str:
 
 
 class FastPath:
-    """Reconciles the programs on the uplinks and the map of allowed neighbours with the host's routes,
-    interfaces and IPsec policies. ``close`` leaves the fast path working.
-    """
+    """``close`` leaves the fast path working."""
 
     def __init__(
         self,

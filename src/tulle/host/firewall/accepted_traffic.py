@@ -30,10 +30,8 @@ from tulle.networks.ipv6 import PREFIX
 
 @dataclass(frozen=True, slots=True)
 class AcceptedTraffic:
-    """Builds tulle's accept rules for each hook of another firewall.
-
-    They cover traffic within ``bridge``, to and from ``exposed`` networks, and if ``routed``, packets with a
-    mark.
+    """The rules cover traffic within ``bridge``, to and from ``exposed`` networks, and if ``routed``, packets
+    with a mark.
     """
 
     bridge: str

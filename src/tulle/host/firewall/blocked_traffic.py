@@ -2,8 +2,7 @@
 
 Only certain results are reported: a rule that restricts a port to some sources is no problem by itself.
 
-A *default deny*, which is a drop policy or a catch-all drop, is no obstacle: tulle puts accept rules before
-it.
+A default deny (``default_deny``) is no obstacle: tulle puts accept rules before it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -15,7 +15,6 @@ LOOPBACK = IPv4Network("127.0.0.0/8")
 
 
 def match(left: Expression | str, right: object, operator: str = "==") -> Expression:
-    """Match packets for which this is true."""
     return {"match": {"op": operator, "left": left, "right": right}}
 
 
@@ -25,7 +24,6 @@ def meta(key: str) -> Expression:
 
 
 def field(protocol: str, name: str) -> Expression:
-    """A header field of a packet."""
     return {"payload": {"protocol": protocol, "field": name}}
 
 

@@ -89,11 +89,7 @@ _LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), 32768, first
 
 
 class HostAccessTable:
-    """Maintains the nftables table that lists the container addresses which this host's processes may reach,
-    and the containers that may reach the host.
-
-    It works while no daemon runs, and is a ``reconciler.Part``.
-    """
+    """A ``reconciler.Part``. Its table works while no daemon runs."""
 
     def __init__(self, gateway: Gateway, port: int) -> None:
         """``port``: the mesh port. Connections to it are for other hosts, whatever address these have."""

@@ -91,7 +91,6 @@ class NftSocket(NetlinkSocket):
         return [Message(kind & 0xFF, body[0], body[_GENERIC.size :]) for kind, body in responses]
 
     def has_table(self, family: int, name: str) -> bool:
-        """Whether there is a table with this name."""
         return bool(self._get(GETTABLE, ACK, family, attribute(TABLE, name_bytes(name))))
 
     def generation(self) -> bytes:

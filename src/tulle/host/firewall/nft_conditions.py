@@ -100,9 +100,7 @@ _IS_IPV6 = Condition(Field.FAMILY, ("ipv6",))
 
 
 class Decoder(NamedTuple):
-    """Converts the kernel's rules of one table to ``ForeignRule`` values, and reads the sets that they refer
-    to. Blocking. Raises OSError.
-    """
+    """Blocking. Raises OSError."""
 
     kernel: NftSocket
     family: int

@@ -12,10 +12,7 @@ from tulle.host.firewall.saved_rules import SavedRules
 
 
 class OtherFirewalls:
-    """Holds the latest reading of these tables, and computes and applies the changes to their chains.
-
-    All methods block, and raise OSError. ``bridge``: tulle's bridge.
-    """
+    """All methods block, and raise OSError. ``bridge``: tulle's bridge."""
 
     def __init__(self, bridge: str) -> None:
         self._bridge = bridge

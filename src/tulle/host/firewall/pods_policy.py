@@ -167,10 +167,7 @@ def _accepts(family: str, content: list[Message]) -> bool:
 
 
 class PolicyTables:
-    """Brings the node's policy tables to a compiled ``Ruleset``, by writing only the differences.
-
-    All methods block and raise OSError. Only one thread may call them at a time.
-    """
+    """All methods block and raise OSError. Only one thread may call them at a time."""
 
     def __init__(self, bridge: str, support: KernelSupport) -> None:
         self._support, self._skeleton = support, _skeleton(bridge, support)

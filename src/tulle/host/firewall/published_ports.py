@@ -107,9 +107,8 @@ class Forward(NamedTuple):
 
 
 class PublishedPortsTable:
-    """Writes the DNAT rules of the cluster's published ports on this host, and restores them. The table works
-    while no daemon runs, and the next one leaves it as it is until it knows the containers of all hosts. A
-    ``reconciler.Part``.
+    """The table works while no daemon runs, and the next one leaves it as it is until it knows the containers
+    of all hosts. A ``reconciler.Part``.
     """
 
     def __init__(self, firewall: Firewall, bridge: str) -> None:

@@ -65,9 +65,7 @@ _OTHER_TRAFFIC: tuple[nft.Rule, ...] = (
 
 
 class ResolverPort:
-    """Maintains the nftables table that rewrites port 53 to the DNS server's private port. It is a
-    ``reconciler.Part``; all methods raise OSError.
-    """
+    """A ``reconciler.Part``. All methods raise OSError."""
 
     def __init__(self) -> None:
         self._table = OwnedTable(TABLE, dynamic_sets=(_GRACE.name, _REFUSING.name))

@@ -82,9 +82,7 @@ class _Copy(NamedTuple):
 
 
 class SourceRouting:
-    """Maintains the marking table and the copies of the host's routing rules, while ports are published. It
-    is a ``reconciler.Part``.
-    """
+    """A ``reconciler.Part``. The table and the copies exist while ports are published."""
 
     def __init__(self, bridge: str) -> None:
         self._bridge = bridge

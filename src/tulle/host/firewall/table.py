@@ -73,8 +73,7 @@ _NO_EXPRESSION = frozenset({errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL})
 
 
 class Firewall:
-    """The daemon's handle on the host firewall: rewrites tulle's main table when peers, networks or ports
-    change, keeps other firewalls accepting its traffic, and reports what they block.
+    """The daemon's handle on the host firewall.
 
     Changes are executed in the order of the calls.
     """

@@ -59,10 +59,6 @@ OWNED = Layout("owned", Codec[bytes](4, bytes, bytes), fields("32s4s", OwnedBloc
 
 
 class AntiSpoofingMaps:
-    """Writes which MAC and IP addresses the eBPF programs accept from each host-side veth, and whether the
-    veth has allow rules.
-    """
-
     def __init__(
         self, guards: Map[int, Guard], guarded: Map[AllowedAddress, int], owned: Map[bytes, OwnedBlock]
     ) -> None:

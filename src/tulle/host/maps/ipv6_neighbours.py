@@ -20,10 +20,6 @@ _ANY = bytes(16)
 
 
 class Ipv6Neighbours:
-    """Translates forwarding tables between IPv6 addresses and stand-ins, and keeps the two maps in step with
-    them.
-    """
-
     def __init__(self, addresses: Map[ShortId, Ipv6Addresses], stand_ins: Map[bytes, str]) -> None:
         self._addresses = addresses
         self._stand_ins = stand_ins

@@ -27,9 +27,7 @@ PRUNED_UNTIL = Layout("pruned_until", number("I", int), number("I", int))
 
 
 class GroupMaps:
-    """Writes which multicast groups each branch of a broadcast tree needs. At first the maps have the content
-    of a previous daemon.
-    """
+    """At first the maps have the content of a previous daemon."""
 
     def __init__(
         self,

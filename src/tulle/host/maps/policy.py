@@ -73,10 +73,7 @@ RULE_MAPS = (ALLOWED.name, NAMED.name, HOST_MACS.name, REFUSALS.name, REFUSED.na
 
 
 class PolicyMaps:
-    """Writes the allowed senders of each container into the eBPF maps, and reads what the maps have refused.
-
-    At first they have the content of a previous daemon. Changes raise OSError.
-    """
+    """At first the maps have the content of a previous daemon. Changes raise OSError."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
         """``open_map`` also closes them at the end."""

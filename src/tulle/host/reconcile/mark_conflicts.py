@@ -14,10 +14,9 @@ from tulle.problems import Code, Problem
 
 
 class MarkConflicts:
-    """Reads the host's routing rules at each complete check, and reports the conflicting marks in them.
-
-    The reconciler calls ``differences`` only to trigger that: nothing is repaired. ``describe`` returns the
-    kernel objects that tulle wants, including its routing rules.
+    """Reads the host's routing rules at each complete check. The reconciler calls ``differences`` only to
+    trigger that: nothing is repaired. ``describe`` returns the kernel objects that tulle wants, including its
+    routing rules.
     """
 
     def __init__(self, describe: Callable[[], Iterable[KernelObject]]) -> None:

@@ -151,8 +151,6 @@ class OwnEntry(msgspec.Struct, frozen=True):
 
 
 class Address(msgspec.Struct, frozen=True):
-    """An address of a link."""
-
     link: str
     address: netlink.Interface
     scope: int = netlink.SCOPE_GLOBAL

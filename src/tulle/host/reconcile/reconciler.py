@@ -142,10 +142,7 @@ class KernelObjects:
 
 
 class Reconciler:
-    """The loop that compares each ``Part`` of the desired state with the machine, and repairs what differs.
-
-    ``parts`` are restored in their order: later ones may depend on earlier ones.
-    """
+    """``parts`` are restored in their order: later ones may depend on earlier ones."""
 
     def __init__(self, parts: Iterable[Part] = ()) -> None:
         self.repairs: Counter[str] = Counter(dict.fromkeys(KINDS, 0))

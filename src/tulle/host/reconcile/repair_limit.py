@@ -17,13 +17,10 @@ class _History(msgspec.Struct):
 
 
 class RepairLimit:
-    """Counts the repairs of each object."""
-
     def __init__(self) -> None:
         self._histories: dict[str, _History] = {}
 
     def may_restore(self, name: str, now: float) -> bool:
-        """Whether this object may be restored now."""
         history = self._histories.get(name)
         return history is None or not history.is_contested or now >= history.recent[-1] + PAUSE
 

@@ -137,8 +137,8 @@ class SendingKeys:
 
 
 class ReceivingKeys:
-    """Derives the decryption keys of one direction of a path as the sender rotates them: of the newest known
-    epoch, for a while of the one before, and of later ones.
+    """The decryption keys of one direction: of the newest known epoch, briefly the one before, and later
+    ones.
 
     ``secret`` belongs to ``epoch``, which was current at ``since``. The cost of a forged epoch is limited:
     each secret is derived once, and only up to ``MAX_EPOCHS_AHEAD``.

@@ -62,10 +62,7 @@ class _Session:
 
 
 class InboundSessions:
-    """Finds the session of each received datagram by its number, and opens and ends one peer's sessions.
-
-    ``opened``: see ``PathReceiver``.
-    """
+    """``opened``: see ``PathReceiver``."""
 
     def __init__(
         self, peer: PeerName, keys: EncryptEndToEnd, opened: Opened, clock: Callable[[], float]

@@ -27,9 +27,7 @@ _NO_SLEEP = struct.pack("@i", 0)
 
 
 class PmQos:
-    """Holds the kernel's PM QoS device open while many single frames arrive. Otherwise no timer runs, and the
-    device is closed.
-    """
+    """The device is open, and a timer runs, only while many single frames arrive."""
 
     def __init__(self, device: str = DEVICE, clock: Callable[[], float] = time.monotonic) -> None:
         self._device = device

@@ -27,9 +27,7 @@ class _Unit(msgspec.Struct):
 
 
 class Reassembly:
-    """Buffers the datagrams of one path until their unit is complete. Units are identified by the header of
-    their first datagram.
-    """
+    """Units are identified by the header of their first datagram."""
 
     def __init__(self) -> None:
         self._units: dict[bytes, _Unit] = {}

@@ -22,8 +22,6 @@ _MAX_TINY = 256
 
 
 class DatagramHandler(Protocol):
-    """Handles received datagrams."""
-
     def take(self, batch: Batch, source: UdpAddress) -> None:
         """Handle datagrams that were received together from one source."""
 

@@ -19,8 +19,6 @@ from tulle.host.sleeve.reassembly import Reassembly
 
 
 class UnitHandler(Protocol):
-    """Handles the contents of units."""
-
     def frames_received(self, frames: list[memoryview]) -> None:
         """Handle frames for the TAP device. Their buffers may be overwritten. They are valid until the buffer
         for decrypted units is cleared, or the next datagrams are received."""

@@ -76,7 +76,7 @@ class QueuedData(NamedTuple):
 
 
 class Sending:
-    """Sends ``COUNT`` messages per call by one socket. ``failed`` is called for messages not sent."""
+    """``failed`` is called for messages not sent."""
 
     def __init__(
         self, bound: socket.socket, backpressure: Backpressure, failed: Callable[[int, QueuedData], None]

@@ -58,10 +58,7 @@ _NO_COUNT = PathCounters(0, 0, 0, 0)
 
 
 class Sleeve:
-    """Moves frames between the TAP device and the UDP socket.
-
-    Implements ``paths.PathOutputs`` and ``end_to_end.EndToEndOutputs``.
-    """
+    """Implements ``paths.PathOutputs`` and ``end_to_end.EndToEndOutputs``."""
 
     def __init__(
         self,

@@ -54,9 +54,7 @@ of a buffer. The buffers are valid during the call, and may be overwritten."""
 
 
 class Tap:
-    """Reads and writes the TAP device, and passes control frames and data frames to their handlers. Closing
-    it removes the interface.
-    """
+    """Passes control frames and data frames to their handlers. Closing it removes the interface."""
 
     def __init__(self, name: str) -> None:
         self.name = name

@@ -77,12 +77,10 @@ class UdpSocket:
         self._receiving = Receiving(self.fileno())
 
     def fileno(self) -> int:
-        """The file descriptor, to wait on."""
         return self._socket.fileno()
 
     @property
     def port(self) -> int:
-        """The port it is bound to."""
         return int(self._socket.getsockname()[1])
 
     def set_gro(self, is_on: bool) -> None:

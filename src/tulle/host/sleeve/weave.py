@@ -80,9 +80,7 @@ class WeaveFormat:
 
 
 class WeaveTraffic:
-    """Packs, encrypts and unpacks the frames exchanged with one Weave Net peer. It
-    implements ``paths.Path``.
-    """
+    """Implements ``paths.Path``."""
 
     def __init__(
         self,

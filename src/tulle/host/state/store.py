@@ -66,9 +66,7 @@ class _Unreadable(Exception):
 
 
 class Store:
-    """Loads and commits the records of the state file, and holds its file lock. Several threads may use it;
-    they wait for each other.
-    """
+    """Holds the state file's lock. Several threads may use it; they wait for each other."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Open or create the file at ``path``, and its directory (mode 0700) where missing.

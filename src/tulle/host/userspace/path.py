@@ -68,7 +68,6 @@ class UserSpacePath:
 
     @property
     def tables(self) -> Tables:
-        """The forwarding tables."""
         return self._switch.tables
 
     def apply(self, tables: Tables) -> Change:

@@ -58,10 +58,6 @@ class _Arrival(msgspec.Struct):
 
 
 class Switch:
-    """Decides where each frame goes, by the forwarding ``tables`` and the MAC addresses that it has learned,
-    and counts the traffic.
-    """
-
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.tables = Tables()
         self.resolver = b""

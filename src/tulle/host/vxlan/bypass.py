@@ -63,9 +63,7 @@ _OPTIONS, _STATE = 12, 1
 
 
 class Bypass:
-    """Keeps tulle's eBPF programs attached to every container's host-side veth on a bridge. ``close`` leaves
-    them there.
-    """
+    """``close`` leaves the programs attached."""
 
     def __init__(self, bridge: str, programs: Mapping[Direction, int], mtu: int, egress: VethEgress) -> None:
         """``programs`` are descriptors, which belong to this object."""

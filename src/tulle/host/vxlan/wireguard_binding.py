@@ -21,10 +21,7 @@ _BOUND_SOURCE = Layout("bound_source", number("I", int), number("I", int))
 
 
 class WireguardBinding:
-    """Attaches the eBPF program to the WireGuard device, and sets the source address of the bound tunnels.
-
-    ``address``: this host's address on the device; None: tunnels are routed. ``undo`` closes this.
-    """
+    """``address``: this host's address on the device; None: tunnels are routed. ``undo`` closes this."""
 
     def __init__(
         self, programs: BpfObject, bridge: str, address: IPv4Address | None, undo: ExitStack

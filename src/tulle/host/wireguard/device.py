@@ -47,9 +47,7 @@ def is_available() -> bool:
 
 
 class Wireguard:
-    """Sets up the WireGuard device, and keeps its peers equal to the hosts that this daemon exchanges packets
-    with. ``private`` is this host's key, ``mtu`` the containers' MTU.
-    """
+    """``private`` is this host's key, ``mtu`` the containers' MTU."""
 
     def __init__(self, bridge: str, private: bytes, mesh_port: int, mtu: int) -> None:
         self.name = device_name(bridge)

@@ -69,7 +69,7 @@ _Entry = TypeVar("_Entry", RelayedPath, RelayClient)
 
 
 class RelayRules:
-    """Keeps this host's relay tables in nftables, both as an end and as a relay. It is a ``reconciler.Part``.
+    """A ``reconciler.Part``.
 
     ``set_gro`` switches GRO for the mesh port: of merged datagrams, a rule would see and change only the
     first.

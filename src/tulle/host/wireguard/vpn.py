@@ -38,9 +38,7 @@ class Tunnel(NamedTuple):
 
 
 class ClientTunnels:
-    """Reconciles the WireGuard peers, routes and firewall rules of the VPN clients whose VPN endpoint this
-    host is. It is a ``reconciler.Part``.
-    """
+    """A ``reconciler.Part`` for the VPN clients whose VPN endpoint this host is."""
 
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self.dns: tuple[str, int] | None = None
