@@ -62,8 +62,7 @@ SMALL_CORRECTION_INTERVAL = 600.0
 
 
 class Allocator:
-    """The entry point of IPAM on one peer: serves requests for addresses, and is the gossip channel of the
-    ring.
+    """The entry point of IPAM, and the gossip channel of the ring.
 
     A request that may wait has a ``ticket``, which identifies its ``Done`` or ``Failed`` event. ``restored``
     are the stored records, in any order.
@@ -471,7 +470,6 @@ class Allocator:
             self.outbox.append(Gossip(STATE))
 
     def status(self) -> IpamStatus:
-        """The complete status."""
         elector, paxos = self._election.elector, None
         if self._election.started and not self._owned.has_ring:
             paxos = PaxosStatus(self._election.can_vote, elector.quorum, elector.present)

@@ -14,8 +14,6 @@ class Done(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The request with this ticket failed."""
-
     ticket: int
     error: UserError
 

@@ -188,7 +188,6 @@ class Election:
             self._update_quorum()
 
     def merge(self, claims: Mapping[NodeId, Claims], now: Instant, reachable: Set[PeerName]) -> Step:
-        """Merge the claims that a peer sent."""
         is_over = self._has_wait_expired(now)
         return self._vote(reachable) if self.elector.update(claims) or is_over else NOTHING
 

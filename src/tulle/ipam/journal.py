@@ -48,7 +48,6 @@ class Journal:
         self._events.append(Failed(ticket, error))
 
     def log(self, level: str, text: str) -> None:
-        """Add a line to the log."""
         self._events.append(Log(level, text))
 
     def send(self, message: Outgoing) -> None:

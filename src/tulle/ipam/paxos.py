@@ -96,7 +96,6 @@ class Elector:
 
     @property
     def peers(self) -> frozenset[PeerName]:
-        """All peers in the election."""
         return frozenset(node.name for node in self.claims)
 
     @property

@@ -34,10 +34,8 @@ URGENT = 1 / 8
 
 
 class Rebalancer:
-    """Decides when this host asks a better supplied host for more of the reserve.
-
-    ``reserve`` is the ``Prefetch`` that obtains a host's first addresses of the reserve. It also computes the
-    share, and sends the requests.
+    """``reserve`` is the ``Prefetch`` that obtains a host's first addresses of the reserve. It also computes
+    the share, and sends the requests.
     """
 
     def __init__(

@@ -34,8 +34,6 @@ RING_QUERY: Keys = frozenset({"question"})
 
 
 class MessageHandler:
-    """Merges received rings, responds to requests for space, and builds the outgoing messages."""
-
     def __init__(
         self,
         owned: OwnedRanges,
@@ -149,7 +147,6 @@ class MessageHandler:
         self.request_ring(peer, now)
 
     def send_ring(self, to: PeerName, now: Instant) -> None:
-        """Send a peer our ring."""
         self.send(to, weave.RingUpdate(self._state(self._nicknames())), now)
 
     def send(self, to: PeerName, message: weave.Direct, now: Instant) -> None:

@@ -37,10 +37,7 @@ class _Query:
 
 
 class SpaceRequests:
-    """Tracks this peer's open requests for address space: whom to ask next, and who has denied.
-
-    ``send`` is called with the peer to ask and the range.
-    """
+    """``send`` is called with the peer to ask and the range."""
 
     def __init__(self, me: PeerName, rng: Random, send: Callable[[PeerName, Range, Instant], None]) -> None:
         self.reachable: frozenset[PeerName] = frozenset()

@@ -75,29 +75,24 @@ class Restored:
 
 
 def held_record(ident: str, interface: IPv4Interface) -> bytes:
-    """Value of an ipam-held record."""
     return msgspec.json.encode(_Held(ident, interface.network.prefixlen))
 
 
 def released_record(sequence: int) -> bytes:
-    """Value of an ipam-released record."""
     return msgspec.json.encode(sequence)
 
 
 def ring_record(ring: Ring, me: PeerName) -> bytes:
-    """Value of the ipam-ring record."""
     entries: list[_Entry] = [(entry.token, entry.peer, entry.version, entry.free) for entry in ring.entries]
     return msgspec.json.encode(_Ring(me, ring.start, ring.end, list(ring.seeds), entries))
 
 
 def vote_record(node: NodeId, claims: Claims) -> bytes:
-    """Value of the ipam-vote record."""
     promise, accepted, origin = map(_flat, (claims.promise, claims.accepted, claims.origin))
     return msgspec.json.encode(_Vote(node.uid, promise, accepted, list(claims.value), origin))
 
 
 def nicknames_record(nicknames: Mapping[PeerName, str]) -> bytes:
-    """Value of the ipam-names record."""
     return msgspec.json.encode(dict(sorted(nicknames.items())))
 
 

@@ -129,7 +129,6 @@ class Takeovers:
         return f"{text}. If you know that {who} and its containers are gone for good, repeat with --force"
 
     def ring_received(self, peer: PeerName, now: Instant) -> None:
-        """The peer sent us its ring."""
         for takeover in self._pending:
             takeover.unanswered.discard(peer)
         self._finish_due(now)
@@ -140,7 +139,6 @@ class Takeovers:
             takeover.in_use[peer] = addresses
 
     def reachable_changed(self, reachable: frozenset[PeerName], now: Instant) -> None:
-        """Set which peers are reachable."""
         self._reachable = reachable
         for takeover in self._pending:
             takeover.unanswered &= reachable

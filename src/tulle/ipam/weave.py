@@ -143,7 +143,6 @@ def _decode_state(payload: bytes) -> State:
 
 
 def encode_direct(message: Direct, me: PeerName, wall: float) -> bytes:
-    """Encode the payload of a unicast."""
     match message:
         case SpaceRequest(wanted):
             return b"\x00" + encode_range(wanted)
@@ -162,7 +161,6 @@ def encode_direct(message: Direct, me: PeerName, wall: float) -> bytes:
 
 
 def decode_direct(payload: bytes) -> Direct | UnknownKind:
-    """Decode the payload of a unicast."""
     if not payload:
         raise BadMessage("empty message about address space")
     kind, body = payload[0], payload[1:]
