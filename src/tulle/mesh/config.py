@@ -48,7 +48,6 @@ class MeshConfig:
     max_link_timer: float = math.inf
 
     def trusts(self, ip: str) -> bool:
-        """Whether this address is in a trusted subnet."""
         return is_within(ip, self.trusted_subnets)
 
 

@@ -79,10 +79,7 @@ _UNAUTHENTICATED_LINES = 20, 1 / 60
 
 
 class LinkLifecycle:
-    """Takes each connection through its handshake checks, resolves duplicates, and closes connections that
-    time out.
-
-    ``on_up`` and ``on_down`` are called when a link comes up or goes down, and ``on_silence_changed`` when
+    """``on_up`` and ``on_down`` are called when a link comes up or goes down, and ``on_silence_changed`` when
     its peer stops or resumes replying.
     """
 

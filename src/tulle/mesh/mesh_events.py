@@ -80,8 +80,6 @@ class LinkUp:
 
 
 class LinkDown(msgspec.Struct, frozen=True):
-    """A link has closed."""
-
     link: LinkId
     peer: PeerName
     reason: str

@@ -115,7 +115,6 @@ def split_port(text: str) -> tuple[str, str | None]:
 
 
 def is_ipv6(ip: str) -> bool:
-    """Whether this IP address belongs to IPv6."""
     return ":" in ip
 
 

@@ -18,8 +18,6 @@ def draw(rng: Random) -> int:
 
 
 class ShortIds:
-    """Which peers use each short id, and which of them owns it."""
-
     def __init__(self) -> None:
         self._claims: dict[int, set[PeerName]] = {}
         self.owners: dict[int, PeerName] = {}

@@ -95,7 +95,6 @@ class TopologyUpdates:
         self._self_changed(now)
 
     def link_down(self, link: Link, now: Instant) -> None:
-        """A link has closed."""
         peer = link.peer
         assert peer is not None
         self._topology_gossip.neighbour_down(peer, now)

@@ -170,7 +170,6 @@ class Connector:
         self._refresh_at = self._tick_at = -math.inf
 
     def peer_left(self, peer: PeerName) -> None:
-        """This peer has left the cluster."""
         self.status.left.add(peer)
         self.forget_peer(peer)
 
@@ -268,7 +267,6 @@ class Connector:
         self.refresh_soon(now)
 
     def lost_inbound(self, peer: PeerName, reason: str, failure: DialFailure) -> None:
-        """The inbound connection from this peer has closed."""
         known = self.book.last_links
         self._last_errors = {name: why for name, why in self._last_errors.items() if name in known} | {
             peer: (reason, failure)
@@ -334,7 +332,6 @@ class Connector:
             self.refresh_soon(now)
 
     def dial_failed(self, address: Address, reason: str, now: Instant, failure: DialFailure) -> None:
-        """Process a failed dial."""
         target = self.table.by_address.get(address)
         if target is not None and target.busy:
             target.failed(reason, self._rng, now.mono, failure)

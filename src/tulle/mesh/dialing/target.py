@@ -20,9 +20,7 @@ STABLE_SECONDS = 60.0
 
 
 class DialTarget:
-    """The attempts to connect to one address, and their backoff. It is waiting for the next attempt,
-    connecting, connected, or given up.
-    """
+    """A target is waiting for the next attempt, connecting, connected, or given up."""
 
     def __init__(self, address: Address, due: float, expected_peer: PeerName | None) -> None:
         self.address = address

@@ -50,8 +50,6 @@ _REQUEST = bytes(2)
 
 
 class AntiEntropy:
-    """Sends digests of ``channels`` and replies to the neighbours' digests."""
-
     def __init__(
         self,
         me: PeerName,
@@ -74,7 +72,6 @@ class AntiEntropy:
         self.stalls = Stalls(links, self._request_digests)
 
     def changed(self, channel: str, now: Instant) -> None:
-        """The state of this channel has changed."""
         self._changed_at[channel] = now.mono
         self.stalls.changed(channel)
 

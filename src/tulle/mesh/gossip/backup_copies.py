@@ -35,9 +35,7 @@ def backup_recipients(
 
 
 class BackupCopies:
-    """Collects the keys of changed records by neighbour and gossip channel, and queues them after
-    ``DELAY_SECONDS``. ``wake`` makes a link send its queue. Times are monotonic seconds.
-    """
+    """``wake`` makes a link send its queue. Times are monotonic seconds."""
 
     def __init__(self, links: LinkTable, wake: Callable[[Link], None]) -> None:
         self._links = links

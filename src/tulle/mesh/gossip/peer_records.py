@@ -41,10 +41,7 @@ R = TypeVar("R", bound=Record)
 
 
 class PeerRecords(ABC, Generic[R]):
-    """The base class of channels in which each peer publishes one versioned record about itself.
-
-    Subclasses set ``_own``, and ``_early.known`` to the topology's peers.
-    """
+    """Subclasses set ``_own``, and ``_early.known`` to the topology's peers."""
 
     records_per_message = 1 << 32
     """The complete state is sent in parts of this many peers."""

@@ -60,8 +60,6 @@ MAX_CHANNEL_NAME = 64
 
 
 class GossipRouter:
-    """Receives and sends the messages of all channels except the topology."""
-
     def __init__(
         self,
         me: PeerName,
@@ -190,7 +188,6 @@ class GossipRouter:
         self._gossip_targets.clear()
 
     def encode(self, link: Link, part: StatePart, now: Instant) -> list[Message]:
-        """Encode this part of a channel's state."""
         if part.channel == anti_entropy.CHANNEL:
             return [*self._anti_entropy.encode(part.keys or NO_KEYS, now)]
         if part.channel == bucket_sync.CHANNEL:

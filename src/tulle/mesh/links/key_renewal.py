@@ -36,7 +36,7 @@ def renewal_time(now: float, random_number: int) -> float:
 
 
 class KeyRenewal:
-    """One end's state in the key exchange: makes its requests and replies, and switches the keys.
+    """One end's state in the key exchange.
 
     ``due``: the time of its first request. Times are monotonic seconds.
     """

@@ -33,7 +33,6 @@ class Disagreement(Unacceptable):
 
 
 def as_features(required_settings: Sequence[RequiredSetting]) -> dict[str, str]:
-    """The settings as handshake features."""
     return {setting.feature: setting.value for setting in required_settings}
 
 

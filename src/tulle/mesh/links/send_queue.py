@@ -75,7 +75,6 @@ class SendQueue:
         self._full[channel] = None
 
     def add_gossip(self, channel: str, keys: Keys) -> None:
-        """Queue the state of these keys as gossip."""
         if channel not in self._full:
             self._gossip.setdefault(channel, set()).update(keys)
 

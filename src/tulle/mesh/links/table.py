@@ -65,7 +65,6 @@ class LinkTable:
 
     @property
     def not_stale(self) -> Set[PeerName]:
-        """The neighbours whose link is not stale."""
         return self._up.keys() - self._stale if self._stale else self._up.keys()
 
     def set_local_ips(self, ips: Set[str]) -> list[Link]:
@@ -83,7 +82,6 @@ class LinkTable:
         self._stale = {peer for peer, link in self._up.items() if link.stale}
 
     def add(self, link: Link) -> None:
-        """Add an open connection."""
         self._all[link.id] = link
 
     def remove(self, link: Link) -> bool:

@@ -43,9 +43,7 @@ _CACHE_SIZE = 1 << 15
 
 
 class Descriptions:
-    """Encodes and decodes the descriptions of peers, and caches their bytes. ``known``: the current
-    descriptions.
-    """
+    """Caches the bytes of descriptions. ``known``: the current descriptions."""
 
     def __init__(self, known: Mapping[PeerName, PeerSummary]) -> None:
         self._known = known

@@ -11,9 +11,7 @@ from tulle.mesh.peername import PeerName
 
 
 class Receipts:
-    """The neighbours that have our description of each peer, because they sent it to us or we to them.
-
-    Sets of neighbours are bits of integers, so this takes only some kilobytes with hundreds of peers and
+    """Sets of neighbours are bits of integers, so this takes only some kilobytes with hundreds of peers and
     neighbours.
     """
 
@@ -78,10 +76,7 @@ class _Source(msgspec.Struct, frozen=True):
 
 
 class DescriptionSources:
-    """Who sent us the current description of each peer, and when.
-
-    Sorted by time, so that recent ones are found without reading all.
-    """
+    """The senders of the current descriptions, sorted by time, so that recent ones are found quickly."""
 
     def __init__(self) -> None:
         self._sources: dict[PeerName, _Source] = {}

@@ -98,7 +98,6 @@ class Topology:
         return self._peers[self._name]
 
     def merge(self, update: Iterable[PeerSummary]) -> Merge:
-        """Merge an update from another peer."""
         fresh: set[PeerName] = set()
         outdated: set[PeerName] = set()
         self_conflict = False
@@ -150,7 +149,6 @@ class Topology:
         return True
 
     def set_short_id(self, short_id: int) -> None:
-        """Change our short id."""
         self._update_self(short_id=short_id)
 
     def collect_garbage(self) -> tuple[PeerName, ...]:

@@ -51,7 +51,6 @@ class Decoder:
         self._definition_bytes = 0
 
     def more(self) -> bool:
-        """Whether there are more values."""
         return self._at < len(self._data)
 
     def next(self, kind: Type) -> Any:
