@@ -47,10 +47,7 @@ class AbsentHost(msgspec.Struct):
 
 
 class AbsentHosts:
-    """Holds the DNS entries of each host without a daemon, and decides for how long they resolve.
-
-    It adds those that resolve to the directory of ``table``. No key is both here and in the table.
-    """
+    """Adds the names that resolve to the directory of ``table``. No key is both here and in the table."""
 
     def __init__(self, table: RecordTable, saved: Mapping[PeerName, SavedHost]) -> None:
         self._table, self._directory = table, table.directory

@@ -10,8 +10,6 @@ TOLERATED_SKEW = 900
 
 
 class ClockSkew:
-    """Which peers' clocks differ from ours."""
-
     def __init__(self) -> None:
         self._skewed: set[PeerName] = set()
 

@@ -25,10 +25,6 @@ MAX_ENTRIES = 8192
 
 
 class EntriesBeforePeer:
-    """A waiting room for DNS entries, by the peer that created them (their origin), which drops those that
-    wait too long.
-    """
-
     def __init__(self) -> None:
         self._waiting: dict[PeerName, dict[Key, Entry]] = {}
         self._until: dict[PeerName, float] = {}

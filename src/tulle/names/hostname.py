@@ -71,7 +71,6 @@ def is_hostname(full: str) -> bool:
 
 
 def is_label(name: str) -> bool:
-    """Whether a name is one valid DNS label."""
     return _LABEL.match(name) is not None
 
 

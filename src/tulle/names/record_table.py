@@ -20,9 +20,7 @@ Group = TypeVar("Group", PeerName, str)
 
 
 class RecordTable:
-    """Stores the DNS entries of all hosts, and indexes them by key, by origin and, for the live entries of
-    ``peer``, by container.
-    """
+    """Indexes the entries by key, by origin and, for the live entries of ``peer``, by container."""
 
     def __init__(self, peer: PeerName, domain: str) -> None:
         self.peer = peer
