@@ -103,8 +103,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NetworkChannel:
-    """This host's replica of the cluster's isolated networks, gossiped on the channel "tulle-networks":
-    creates, removes and finds them, and resolves conflicts of names and numbers.
+    """The gossip channel "tulle-networks".
 
     ``entries`` and ``needs`` are the stored records.
 
@@ -236,7 +235,6 @@ class NetworkChannel:
         return self._subnets if self.live else frozenset()
 
     def with_subnet(self, subnet: IPv4Network) -> Sequence[Network]:
-        """The networks that have exactly this subnet."""
         return self._by_subnet.get(subnet, ()) if self.live else ()
 
     @property

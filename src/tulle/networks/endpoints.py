@@ -169,9 +169,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Endpoints:
-    """The table of this host's endpoints, indexed by veth, address, container and network. Every look-up
-    takes the same time, however many there are.
-    """
+    """Indexed by veth, address, container and network, so a look-up takes constant time."""
 
     def __init__(self) -> None:
         self._by_veth: dict[str, Endpoint] = {}

@@ -156,9 +156,7 @@ def project_has(project: str, word: str) -> Fact:
 
 
 class HostAdvertisements:
-    """Publishes this host's notes on the channel "tulle-host-notes", stores those of the other hosts, and
-    tells which host uses a network or an address.
-    """
+    """The gossip channel "tulle-host-notes". It also tells which host uses a network or an address."""
 
     name = "tulle-host-notes"
 

@@ -26,8 +26,6 @@ class Need(Enum):
 
 
 class Removal(Enum):
-    """The command that removes a network."""
-
     BY_NAME = auto()
     COMPOSE_DOWN = auto()
     UNCLEAR = auto()

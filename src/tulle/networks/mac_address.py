@@ -27,7 +27,6 @@ MIN_PREFIX_LENGTH = 16
 
 
 def mac_bytes(text: str) -> bytes:
-    """The bytes of a MAC address."""
     return bytes.fromhex(text.replace(":", ""))
 
 

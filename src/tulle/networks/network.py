@@ -189,7 +189,6 @@ def with_subnet(network: Network, subnet: IPv4Network) -> Network:
 
 
 def id_of(body: bytes) -> str:
-    """The id of the network with this body."""
     return blake2b(body, digest_size=_ID_SIZE).hexdigest()
 
 
