@@ -27,8 +27,7 @@ _USUAL_PREFIX = {4: 24, 6: 64}
 
 
 class AnnouncedAddresses(PeerValues):
-    """Announces this host's underlay addresses on the gossip channel "tulle-addresses", and decodes the
-    others'.
+    """The gossip channel "tulle-addresses".
 
     A value has: IPv4 address, IPv6 address, mesh port, two more IPv4 addresses, and the prefix length of the
     first address. Up to 0.8, that was 0, and a single address was not announced.

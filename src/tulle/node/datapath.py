@@ -138,7 +138,6 @@ class NodeDatapath:
         self.routing.stale = True
 
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
-        """Set the short id of this host."""
         self._vxlan.own_short_id(short_id, now)
         self._wireguard.own_short_id(short_id, now)
         self.routing.stale = True
@@ -282,7 +281,6 @@ class NodeDatapath:
         self._sleeve.stand_by(link, transport not in (None, self._sleeve.name), now)
 
     def _endpoint_found(self, order: UsePath, now: Instant) -> None:
-        """The sleeve has found the endpoint of a peer."""
         if (link := self._sleeve.link_of(order.path)) is not None:
             self._wireguard.found_at(link, order.endpoint)
         self.direct_paths.endpoint_found(order, now)

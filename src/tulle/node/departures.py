@@ -33,9 +33,7 @@ class _Departure(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Departures:
-    """The gossip channel "tulle-departures", with an expiring record of each host that has left
-    the cluster.
-    """
+    """The gossip channel "tulle-departures"."""
 
     name = "tulle-departures"
 
@@ -48,7 +46,6 @@ class Departures:
         """Whether another host has left; the reader resets it to False."""
 
     def leave(self, me: PeerName, uid: int, now: Instant) -> None:
-        """This host leaves the cluster."""
         self._add(me, uid, SEARCH, now)
         self.outbox.append(Broadcast(frozenset((me,))))
 

@@ -56,10 +56,7 @@ class DirectPathView(msgspec.Struct, frozen=True):
 
 
 class DirectPaths:
-    """Opens and closes this host's direct paths as ``Rendezvous`` arranges them, and offers the working ones
-    to the routing.
-
-    ``overlay`` is the container address range, where no peer can be.
+    """``overlay`` is the container address range, where no peer can be.
 
     ``encrypted`` are direct paths in the kernel; None if it does not support them.
     """
@@ -165,7 +162,6 @@ class DirectPaths:
                 self._encrypted.end(peer, now)
 
     def endpoint_found(self, order: UsePath, now: Instant) -> None:
-        """The sleeve has found the endpoint of a peer."""
         for peer, direct_path in self._paths.items():
             if direct_path.path == order.path and direct_path.endpoint != order.endpoint:
                 direct_path.endpoint = order.endpoint

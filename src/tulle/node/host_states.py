@@ -51,9 +51,7 @@ class Evidence(msgspec.Struct, frozen=True):
 
 
 class HostStates:
-    """Derives each remote host's ``HostState`` from the current ``Evidence``, and reports the transitions.
-
-    ``label`` returns a host's name for the log. ``failed``: the hosts that had failed when the previous
+    """``label`` returns a host's name for the log. ``failed``: the hosts that had failed when the previous
     daemon stopped.
     """
 

@@ -48,8 +48,7 @@ _SIGNED = b"s"
 
 
 class PublicKeys(PeerValues):
-    """Announces and renews this host's key pair on the channel "tulle-keys", and hands the peers' public keys
-    to the sleeve.
+    """The gossip channel "tulle-keys".
 
     ``uid`` is our current UID; ``rng`` creates our key.
 

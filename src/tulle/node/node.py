@@ -76,11 +76,8 @@ _EVENTS_PENDING = -math.inf
 
 
 class Node:
-    """All protocol logic of one host, as a state machine: it takes received bytes, frames and ticks, and
-    returns events for the daemon or the simulator to carry out.
-
-    ``adopted``: the tables that an earlier daemon left in the kernel. ``keep_cleartext``: seconds for which
-    their unencrypted tunnels may be used, whatever is allowed later.
+    """``adopted``: the tables that an earlier daemon left in the kernel. ``keep_cleartext``: seconds for
+    which their unencrypted tunnels may be used, whatever is allowed later.
 
     While ``write`` is writing records, the node continues, and only events that depend on them wait.
     """

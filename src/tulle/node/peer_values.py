@@ -21,8 +21,6 @@ _RECORD = struct.Struct(">6sQQ32s")
 
 
 class PeerValue(NamedTuple):
-    """The value of a peer."""
-
     version: int
     uid: int
     value: bytes

@@ -21,12 +21,10 @@ _MAX_DIGITS = 4
 
 
 def saved_values(records: Iterable[tuple[str, str, bytes]], kind: str, key: str) -> Iterator[bytes]:
-    """The stored values with this kind and key."""
     return (value for its_kind, its_key, value in records if (its_kind, its_key) == (kind, key))
 
 
 def short_id_record(short_id: ShortId) -> Save:
-    """The record of our short id."""
     return Save(_KIND, _KEY, str(short_id).encode())
 
 

@@ -54,10 +54,7 @@ where many links change together, there is a minimum interval: this many seconds
 
 
 class Routing:
-    """Recomputes the forwarding tables when the mesh changes, and tells which hosts are reachable, without a
-    daemon, or failed.
-
-    It appends its ``events`` to the node's event list. ``names`` stay resolvable while their host is
+    """Appends its ``events`` to the node's event list. ``names`` stay resolvable while their host is
     reachable.
     """
 

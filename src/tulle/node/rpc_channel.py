@@ -66,9 +66,7 @@ class _Request(msgspec.Struct):
 
 
 class RpcChannel(OnlyUnicasts):
-    """Sends requests and responses as unicasts of the channel "tulle-questions", matches them, and times
-    requests out.
-    """
+    """The channel "tulle-questions": matches responses to requests, and times requests out."""
 
     name = "tulle-questions"
 

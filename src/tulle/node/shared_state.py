@@ -30,8 +30,8 @@ from tulle.resources.channel import Drain
 
 
 class SharedState:
-    """The part of the node that drives the replicated channels: ticks them, saves their records, and appends
-    their changes as ``events`` to the node's event list.
+    """Ticks the channels, saves their records, and appends their changes as ``events`` to the node's event
+    list.
 
     Names and networks that are turned off are replaced by empty channels that the mesh does not know, so they
     do nothing.

@@ -18,11 +18,7 @@ DELAY = 1.5
 
 
 class StaleRoutes:
-    """Watches the topology for links that only one end still reports, and requests heartbeats from the
-    daemons involved.
-
-    ``to_probe`` are the hosts for the failure detector. Only its echoes can fail them over.
-    """
+    """``to_probe`` are the hosts for the failure detector. Only its echoes can fail them over."""
 
     def __init__(self, mesh: Mesh, versions: PeerVersions) -> None:
         self._mesh, self._versions = mesh, versions

@@ -44,7 +44,7 @@ _DECODER = msgspec.msgpack.Decoder(list[tuple[int, int, _Pods]])
 
 
 class StartingPods(PeerRecords[_Record]):
-    """The gossip channel "tulle-pods", on which each node announces its starting pods."""
+    """The gossip channel "tulle-pods"."""
 
     name = "tulle-pods"
     records_per_message = 32

@@ -31,7 +31,7 @@ class _Suspicion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Suspicions(OnlyUnicasts):
-    """Sends and forwards "this host has missed a probe" messages on the channel "tulle-suspicions"."""
+    """The channel "tulle-suspicions"."""
 
     name = "tulle-suspicions"
 

@@ -98,10 +98,7 @@ TransportsEvent = (
 
 
 class Transports:
-    """Runs all transports on every link, best first, and reports when a link changes to another transport.
-
-    ``turned_off``: names of transports that are not offered, with the reasons.
-    """
+    """``turned_off``: names of transports that are not offered, with the reasons."""
 
     def __init__(self, transports: Sequence[Transport], turned_off: Mapping[str, str] | None = None) -> None:
         self._transports = {transport.name: transport for transport in transports}
@@ -142,7 +139,6 @@ class Transports:
         self._reviews.plan(event.link, choice.next_review())
 
     def link_down(self, event: LinkDown, now: Instant) -> None:
-        """A link is closed."""
         choice = self.choices.pop(event.link, None)
         if choice is not None:
             self._reviews.drop(event.link)

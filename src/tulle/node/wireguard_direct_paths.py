@@ -40,9 +40,7 @@ class _Path(msgspec.Struct):
 
 
 class WireguardDirectPaths:
-    """Opens, probes and closes the WireGuard paths to peers without a link. For the transport, each is a link
-    with a negative id.
-    """
+    """For the transport, each path is a link with a negative id."""
 
     def __init__(self, transport: WireguardTransport, rng: Random) -> None:
         self._transport = transport
@@ -135,7 +133,6 @@ class WireguardDirectPaths:
         return now.mono < self._paths[peer].kept_until or self.works(peer)
 
     def works(self, peer: PeerName) -> bool:
-        """Whether the path to this peer works."""
         return peer in self._paths and self.status(peer).state is TransportState.ESTABLISHED
 
     def status(self, peer: PeerName) -> TransportStatus:

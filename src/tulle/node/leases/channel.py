@@ -32,8 +32,7 @@ from tulle.node.shared_state import SharedState
 
 
 class Leases(OnlyUnicasts):
-    """Runs the host lease protocol on the channel "tulle-leases": as the holder on an ephemeral host, or as
-    grantor and expiry on a permanent host.
+    """The channel "tulle-leases": the holder on an ephemeral host, grantor and expiry on a permanent host.
 
     It appends to the node's ``events``, and calls ``forget`` for a removed host.
     """

@@ -17,10 +17,7 @@ from tulle.node.leases.messages import GRANT_CONTEXT, NONCE_SIZE, Grant, Renewal
 
 
 class Grantor:
-    """Checks each renewal, and replies with a signed grant once the lease is on disk.
-
-    ``is_saved``: whether the statement in a slot is on disk.
-    """
+    """Grants a lease only once it is on disk. ``is_saved`` tells that of the statement in a slot."""
 
     def __init__(
         self,

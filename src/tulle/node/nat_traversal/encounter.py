@@ -111,7 +111,6 @@ class Encounter:
         return min(self.due, self.until, self.try_until)
 
     def end_exchange(self) -> None:
-        """End the message exchange."""
         self.step, self.until, self.agreed, self.private = RendezvousStep.NONE, math.inf, None, b""
 
     def retry_soon(self, mono: float) -> None:

@@ -99,8 +99,6 @@ class OpenDirectPath(msgspec.Struct, frozen=True):
 
 
 class CloseDirectPath(msgspec.Struct, frozen=True):
-    """Close the path to this peer."""
-
     peer: PeerName
 
 
@@ -114,8 +112,7 @@ PathOrder = OpenDirectPath | CloseDirectPath | CheckDirectPath
 
 
 class Rendezvous(OnlyUnicasts):
-    """Exchanges offers and answers with each peer that needs a direct path, and emits the commands that open
-    and close these paths. ``rng`` makes keys.
+    """``rng`` makes keys.
 
     ``members`` None: there are no host keys, so the password proves who the other end is.
     """
@@ -455,7 +452,6 @@ class Rendezvous(OnlyUnicasts):
         )
 
     def _schedule_first_offer(self, encounter: Encounter, pending: bool, mono: float) -> None:
-        """Schedule the first offer to a peer."""
         encounter.pending = pending
         pause = PENDING_LINK_DELAY if pending else FIRST_OFFER_DELAY
         begin = mono + self._load.extra_exchange_timeout + pause * (0.5 + self._rng.random())
