@@ -526,5 +526,4 @@ def established_info(transport: str, name: str, nick_name: str, encrypted: bool 
 
 
 def to_json(report: Report) -> bytes:
-    """The report as indented JSON."""
     return msgspec.json.format(msgspec.json.encode(report), indent=4)

@@ -39,8 +39,6 @@ class Token(NamedTuple):
 
 
 class Text(msgspec.Struct, frozen=True):
-    """Text outside of actions."""
-
     text: str
 
 

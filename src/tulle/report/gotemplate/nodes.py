@@ -22,8 +22,6 @@ class Dot(msgspec.Struct, frozen=True):
 
 
 class Function(msgspec.Struct, frozen=True):
-    """A function, by name."""
-
     name: str
 
 

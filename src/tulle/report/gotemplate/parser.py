@@ -115,8 +115,6 @@ class _Parser:
 
 
 class _Pipelines:
-    """Parses the pipeline of an action."""
-
     def __init__(self, tokens: tuple[Token, ...], line: int, names: list[str]) -> None:
         self._tokens = tokens
         self._at = 0
