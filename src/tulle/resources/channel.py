@@ -127,7 +127,7 @@ class StagedChanges:
 
 
 class SettingsChannel:
-    """This host's replica of the cluster settings, gossiped on the channel "tulle-settings".
+    """The gossip channel "tulle-settings".
 
     ``restored`` are the stored records; other modules' records are ignored.
     """

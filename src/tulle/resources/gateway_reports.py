@@ -34,7 +34,7 @@ class _Message(NamedTuple):
 
 
 class GatewayReports:
-    """This host's replica of the gateways' latest reports, gossiped on the channel "tulle-gateways"."""
+    """The gossip channel "tulle-gateways"."""
 
     name = "tulle-gateways"
 

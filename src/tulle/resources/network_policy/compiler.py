@@ -26,11 +26,7 @@ MAX_SINGLE_UPDATES = 200
 
 
 class PolicyCompiler:
-    """Holds the translated policies and the members of their address sets, and updates them as objects
-    change.
-
-    It takes changes in any order; None is a deleted object. ``ruleset`` returns their result.
-    """
+    """Takes changes in any order; None is a deleted object. ``ruleset`` returns their result."""
 
     def __init__(self, node: str) -> None:
         self._index = PodIndex(node)

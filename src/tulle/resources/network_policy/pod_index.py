@@ -26,10 +26,7 @@ class Sandbox(NamedTuple):
 
 
 class PodIndex:
-    """Decides which pod holds each address, and finds the addresses that a label selector matches.
-
-    The methods that change something return the addresses whose ``holders`` entry may have changed.
-    """
+    """The methods that change something return the addresses whose ``holders`` entry may have changed."""
 
     def __init__(self, node: str) -> None:
         self._node = node
