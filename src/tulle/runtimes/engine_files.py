@@ -24,9 +24,7 @@ Description = Mapping[str, Any]
 
 
 class EngineFiles:
-    """Changes configuration files below ``root``, and collects the writes that failed. Paths are relative to
-    ``root``.
-    """
+    """Paths are relative to ``root``."""
 
     def __init__(self, root: Path) -> None:
         self.root = root

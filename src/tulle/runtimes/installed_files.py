@@ -24,11 +24,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}\Z")
 
 
 class InstalledFiles:
-    """Keeps tulle's files for Podman and for CNI runtimes installed together, and reports their state for
-    ``status``.
-
-    ``name`` is the shared network's name in engines. ``cni``: whether there are networks for CNI; None: only
-    if an earlier version has installed them. ``has_pods``: this host is a Kubernetes node.
+    """``name`` is the shared network's name in engines. ``cni``: whether there are networks for CNI; None:
+    only if an earlier version has installed them. ``has_pods``: this host is a Kubernetes node.
     """
 
     def __init__(
@@ -117,7 +114,6 @@ class InstalledFiles:
             self._unwritable = {path.parent: error.strerror for path, error in self._files.errors.items()}
 
     def remove(self) -> None:
-        """Remove everything that was installed."""
         self._cni.remove(self._podman.is_packaged)
         self._podman.remove()
 

@@ -94,8 +94,6 @@ class HealthCheck(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Config(msgspec.Struct, frozen=True, rename="pascal"):
-    """The configuration of a container."""
-
     healthcheck: HealthCheck | None = None
     hostname: str = ""
     domainname: str = ""
@@ -115,8 +113,6 @@ class Config(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Image(msgspec.Struct, frozen=True, rename="pascal"):
-    """An image."""
-
     config: Config | None = None
 
 

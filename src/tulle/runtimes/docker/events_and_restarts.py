@@ -59,9 +59,7 @@ class Listener(Protocol):
 
 
 class EngineWatcher:
-    """Keeps a connection to the engine's event stream, and passes events and resyncs to its listeners.
-    ``start`` returns immediately, whether the engine runs or not.
-    """
+    """``start`` returns immediately, whether the engine runs or not."""
 
     def __init__(self, engine: DockerClient) -> None:
         self._engine = engine
@@ -83,13 +81,11 @@ class EngineWatcher:
         self._listeners.append(listener)
 
     async def start(self) -> None:
-        """Start connecting to the engine."""
         self._tasks.spawn(self._follow_for_ever())
         answers = Check("the state of Docker", self._check_responds, CHECK_INTERVAL)
         self._tasks.spawn(answers.run(immediately=False))
 
     async def stop(self) -> None:
-        """Stop receiving events."""
         await self._tasks.stop()
 
     async def _follow_for_ever(self) -> None:

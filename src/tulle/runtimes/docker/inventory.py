@@ -49,9 +49,7 @@ _SHORT_ID = 12
 
 
 class DockerInventory:
-    """Inspects a container after each of its Docker events, and stores the result in the inventory. It is a
-    service of ``runtime.Docker``.
-    """
+    """A service of ``runtime.Docker``."""
 
     def __init__(
         self,

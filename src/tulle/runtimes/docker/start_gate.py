@@ -53,11 +53,7 @@ Waiting = asyncio.Future[Outcome]
 
 
 class StartGate:
-    """Serves the socket on which wait helpers ask to continue, and releases each once its container is
-    attached.
-
-    ``directory`` is mounted into containers; ``attach`` attaches one by its id.
-    """
+    """``directory`` is mounted into containers; ``attach`` attaches one by its id."""
 
     def __init__(self, directory: Path, attach: Attach) -> None:
         self.directory = directory

@@ -50,11 +50,7 @@ class Call(msgspec.Struct):
 
 
 class Netavark:
-    """Carries out the calls that Podman's plugin passes to the daemon: create a network, and set up or tear
-    down a container.
-
-    ``shared`` is the name of the shared network in Podman, ``create`` creates others.
-    """
+    """``shared`` is the name of the shared network in Podman, ``create`` creates others."""
 
     def __init__(
         self, connecting: Connecting, shared: str, create: Callable[[NetworkRequest], Awaitable[object]]

@@ -60,10 +60,7 @@ class _Snapshot(NamedTuple):
 
 
 class PodmanInventory:
-    """Reads each Podman container when it connects, and polls for changes of its name, health and run state.
-
-    ``root`` is the directory below which Podman's files are.
-    """
+    """``root`` is the directory below which Podman's files are."""
 
     def __init__(self, containers: Containers, root: Path = Path("/")) -> None:
         self._containers, self._inventory, self._root = containers, containers.inventory, root

@@ -27,10 +27,7 @@ log = logging.getLogger(__name__)
 
 
 class StaleEndpoints:
-    """Compares tulle's endpoints with Podman's database, and removes those that Podman no longer has.
-
-    ``shared`` is the name of the shared network in Podman.
-    """
+    """``shared`` is the name of the shared network in Podman."""
 
     def __init__(self, containers: Containers, podman: PodmanInventory, shared: str) -> None:
         self._containers, self._podman, self._shared = containers, podman, shared

@@ -33,8 +33,6 @@ MAX_BODY_SIZE = 1 << 20
 
 
 class DriverServer:
-    """The drivers of one plugin."""
-
     def __init__(self, driver: Driver) -> None:
         self._calls = calls(driver)
         self._http: HttpListener | None = None

@@ -16,11 +16,8 @@ RECHECK_DELAY = 20.0
 
 
 class Leftovers:
-    """Compares the driver's endpoints and addresses with the interfaces that are in containers, and frees the
-    rest.
-
-    An unused address loses its DNS names immediately. Unused endpoints and addresses are removed only if the
-    next check finds them too, and Docker has finished the starts that it had begun.
+    """An unused address loses its DNS names immediately. Unused endpoints and addresses are removed only if
+    the next check finds them too, and Docker has finished the starts that it had begun.
     """
 
     def __init__(self, driver: Driver, engine_is_busy: Callable[[], Awaitable[bool]]) -> None:

@@ -32,9 +32,7 @@ PEERS_INTERVAL = 30.0
 
 
 class ManagedPlugin:
-    """Serves the network driver on the managed plugin's socket, and finds peers among the swarm's managers.
-    It is a service of ``runtime.Docker``.
-    """
+    """A service of ``runtime.Docker``."""
 
     def __init__(
         self,

@@ -91,10 +91,7 @@ class InterfaceOptions(msgspec.Struct, frozen=True):
 
 
 class Driver:
-    """Handles Docker's calls to the network driver, from ``CreateNetwork`` to ``Join`` and ``Leave``.
-
-    ``routed`` makes the host the gateway of networks; None: containers need another gateway.
-    """
+    """``routed`` makes the host the gateway of networks; None: containers need another gateway."""
 
     def __init__(
         self,

@@ -56,10 +56,7 @@ _METHODS = {"json": "GET"}
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """Forwards a client's request to the Docker engine, and rewrites the few that concern tulle.
-
-    Each call of ``serve`` handles one request. ``dial`` connects to the engine.
-    """
+    """Each call of ``serve`` handles one request. ``dial`` connects to the engine."""
 
     daemon: DaemonApi
     engine: DockerClient

@@ -55,7 +55,6 @@ class Request:
         return _head(f"{self.method} {self.target} HTTP/".encode("latin-1") + self.version, kept)
 
     def with_body(self, body: bytes) -> bytes:
-        """The whole request with another body."""
         framing = (b"content-length", b"transfer-encoding", b"expect")
         kept = [(name, value) for name, value in self.headers if name.lower() not in framing]
         kept.append((b"Content-Length", str(len(body)).encode()))
@@ -69,8 +68,6 @@ class Request:
 
 
 class Response(msgspec.Struct, frozen=True):
-    """A response with its body."""
-
     status: int
     headers: Headers
     body: bytes

@@ -83,9 +83,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FormerAddresses:
-    """Stores the last ``Holder`` of each address, and offers a new container the holders that it may succeed.
-
-    The holders outlive their containers and the daemon. ``keep`` saves a record soon.
+    """The holders outlive their containers and the daemon. ``keep`` saves a record soon.
 
     ``networks`` returns the isolated networks that exist.
     """

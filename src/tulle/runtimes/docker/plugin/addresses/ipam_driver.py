@@ -62,10 +62,7 @@ a subnet, as after ``tulle daemon expose``, Docker asks for another one for ever
 
 
 class Ipam:
-    """Handles Docker's IPAM calls: offers pools for new networks, and allocates and releases containers'
-    addresses.
-
-    ``whole`` is the range of the cluster; None: tulle allocates no addresses.
+    """``whole`` is the range of the cluster; None: tulle allocates no addresses.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
     Without it such addresses are freed immediately. Without ``former`` and ``requester``, a restarted
@@ -304,7 +301,6 @@ class Ipam:
             self._names.container_gone(held[address])
 
     def free_idle(self, addresses: Iterable[IPv4Address]) -> None:
-        """Free the idle addresses among these."""
         for address in self.idle.intersection(addresses):
             self.idle.remove(address)
             if (ident := self.holder(address)) is not None:

@@ -35,9 +35,7 @@ AMBIGUITY_TIMEOUT, PAUSE = 1.5, 0.02
 
 
 class Ipv6Addresses:
-    """Matches each IPv6 request to the IPv4 request that preceded it, and responds with the derived address.
-    The IPAM driver tells it of all IPv4 addresses and pools.
-    """
+    """The IPAM driver tells it of all IPv4 addresses and pools."""
 
     def __init__(self) -> None:
         self._creations: list[tuple[Pool, float]] = []

@@ -87,11 +87,8 @@ class Reconnection(msgspec.Struct, frozen=True):
 
 
 class ContainerRepair:
-    """Reconnects and restarts, through Docker's API, the containers that a missing daemon or a replaced
-    network has broken.
-
-    ``survey`` finds such containers. It requests each repair from ``_rechecks``, which runs it in the
-    background, merges equal requests, and retries with backoff. In the methods, a ``place`` is a
+    """``survey`` finds the broken containers. It requests each repair from ``_rechecks``, which runs it in
+    the background, merges equal requests, and retries with backoff. In the methods, a ``place`` is a
     container's endpoint settings on one network.
     """
 

@@ -29,9 +29,7 @@ from tulle.runtimes.docker.rechecks import Rechecks
 
 
 class Finisher:
-    """Runs the finishing steps for each container, at the moments at which Docker makes them possible.
-
-    ``prefix``: the interfaces' name without its number. ``resolver``: the host's address on every tulle
+    """``prefix``: the interfaces' name without its number. ``resolver``: the host's address on every tulle
     network, which is both DNS server and default gateway. ``names`` is None in a swarm, which has DNS.
     """
 

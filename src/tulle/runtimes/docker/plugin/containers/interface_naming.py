@@ -34,11 +34,7 @@ log = logging.getLogger(__name__)
 
 
 class InterfaceNaming:
-    """Gives Docker the prefix for each new interface, and renames the interface afterwards if Docker's choice
-    is not the wanted name.
-
-    ``prefix`` follows from the daemon's ``--interface``.
-    """
+    """``prefix`` follows from the daemon's ``--interface``."""
 
     def __init__(self, networks: NetworkRecords, prefix: str) -> None:
         self._networks, self._prefix = networks, prefix

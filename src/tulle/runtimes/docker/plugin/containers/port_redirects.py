@@ -56,9 +56,7 @@ log = logging.getLogger(__name__)
 
 
 class PortRedirects:
-    """Sets the redirect up when a container starts, and reconciles it after changes, with one retry loop for
-    each container. ``resolver``: the host's address on the bridge.
-    """
+    """Has one retry loop for each container. ``resolver``: the host's address on the bridge."""
 
     def __init__(
         self,

@@ -35,11 +35,7 @@ REPLACEMENT_TIME = 3.0
 
 
 class NetworkLifecycle:
-    """Tells the cluster which networks this engine's containers need, and carries out or defers users'
-    removals.
-
-    ``name_here`` returns the name of a network in this engine.
-    """
+    """``name_here`` returns the name of a network in this engine."""
 
     def __init__(
         self,

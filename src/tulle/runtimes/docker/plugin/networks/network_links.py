@@ -10,9 +10,7 @@ from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord,
 
 
 class NetworkLinks:
-    """Updates records for their cluster-wide networks. Networks from version 0.7 or earlier keep the
-    interface name ``tulle0`` on all hosts.
-    """
+    """Networks from version 0.7 or earlier keep the interface name ``tulle0`` on all hosts."""
 
     def __init__(self, networks: IsolatedNetworks, records: NetworkRecords) -> None:
         self._networks, self._records = networks, records

@@ -51,10 +51,6 @@ a network always keeps Docker's allocator, so two hosts that create it independe
 
 
 class NetworkPublisher:
-    """Reads a user's new network from the engine, and creates the cluster-wide network for it, or links it to
-    an existing one.
-    """
-
     def __init__(
         self,
         engine: DockerClient,

@@ -117,8 +117,6 @@ class NetworkRecord(msgspec.Struct, frozen=True):
 
 
 class RecordStore(Protocol):
-    """Stores records permanently."""
-
     def save_soon(self, changes: Iterable[Change]) -> None:
         """Queue all changes, or none and raise StorageError."""
 

@@ -45,10 +45,7 @@ _REMEDY = (
 
 
 class NetworkRecovery:
-    """Matches each Docker network of unknown scope to the shared network or to an isolated network.
-
-    ``driver`` is also the name of the default network.
-    """
+    """``driver`` is also the name of the default network."""
 
     def __init__(
         self,

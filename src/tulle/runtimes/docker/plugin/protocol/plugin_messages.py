@@ -60,8 +60,6 @@ class AddressRequest(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class AddressRelease(msgspec.Struct, frozen=True, rename="pascal"):
-    """Free an address."""
-
     pool_id: str = msgspec.field(name="PoolID")
     address: str
 

@@ -111,9 +111,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Responder:
-    """Owns the plugin's listening socket: lends it to at most one daemon, and responds to Docker itself in
-    between.
-    """
+    """Lends the plugin's socket to at most one daemon, and responds to Docker itself in between."""
 
     def __init__(self, path: str, lease: str, inherited: dict[str, socket.socket] | None = None) -> None:
         """``inherited`` are listening sockets by path, whose files are not removed at the end."""

@@ -31,9 +31,7 @@ _TIMEOUT = 10.0
 
 
 class Lease:
-    """The daemon's lease on the plugin's socket: the descriptor that it has borrowed from the responder. The
-    socket returns to the responder when this process exits, or with ``give_back``.
-    """
+    """The socket returns to the responder when this process exits, or with ``give_back``."""
 
     def __init__(self, path: Path, lease: Path, listener: socket.socket, lender: socket.socket) -> None:
         self._path, self._lease_path = path, lease
