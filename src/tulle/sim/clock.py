@@ -48,7 +48,6 @@ class Clock:
         heapq.heappush(self._calls, (max(mono, self.mono), self._count, call, arguments))
 
     def call_after(self, seconds: float, call: Call, *arguments: object) -> None:
-        """Schedule a call after this many seconds."""
         self.call_at(self.mono + seconds, call, *arguments)
 
     def run_until(self, mono: float) -> None:

@@ -55,7 +55,6 @@ class CustomCluster:
         return 3.0 if self.peers <= LARGE else 1.0
 
     def scenario(self) -> Scenario:
-        """The scenario for these settings."""
         return Scenario("what-if", "a cluster of your own", (), self._write, TIMEOUT)
 
     def _write(self, plan: Plan) -> None:

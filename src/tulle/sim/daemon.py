@@ -179,13 +179,11 @@ class Daemon:
 
     @property
     def names(self) -> Nameserver:
-        """The name server."""
         assert self.node.names is not None
         return self.node.names
 
     @property
     def networks(self) -> NetworkChannel:
-        """The isolated networks."""
         assert self.node.networks is not None
         return self.node.networks
 
@@ -196,7 +194,6 @@ class Daemon:
         self.do(lambda: self.node.addresses_changed(outside(interfaces), self.now))
 
     def stop(self) -> None:
-        """Stop the daemon."""
         self._alive = False
         self._machine.kernel.tap = None
         for ip in self.addresses:
@@ -253,7 +250,6 @@ class Daemon:
             self._machine.kernel.arrived(arrival, BY_SLEEVE)
 
     def paths_changed(self) -> None:
-        """An underlay path may have changed."""
         if self.reach is not None:
             self.reach.paths_changed(self.now)
             self._schedule()

@@ -50,9 +50,7 @@ class DatagramReceiver(Protocol):
 
 
 class Internet:
-    """Delivers datagrams through the NAT routers on their path. Hosts are identified by their own IP
-    addresses.
-    """
+    """Hosts are identified by their own IP addresses."""
 
     def __init__(self, clock: Clock, paths: Paths, trace: blake2b) -> None:
         self._clock, self._paths = clock, paths
@@ -65,7 +63,6 @@ class Internet:
         """A running hash of all arrivals, to compare two runs. The method ``trace`` is unrelated."""
 
     def put_behind(self, ip: str, router: Nat) -> None:
-        """Put a host behind a router."""
         self._router_by_host[ip] = self._routers[router.outside] = router
 
     def readdress(self, router: Nat, outside: str) -> None:

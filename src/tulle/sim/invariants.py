@@ -35,8 +35,7 @@ CHECKED_TOGETHER = 50
 
 
 class Invariants:
-    """Observes every machine of a simulated run, and raises ``Violation`` when an invariant breaks. See
-    ``users.Watcher`` for the calls.
+    """See ``users.Watcher`` for the calls.
 
     ``excuse`` says why no address has to be unique from now on; ``excuse_host`` concerns only the addresses
     of one host. Excused duplicates are counted, but are not a violation.

@@ -52,10 +52,7 @@ class Tap(Protocol):
 
 
 class Kernel:
-    """Forwards simulated frames by the daemon's tables, as the eBPF data path does.
-
-    ``tables`` and WireGuard peers stay when a daemon exits; the ``tap`` device does not.
-    """
+    """``tables`` and WireGuard peers stay when a daemon exits; the ``tap`` device does not."""
 
     def __init__(self, addresses: tuple[str, ...], network: Network) -> None:
         self.addresses = addresses

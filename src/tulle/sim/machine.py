@@ -35,10 +35,7 @@ from tulle.sim.users import Container, UserRequest, Watcher
 
 
 class Machine:
-    """A simulated host, on which scenarios start and crash daemons, launch containers and run commands.
-
-    It outlives its daemons, and records what they acknowledged, so that ``invariants`` can check it.
-    """
+    """Outlives its daemons, and records what they acknowledged, so that ``invariants`` can check it."""
 
     def __init__(
         self, number: int, settings: Settings, network: Network, rng: Random, watcher: "Watcher[Machine]"

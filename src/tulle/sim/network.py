@@ -43,9 +43,7 @@ MAX_RETRANSMISSION_DELAY = 8.0
 
 
 class Network:
-    """Delivers the TCP streams and tunnel frames of simulated hosts, with the delays and interruptions of
-    their paths. Without ``rng`` there are no random events.
-    """
+    """Without ``rng`` there are no random events."""
 
     def __init__(self, quality: Quality | None = None, rng: Random | None = None) -> None:
         self.clock = Clock()
@@ -78,7 +76,6 @@ class Network:
     # -- hosts
 
     def add(self, host: Host) -> None:
-        """Add a host that accepts connections."""
         self._hosts |= dict.fromkeys(host.addresses, host)
 
     def remove(self, ip: str, silently: bool = False) -> None:

@@ -32,8 +32,7 @@ MTU_EXPIRY = 600.0
 
 
 class Paths:
-    """The injected faults of the simulated underlay: decides whether, and how late, a packet from one host
-    reaches another. Hosts are identified by their IP addresses.
+    """Hosts are identified by their IP addresses.
 
     A packet passes if both hosts are in the same group, and this direction is not blocked.
     """

@@ -39,7 +39,6 @@ class Plan:
 
     @property
     def steps(self) -> list[Step]:
-        """All steps in order of time."""
         return sorted(self._steps, key=lambda step: step.at)
 
     def cluster(self, settings: Settings) -> None:
@@ -96,7 +95,6 @@ class Plan:
             self.do(End(host, ident))
 
     def some_host(self) -> int:
-        """A random host."""
         return self.rng.choice(self.hosts)
 
     def split(self, parts: int = 2) -> tuple[tuple[int, ...], ...]:

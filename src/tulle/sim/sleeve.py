@@ -50,7 +50,7 @@ class _Path:
 
 
 class SimulatedSleeve:
-    """The sleeve of one simulated host. ``report`` gets messages and packets."""
+    """``report`` gets messages and packets."""
 
     def __init__(
         self,
@@ -73,11 +73,9 @@ class SimulatedSleeve:
 
     @property
     def open_paths(self) -> int:
-        """Number of open paths."""
         return len(self._paths)
 
     def execute(self, order: SleeveCommand) -> None:
-        """Execute a command of the node."""
         self.generation += not isinstance(order, SendMessage)
         match order:
             case OpenPath(number, NativePath() as format):

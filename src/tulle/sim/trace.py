@@ -26,6 +26,5 @@ class EventLog:
         self.lines: list[Line] = []
 
     def add(self, host: int | None, text: str) -> None:
-        """Add a line."""
         if self._enabled:
             self.lines.append(Line(self._clock.mono, host, text))

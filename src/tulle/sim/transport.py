@@ -49,7 +49,6 @@ class SimulatedTransport:
         self._events: list[TransportEvent] = []
 
     def paths_changed(self, now: Instant) -> None:
-        """An underlay path may have changed."""
         for link, path in self._paths.items():
             works = self._reaches(path.neighbour.local_ip, path.neighbour.remote_ip)
             if works != path.works and link not in self._checks:

@@ -28,10 +28,7 @@ class Leg(NamedTuple):
 
 
 class SimulatedWireguard:
-    """Sends a simulated kernel's packets to its WireGuard peers, directly or through a relay.
-
-    Peers are identified by their addresses inside WireGuard. ``deliver`` gets a packet and its sender.
-    """
+    """Peers are identified by their addresses inside WireGuard. ``deliver`` gets a packet and its sender."""
 
     def __init__(
         self, addresses: tuple[str, ...], internet: Internet, deliver: Callable[[Packet, str], None]

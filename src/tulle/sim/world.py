@@ -99,7 +99,6 @@ class World:
         machine.rmpeer(name_of(peer), force)
 
     def reset(self, number: int, force: bool) -> None:
-        """A user resets a host."""
         machine = self.machines[number]
         if force and machine.daemon is not None:
             self.invariants.excuse_host(number)
@@ -199,7 +198,6 @@ class World:
         return sorted(owners - {machine.name for machine in self.machines.values()})
 
     def states(self) -> list[Line]:
-        """The state of every daemon now."""
         return [line for machine in self.machines.values() for line in _state_of(self.clock.mono, machine)]
 
     def running(self) -> list[Machine]:
