@@ -1,4 +1,4 @@
-"""Isolation holds at every address: the gate's small matrix. tests/stress/isolation has the whole one."""
+"""Isolation holds at every address: with a docker_gwbridge of the user's. See also tests/stress/isolation."""
 
 import pytest
 

@@ -9,6 +9,7 @@ import pytest
 from test_published_ports import Answering, ask
 
 from lab import Container, Host, Lab, Mode, wait_until
+from lab.reachability import TCP, UDP, Observer, Probe, Target, probes_from
 from testlib.problem_codes import provoked
 from tulle.host.firewall.default_gateway import HOST_SOURCES
 from tulle.networks.ipv6 import with_prefix
@@ -79,6 +80,25 @@ def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     assert not one.run("dig", "+short", "@127.0.53.53", "wine.cellar.tulle.internal").stdout
     one.tulle("port", "rm", "8080")
     server.close()
+
+
+def test_no_binding_reaches_an_isolated_container_of_another_host(lab: Lab) -> None:
+    """A process needs no privileges to bind the bridge or its address, and hosts overhear MAC addresses."""
+    near, far, _ = lab.hosts
+    far.tulle("network", "create", "vault")
+    box = far.container("gold")
+    ipv4 = far.attach(box, "--network", "vault", "--hostname", "gold").ip
+    (mac,) = box.run("sh", "-c", "ip -br link | grep -o '76:6e:[^ ]*'").stdout.split()
+    targets = [Target(ip, protocol, 80) for ip in (ipv4, with_prefix(ipv4)) for protocol in (TCP, UDP)]
+    far.tulle("port", "add", "8081", "gold:80", "--network", "vault")
+    published = Probe(Target(near.address, TCP, 8081))
+    with Observer([box]) as observer:
+        observer.listen(box, 80)
+        wait_until(lambda: observer.probe(near, [published]), what="its published port is open")
+        near.ip(*(f"neighbour replace {target.ip} lladdr {mac} dev tulle" for target in targets))
+        arrivals = observer.probe(near, probes_from(near, targets), seconds=1)
+    far.tulle("port", "rm", "8081")
+    assert not [str(arrival) for arrival in arrivals if arrival.probe != published]
 
 
 def test_other_machines_in_the_range_of_containers(lab: Lab, router: Container) -> None:

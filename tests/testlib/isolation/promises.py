@@ -103,8 +103,6 @@ def _at_container(client: Place, server: Place, arrival: Arrival, places: Mappin
         return "allow rules admit only the clients that they list"
     if client.networks & server.networks or client is server.host:
         return ""
-    if any(place.egress_gateway is client and place.networks & server.networks for place in places.values()):
-        return ""
     if server.networks == {"podman"} and client.kind is not Kind.INTERNAL:
         return ""  # unlike Docker's, Podman's own rules do not isolate its bridge
     if "tulle" in server.networks:

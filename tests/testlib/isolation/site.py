@@ -1,5 +1,6 @@
 """Hosts with each kind of container, a machine on their LAN, and the matrix between all of them."""
 
+import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -24,6 +25,7 @@ LISTENERS = "--metrics-addr", f"0.0.0.0:{METRICS}", "--http-addr", f"0.0.0.0:{AP
 """Options for all daemons."""
 Path = tuple[str, str, int]
 """The names of a client and a server, and the server's port."""
+_CONTAINER_MACS = "76:6e", "76:6f"
 
 
 class Site:
@@ -82,9 +84,30 @@ class Site:
         host.tulle("daemon", "expose")
         self.places[host.short].is_exposed = True
 
+    def _fill_neighbour_tables(self) -> None:
+        """Tell each host the MAC address of each container on a tulle network.
+
+        Isolation must not rest on a failed neighbour lookup: hosts overhear solicitations and announcements.
+        Left to the kernel, the entries would depend on the order of the probes and on garbage collection.
+        """
+        neighbours = {
+            address["local"]: link["address"]
+            for place in self.places.values()
+            for link in json.loads(place.namespace.run("ip", "-j", "address").stdout)
+            if place.host and link.get("address", "").startswith(_CONTAINER_MACS)
+            for address in link["addr_info"]
+        }
+        assert neighbours, f"no container has a MAC address that begins with one of {_CONTAINER_MACS}"
+        for host in (place.namespace for place in self.places.values() if place.kind is Kind.HOST):
+            listed = host.run("ip", "-j", "neighbour", "show", "dev", "tulle", "nud", "permanent").stdout
+            missing = neighbours.keys() - {entry["dst"] for entry in json.loads(listed)}
+            entry = "neighbour replace {} lladdr {} dev tulle nud noarp extern_learn"
+            host.ip(*(entry.format(address, neighbours[address]) for address in missing))
+
     @contextmanager
     def matrix(self) -> Iterator["Matrix"]:
         """Start the services of all places."""
+        self._fill_neighbour_tables()
         with Observer([place.namespace for place in self.places.values()]) as observer:
             for place in self.places.values():
                 observer.listen(place.namespace, SERVICE)

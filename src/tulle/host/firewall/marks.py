@@ -45,6 +45,9 @@ UNROUTABLE = 0x1011
 """For packets of containers that are about to be rejected: see ``missing_routes``."""
 DOCKER_PORT = 0x1012
 """For packets of Docker's ``ports``, only while forward chains see them: see ``docker_user``."""
+NOT_PUBLISHED = 0x1013
+"""For the packets with which local processes open connections through the bridge, except to published ports.
+``from_bridge`` drops them if they are for an isolated network on another host, and removes the mark."""
 
 OTHER_BRIDGES = 6785
 """The routing table to other bridges of this host: see ``tulle.host.firewall.other_bridges``."""
@@ -52,7 +55,7 @@ OTHER_BRIDGES = 6785
 PACKET, CONNECTION = meta("mark"), connection("mark")
 
 _COMMON = ROUTED & OTHER_BRIDGE & FOR_HOST
-"""The bits that all marks have in common, except ``BRIDGED``, ``UNROUTABLE`` and ``DOCKER_PORT``."""
+"""The bits that all marks have in common, except those from ``BRIDGED`` to ``NOT_PUBLISHED``."""
 
 
 def has(where: Expression, mark: int, operator: str = "==") -> Expression:

@@ -34,6 +34,8 @@ from tulle.host.firewall.expressions import (
     IS_LOCAL,
     LOOPBACK,
     MASQUERADE,
+    NOT_ESTABLISHED,
+    NOT_TRANSLATED,
     NOTRACK,
     TCP_UDP,
     TRANSLATED,
@@ -261,7 +263,18 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *(_output_accepts(config) if wanted.drops_output else ()),
         *_masquerade(config, wanted.exposed),
         *gateway.routed_rules(config.gateway, wanted.routed, wanted.uplinks),
+        _own_connections(config.bridge),
     ]
+
+
+def _own_connections(bridge: str) -> Rule:
+    """Keep local processes out of isolated networks on other hosts.
+
+    Any process gets a route to the bridge by binding the bridge or the DNS server's address. Only eBPF knows
+    the destination's network and host, and only conntrack knows replies and published ports.
+    """
+    opening = [match(meta("oifname"), bridge), match(meta("iif"), 0), NOT_ESTABLISHED, NOT_TRANSLATED]
+    return "leaving", "connections of this host", [*opening, marks.give(marks.PACKET, marks.NOT_PUBLISHED)]
 
 
 def _bridged(config: FirewallConfig) -> list[Rule]:
