@@ -98,6 +98,7 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
             raise
         if is_service and service_settings.variables().get("TULLE_PASSWORD_FILE") == password:
             service_settings.change_settings({"TULLE_PASSWORD_FILE": None})
+    service.note_gwbridge()
     if would_be_open:
         note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
     elif is_enabled:

@@ -28,6 +28,7 @@ from tulle.cli.service_units import replaceable, with_checksum
 from tulle.cli.session import (
     DEFAULT_STATE_DIR,
     Session,
+    note,
 )
 from tulle.cli.settings_file import SETTINGS
 from tulle.cli.systemctl import UNIT
@@ -187,6 +188,14 @@ def shut_down(session: Session) -> int:
         wait_until_exited(session.client, pid)
     require_no_daemon(session)
     return asyncio.run(remove_unused(parse_options(session.launch_flags)))
+
+
+def note_gwbridge() -> None:
+    """Warn if the stopped daemon has left Docker a bridge that depends on tulle's rules."""
+    from tulle.host.firewall.gwbridge_isolation import removal_warning
+
+    if not os.geteuid() and (warning := removal_warning()):
+        note(warning)
 
 
 def require_no_daemon(session: Session) -> None:

@@ -82,6 +82,7 @@ def down(session: Session, as_json: bool) -> None:
                 inform(f"the daemon is stopped; {connected} containers stay connected")
             else:
                 inform("the daemon is stopped, and its interfaces and rules are removed")
+            service.note_gwbridge()
     if as_json:
         is_in_use = service.manages(session) and systemctl.is_in_use()
         say_result((is_in_use, session.client.is_running(), service.has_bridge(session)) != before)

@@ -31,7 +31,7 @@ subnet each. Networks of version 0.9 or earlier, or with subnets that users chos
 
 GWBRIDGE = "docker_gwbridge"
 """The network and the bridge through which Docker publishes the ports of containers on tulle networks."""
-_GWBRIDGE_SUBNETS = IPv4Network("172.16.212.0/22"), IPv4Network("10.213.212.0/22")
+GWBRIDGE_SUBNETS = IPv4Network("172.16.212.0/22"), IPv4Network("10.213.212.0/22")
 """Outside of ``DOCKER``, rarely chosen, and enough for the 1,023 ports of a bridge. Servers and firewalls
 expect Docker's proxy at a private address, often in 172.16.0.0/12."""
 
@@ -39,7 +39,7 @@ expect Docker's proxy at a private address, often in 172.16.0.0/12."""
 def gwbridge_subnet(taken: Iterable[IPv4Network]) -> IPv4Network | None:
     """The subnet for a new ``GWBRIDGE``. Default routes, and the halves that VPNs add, take nothing."""
     subnets = [subnet for subnet in taken if subnet.prefixlen > 1]
-    return next((free for free in _GWBRIDGE_SUBNETS if not any(map(free.overlaps, subnets))), None)
+    return next((free for free in GWBRIDGE_SUBNETS if not any(map(free.overlaps, subnets))), None)
 
 
 def overlapped(taken: Iterable[IPv4Network]) -> set[IPv4Network]:

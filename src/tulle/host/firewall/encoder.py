@@ -71,7 +71,7 @@ PORT, _MARK, LINK_NAME = Type(13, 2, _big), Type(19, 4, _little, True), Type(41,
 _NUMBER = Type(4, 4, _little, True)
 
 _META = {
-    "protocol": (1, Type(10, 2, _names(arp=0x0806))),
+    "protocol": (1, Type(10, 2, _names(arp=0x0806, ip=0x0800))),
     "priority": (2, _NUMBER),
     "mark": (3, _MARK),
     "iif": (4, Type(0, 4, _little)),

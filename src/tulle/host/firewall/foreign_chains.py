@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from tulle.host.firewall import chain_policy, checkpoints, marks, nft
+from tulle.host.firewall import chain_policy, checkpoints, gwbridge_isolation, marks, nft
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.chain_policy import ChainPlan
 from tulle.host.firewall.expressions import Expression, bits, field, match, meta, prefix
@@ -56,7 +56,7 @@ from tulle.host.netlink.notifications import attributes
 _FAMILIES = "ip", "ip6", "inet", "bridge"
 _HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output", 4: "postrouting"}
 _HOOK_NUMBER, _CHAIN_TYPE = 1, 7
-_SKIPPED_TABLES = OWN_TABLE, POLICY_TABLE, checkpoints.TABLE, "kube-proxy"
+_SKIPPED_TABLES = OWN_TABLE, POLICY_TABLE, checkpoints.TABLE, gwbridge_isolation.TABLE, "kube-proxy"
 """kube-proxy's table has no default deny, and grows with the cluster."""
 _IPTABLES_TABLES = "filter", "raw", "mangle", "security"
 _MAX_RETRIES = 5

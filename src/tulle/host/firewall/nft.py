@@ -5,6 +5,7 @@ The commands have the format of `nft --json` (see the manual page libnftables-js
 never read.
 """
 
+import errno
 import itertools
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -140,22 +141,24 @@ def exists(name: str, family: str = "inet") -> bool:
 @cache
 def can_reject() -> bool:
     """Whether the kernel has ``nft_reject_inet``. Blocking. Raises OSError."""
-    return _supports({"reject": {"type": "icmpx", "expr": "no-route"}})
+    return supports({"reject": {"type": "icmpx", "expr": "no-route"}})
 
 
 @cache
 def can_count() -> bool:
     """Whether the kernel has named counters, which are optional before Linux 6.2 (``CONFIG_NFT_OBJREF``).
     Raises OSError."""
-    return _supports({"counter": "probe"})
+    return supports({"counter": "probe"})
 
 
-def _supports(statement: Expression) -> bool:
-    """The trial changes nothing."""
+def supports(statement: Expression, family: str = "inet") -> bool:
+    """Whether the kernel accepts a rule with this statement. The trial changes nothing. Raises OSError."""
     name, rule = "tulle-statement-probe", ("probe", "", [statement])
     try:
-        apply_here([*whole_table(name, [Chain("probe")], [rule]), *removal(name)])
-    except FileNotFoundError:
+        apply_here([*whole_table(name, [Chain("probe")], [rule], family=family), *removal(name, family)])
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP):
+            raise
         return False
     return True
 

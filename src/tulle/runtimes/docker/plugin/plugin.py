@@ -33,6 +33,7 @@ from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.state.store import Record
+from tulle.networks.docker_subnets import GWBRIDGE
 from tulle.networks.endpoints import DOCKER_NETWORK, Change
 from tulle.problems import Problem
 from tulle.resources.unapplied import Unapplied
@@ -43,7 +44,7 @@ from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.addresses.requester import Requester
 from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.containers.endpoint_names import EndpointNames
-from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge
+from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge, remove_gwbridge
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
@@ -130,6 +131,7 @@ class Plugin:
         )
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
         self._gwbridge = Gwbridge(engine, self._container_subnets)
+        self.gwbridge_isolation = self._gwbridge.isolation
         self._driver = Driver(
             self._networks,
             self._ipam,
@@ -183,12 +185,15 @@ class Plugin:
             self._lease.give_back(end=not wanted)
         if not wanted:
             fail_fast_file.remove(self._options.plugin_name)
+            await remove_gwbridge(self._engine, self.gwbridge_isolation)
 
     def on_event(self, event: Event) -> None:
         """See Listener. Our default network is created again if it was deleted."""
         self.repair.on_event(event)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._request_reconcile()
+            if event.actor.attributes.get("name") == GWBRIDGE:
+                self._rechecks.request(self._gwbridge.reconcile)
         elif event.action == "disconnect":
             self._driver.finisher.ports.follow(event.actor.attributes.get("container", ""))
         elif event.action == "destroy" and self._isolated is not None and self._isolated.pinned:
@@ -210,7 +215,7 @@ class Plugin:
         self._reconciler.engine_reconnected()
         self._request_reconcile()
         self._rechecks.request(self._read_engine_info)
-        self._rechecks.request(self._gwbridge.read_settings)
+        self._rechecks.request(self._gwbridge.reconcile)
         self._driver.finisher.ports.set_engine_runs(True)
 
     def on_engine_exit(self) -> None:

@@ -7,6 +7,9 @@ specifies the same subnet.
 Docker publishes the ``ports`` of all tulle networks through that bridge. So it also needs the engine's
 default *binding*: the host address at which a port is published if the user specifies none. A network's
 options cannot change, so it is replaced while no container uses it.
+
+Outside of a swarm, the bridge gets ``LABEL`` instead of ``enable_icc=false``: see
+``host.firewall.gwbridge_isolation``.
 """
 
 import asyncio
@@ -17,18 +20,29 @@ from typing import Any
 
 from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
+from tulle.host.firewall import gwbridge_isolation
+from tulle.host.firewall.gwbridge_isolation import GwbridgeIsolation
 from tulle.host.netlink import interfaces, route_conflicts
-from tulle.networks.docker_subnets import GWBRIDGE, gwbridge_subnet
+from tulle.networks.docker_subnets import GWBRIDGE, GWBRIDGE_SUBNETS, gwbridge_subnet
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient, Info, unless_missing
 from tulle.runtimes.docker.engine_settings import HOST_BINDING, default_host_binding
-from tulle.runtimes.docker.plugin.networks.engine_networks import inspect_network
+from tulle.runtimes.docker.plugin.networks.engine_networks import (
+    ListedNetwork,
+    inspect_network,
+    remove_network,
+)
 from tulle.runtimes.docker.port_bindings import is_loopback
+from tulle.runtimes.docker.rechecks import INTERVAL
 
 TIMEOUT = 5.0
 """Seconds to wait for the engine, which has no API while it starts its first containers."""
 _OPTIONS = {"name": GWBRIDGE, "enable_icc": "false", "enable_ip_masquerade": "true"}
 """The same as Docker's."""
+_ICC = "com.docker.network.bridge.enable_icc"
+LABEL = "tulle.gwbridge"
+"""Marks a bridge whose containers tulle must keep apart."""
+_RESTART = f"stop all containers that `docker network inspect {GWBRIDGE}` lists, and then start them again"
 _ALL_ADDRESSES = "0.0.0.0"
 _KEPT = "Driver", "EnableIPv6", "IPAM", "Internal", "Labels", "Options"
 """What the replacement of the bridge keeps."""
@@ -50,23 +64,47 @@ class Gwbridge:
         """The engine's default binding while the bridge still has to get it; otherwise empty."""
         self._own_binding = _ALL_ADDRESSES
         """The binding that the existing bridge has."""
+        self._is_outdated = False
+        """Whether the bridge still has ``enable_icc=false``, although no swarm needs that."""
+        self.isolation = GwbridgeIsolation()
 
-    async def read_settings(self) -> None:
-        """Compare the engine's default binding with the bridge's. The engine has started, perhaps with
-        other settings. Raises UserError.
+    async def reconcile(self) -> float | None:
+        """Compare the bridge with the engine's settings, which may have changed, and isolate it. Returns the
+        seconds until the next call. Raises UserError, OSError.
         """
         binding = await asyncio.to_thread(default_host_binding, self._engine.socket)
         async with self._lock:
-            network = await inspect_network(self._engine, GWBRIDGE) if binding else None
+            network = await inspect_network(self._engine, GWBRIDGE)
             options = network.options if network is not None else None
             self._own_binding = _binding_of(options)
             self._missing_binding = binding if _replaces(binding, self._own_binding) else ""
+            await self.isolation.set(_subnet_to_isolate(network))
+            self._is_outdated = _has_former_options(network) and await self._benefits_from_isolation()
+        if self._is_outdated:
+            await self.ensure()
+        return INTERVAL if self._is_outdated else None
+
+    async def _benefits_from_isolation(self) -> bool:
+        """Engines before 28 may load ``br_netfilter`` whatever the options are."""
+        info = await self._engine.info()
+        major = info.server_version.partition(".")[0]
+        is_useful = major.isdecimal() and int(major) >= 28 and not info.swarm.node_addr
+        return is_useful and await asyncio.to_thread(gwbridge_isolation.is_supported)
 
     def forget_settings(self) -> None:
         """The engine has exited. The next one has no API while it starts its first containers."""
-        self._missing_binding = ""
+        self._missing_binding, self._is_outdated = "", False
 
     def problems(self, inventory: Inventory) -> list[Problem]:
+        facts = (
+            f"{GWBRIDGE} still has enable_icc=false, for which Docker filters all bridges of this host:"
+            " that slows containers, and can cut off bridged VMs"
+        )
+        remedy = f"{_RESTART}. br_netfilter stays on until the next boot"
+        outdated = [Problem(Code.SETTING_UNAPPLIED, facts, remedy)] if self._is_outdated else []
+        return outdated + self._open_ports(inventory)
+
+    def _open_ports(self, inventory: Inventory) -> list[Problem]:
         public = [
             container.shown
             for container in (inventory.active() if self._missing_binding else ())
@@ -81,17 +119,13 @@ class Gwbridge:
             f"the `ports` of {public[0]}{others} are open at {where}, because {GWBRIDGE} was created"
             f" without Docker's default binding {self._missing_binding}"
         )
-        remedy = (
-            f"stop all containers that `docker network inspect {GWBRIDGE}` lists, and then start them again;"
-            " or write the address into `ports`"
-        )
-        return [Problem(Code.SETTING_UNAPPLIED, facts, remedy)]
+        return [Problem(Code.SETTING_UNAPPLIED, facts, f"{_RESTART}; or write the address into `ports`")]
 
     async def ensure(self) -> None:
         """Create or replace the bridge if necessary. After errors, that is left to Docker."""
         try:
             info = None
-            if interfaces.index_of(GWBRIDGE) is None or self._missing_binding:
+            if interfaces.index_of(GWBRIDGE) is None or self._missing_binding or self._is_outdated:
                 async with asyncio.timeout(TIMEOUT):
                     info = await self._engine.get("/info", Info)
             async with self._lock:  # even if the link exists: Docker may not list the network yet
@@ -99,12 +133,14 @@ class Gwbridge:
                     return
                 existing = await unless_missing(self._engine.get(f"/networks/{GWBRIDGE}", dict[str, Any]))
                 if existing is None:
-                    await self._create(await self._new_network(info))
-                elif not _replaces(self._missing_binding, _binding_of(existing.get("Options"))):
+                    await self._create(await self._new_network(info), isolate=not info.swarm.node_addr)
+                    return
+                if not _replaces(self._missing_binding, _binding_of(existing.get("Options"))):
                     self._missing_binding = ""
-                elif not existing.get("Containers"):
+                if (self._missing_binding or self._is_outdated) and not existing.get("Containers"):
                     await self._engine.request("DELETE", f"/networks/{existing['Id']}")
-                    await self._create({key: existing[key] for key in _KEPT if key in existing})
+                    kept = {key: existing[key] for key in _KEPT if key in existing}
+                    await self._create(kept, isolate=self._is_outdated)
         except (UserError, OSError) as error:
             log.info("Docker chooses the settings of %s: %r", GWBRIDGE, error)
 
@@ -121,13 +157,39 @@ class Gwbridge:
             network["IPAM"] = {"Driver": "default", "Config": [config]}
         return network
 
-    async def _create(self, network: dict[str, Any]) -> None:
-        options = dict(network.get("Options") or {})
+    async def _create(self, network: dict[str, Any], isolate: bool) -> None:
+        """``isolate``: tulle's rules replace ``enable_icc=false``, if the kernel supports them."""
+        options, labels = (dict(network.get(key) or {}) for key in ("Options", "Labels"))
         if self._missing_binding:
             options[HOST_BINDING] = self._missing_binding
-        body = network | {"Name": GWBRIDGE, "CheckDuplicate": True, "Options": options}
+        if isolate and await asyncio.to_thread(gwbridge_isolation.is_supported):
+            options.pop(_ICC, None)
+            labels[LABEL] = "true"
+        body = network | {"Name": GWBRIDGE, "CheckDuplicate": True, "Options": options, "Labels": labels}
         await self._engine.request("POST", "/networks/create", body=body)
-        self._missing_binding = ""
+        self._missing_binding, self._is_outdated = "", False
+        await self.isolation.set(_subnet_to_isolate(await inspect_network(self._engine, GWBRIDGE)))
+
+
+async def remove_gwbridge(engine: DockerClient, isolation: GwbridgeIsolation) -> None:
+    """Remove a bridge that needs tulle's rules, and the rules. Both stay if Docker refuses."""
+    try:
+        if _subnet_to_isolate(await inspect_network(engine, GWBRIDGE)):
+            await remove_network(engine, GWBRIDGE)
+        await isolation.set(None)
+    except (UserError, OSError) as error:
+        log.warning("%s stays, and needs tulle to keep swarm overlays apart: %s", GWBRIDGE, error)
+
+
+def _subnet_to_isolate(network: ListedNetwork | None) -> IPv4Network | None:
+    return network.subnets()[0] if network is not None and LABEL in (network.labels or {}) else None
+
+
+def _has_former_options(network: ListedNetwork | None) -> bool:
+    """Whether version 0.14 or earlier has created the bridge. Only its subnet shows that."""
+    if network is None or (network.options or {}).get(_ICC) != "false":
+        return False
+    return not network.enable_ipv6 and any(subnet in GWBRIDGE_SUBNETS for subnet in network.subnets())
 
 
 def _binding_of(options: Mapping[str, str] | None) -> str:

@@ -9,7 +9,9 @@ import logging
 from pathlib import Path
 
 from tulle.errors import UserError
+from tulle.host.firewall.gwbridge_isolation import GwbridgeIsolation
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.plugin.containers.gwbridge import remove_gwbridge
 from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks, remove_network
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
 from tulle.runtimes.docker.plugin.socket.socket_lease import borrow
@@ -54,6 +56,7 @@ async def remove_without_daemon(docker_socket: str, plugin_socket: Path, lease: 
         if await remove_all_networks(engine, driver):
             (await borrow(plugin_socket, lease)).give_back(end=True)
             fail_fast_file.remove(driver)
+            await remove_gwbridge(engine, GwbridgeIsolation())
     except UserError as error:
         log.warning("Docker keeps its tulle networks; repeat the command when Docker runs: %s", error)
     finally:

@@ -1,0 +1,95 @@
+"""Keeps the containers on ``docker_gwbridge`` apart, in place of Docker's ``enable_icc=false``.
+
+For that option, Docker turns ``br_netfilter`` on for the whole host (``setupIPv4BridgeNetFiltering`` in moby
+28's bridge driver). Its forward policy then cuts off bridged VMs, and its rules slow all bridges. So tulle
+creates the bridge without the option. But a later swarm connects the containers of all its overlays to the
+same bridge, and relies on the option to separate them.
+
+These rules specify no veth, so they also apply to containers that start while no daemon runs. They stay for
+as long as the bridge.
+"""
+
+import asyncio
+from ipaddress import IPv4Network
+
+from tulle.host.firewall import nft
+from tulle.host.firewall.expressions import (
+    DROP,
+    MASQUERADE,
+    NOT_TRANSLATED,
+    TRANSLATED,
+    field,
+    match,
+    meta,
+    prefix,
+)
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.netlink.interfaces import index_of
+from tulle.host.reconcile.reconciler import Difference
+from tulle.networks.docker_subnets import GWBRIDGE
+
+TABLE = "tulle-gwbridge"
+_FORWARD = nft.Chain("forward", "forward", "filter", -5)
+_POSTROUTING = nft.Chain("postrouting", "postrouting", "nat", 200)
+_ON_BRIDGE = match(meta("ibrname"), GWBRIDGE)
+
+
+class GwbridgeIsolation:
+    """Owns one table for bridged frames, and one for routed packets. It is a ``reconciler.Part``."""
+
+    def __init__(self) -> None:
+        self._bridged, self._routed = OwnedTable(TABLE, "bridge"), OwnedTable(TABLE, "ip")
+        self._subnet: IPv4Network | None = None
+        self._lock = asyncio.Lock()
+
+    async def set(self, subnet: IPv4Network | None) -> None:
+        """Isolate the bridge, which has this subnet; for None, remove the rules. Raises OSError."""
+        self._subnet = subnet
+        await self._write()
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        tables = self._bridged, self._routed
+        return [found for table in tables for found in await table.differences(complete, self._write)]
+
+    async def _write(self) -> None:
+        async with self._lock:
+            for table, commands in (self._bridged, _bridged_table), (self._routed, _routed_table):
+                wanted = await asyncio.to_thread(commands, self._subnet) if self._subnet else []
+                await asyncio.to_thread(table.write, wanted)
+
+
+def is_supported() -> bool:
+    """Whether the kernel has the nftables family ``bridge``. Blocking. Raises OSError."""
+    return nft.supports(DROP, "bridge")
+
+
+def removal_warning() -> str:
+    """What a user must know who stops tulle while the bridge stays; otherwise empty. Blocking."""
+    if index_of(GWBRIDGE) is None or not nft.exists(TABLE, "ip"):
+        return ""
+    return (
+        f"Docker's network {GWBRIDGE} stays, and only tulle keeps swarm overlays apart on it. If you remove"
+        f" tulle, run `docker network rm {GWBRIDGE}` before the next boot; a swarm node must leave and rejoin"
+    )
+
+
+def _bridged_table(subnet: IPv4Network) -> list[nft.Command]:
+    selectors = [[_ON_BRIDGE]]
+    if not nft.supports(_ON_BRIDGE, "bridge"):  # the kernel lacks nft_meta_bridge
+        is_ipv4 = match(meta("protocol"), "ip")
+        selectors = [[is_ipv4, match(field("ip", name), prefix(subnet))] for name in ("saddr", "daddr")]
+    # If br_netfilter is on anyway, it bridges frames that were sent to the host, after DNAT.
+    direct = match(meta("pkttype"), "host", "!=")
+    rules = [(_FORWARD.name, "between containers", [*selector, direct, DROP]) for selector in selectors]
+    return nft.whole_table(TABLE, [_FORWARD], rules, family="bridge")
+
+
+def _routed_table(subnet: IPv4Network) -> list[nft.Command]:
+    to_bridge, from_bridge = (match(meta(name), GWBRIDGE) for name in ("oifname", "iifname"))
+    # A task reaches its swarm's published ports through this bridge. The replies must pass the host too.
+    hairpin = [to_bridge, match(field("ip", "saddr"), prefix(subnet)), TRANSLATED, MASQUERADE]
+    rules = [
+        (_FORWARD.name, "between containers", [from_bridge, to_bridge, NOT_TRANSLATED, DROP]),
+        (_POSTROUTING.name, "hairpin to published ports", hairpin),
+    ]
+    return nft.whole_table(TABLE, [_FORWARD, _POSTROUTING], rules, family="ip")

@@ -1,0 +1,158 @@
+"""docker_gwbridge does not make Docker filter all bridges, and still keeps a later swarm's overlays apart."""
+
+import socket
+from typing import Any
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.engines import Engine
+from lab.saved_firewall import assert_loads_at_boot
+from testlib.boxes import Box, exchange, start
+
+BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
+OPTION = "com.docker.network.bridge."
+GATEWAY = "172.16.212.1"
+
+
+def stock_engine(lab: Lab) -> Engine:
+    """On a host that has not loaded br_netfilter, and on which Docker turns forwarding on."""
+    engine = Engine(lab)
+    engine.host.run("sysctl", "-qew", "net.ipv4.ip_forward=0", f"{BRIDGE_FILTER}=0")
+    engine.start()
+    return engine
+
+
+def launch(engine: Engine) -> None:
+    engine.host.launch()
+    engine.wait_network()
+
+
+def filters_bridges(engine: Engine) -> bool:
+    return engine.host.run("sysctl", "-en", BRIDGE_FILTER).stdout.strip() == "1"
+
+
+def gwbridge(engine: Engine) -> Any:
+    status, network = engine.api("GET", "/networks/docker_gwbridge")
+    return network if status == 200 else None
+
+
+def has_rules(engine: Engine) -> bool:
+    return engine.host.run("nft", "list", "tables").stdout.count("tulle-gwbridge") == 2
+
+
+def on_overlay(engine: Engine, name: str) -> Box:
+    engine.docker("network", "create", "-d", "overlay", "--attachable", name)
+    engine.run(name, options=["--network", name])
+    return Box(engine, name)
+
+
+def address_on_gwbridge(box: Box) -> str:
+    return next(address for address in box.visible_addresses() if address.startswith("172.16.212."))
+
+
+def receives(server: Box, client: Box, address: str) -> bool:
+    """Whether a datagram arrives, even if no reply could return."""
+    with (
+        server.inside(lambda: socket.socket(type=socket.SOCK_DGRAM)) as receiver,
+        client.inside(lambda: socket.socket(type=socket.SOCK_DGRAM)) as sender,
+    ):
+        receiver.bind(("", 7000))
+        receiver.settimeout(1)
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        sender.sendto(b"hello", (address, 7000))
+        try:
+            return bool(receiver.recv(10))
+        except TimeoutError:
+            return False
+
+
+def open_paths(client: Box, server: Box) -> list[str]:
+    address = address_on_gwbridge(server)
+    targets = {"direct": address, "broadcast": "255.255.255.255"}
+    found = [path for path, target in targets.items() if receives(server, client, target)]
+    client.ip(f"route add {address} via {GATEWAY}")
+    found += ["routed"] * receives(server, client, address)
+    client.ip(f"route del {address}")
+    return found
+
+
+def test_ports_leave_br_netfilter_off_and_the_bridge_goes_with_tulle(lab: Lab) -> None:
+    engine, client = stock_engine(lab), lab.host()
+    was_on = filters_bridges(engine)  # engines before 28 may turn it on
+    launch(engine)
+    box = start(engine, "tulle", "-p", "80")
+    assert filters_bridges(engine) == was_on
+    assert f"{OPTION}enable_icc" not in gwbridge(engine)["Options"]
+    wait_until(lambda: box.sees(client))
+    wait_until(lambda: box.sees(box))
+    assert_loads_at_boot(engine.host)
+
+    left = engine.host.try_tulle("cluster", "leave", "--force")
+    assert (left.returncode, gwbridge(engine), has_rules(engine)) == (0, None, False)
+    assert "docker_gwbridge" not in left.stderr
+
+
+@pytest.mark.parametrize("br_netfilter", [0, 1])
+def test_a_later_swarm_keeps_its_overlays_apart(lab: Lab, br_netfilter: int) -> None:
+    engine, machine = stock_engine(lab), lab.host()
+    host = engine.host
+    launch(engine)
+    web = start(engine, "tulle", "-p", "80")
+    host.run("sysctl", "-qew", f"{BRIDGE_FILTER}={br_netfilter}")
+    host.stop()
+    engine.docker("swarm", "init", "--advertise-addr", host.address)
+    red, green = on_overlay(engine, "red"), on_overlay(engine, "green")
+    assert not open_paths(red, green)
+    assert exchange(red, (str(machine.address), 80), machine, ("", 80))
+    assert web.sees(red)
+
+    # Docker's rules for a port of the routing mesh, whose load balancer needs IPVS. Here, green is that one.
+    balancer = address_on_gwbridge(green)
+    for rule in (
+        f"-t nat -I PREROUTING -m addrtype --dst-type LOCAL -p tcp --dport 30000 -j DNAT --to {balancer}",
+        "-I FORWARD -p tcp --dport 30000 -j ACCEPT",
+        "-I FORWARD -p tcp --sport 30000 -m state --state ESTABLISHED -j ACCEPT",
+    ):
+        host.run("iptables", *rule.split())
+    for client in (machine, red):
+        assert exchange(client, (str(host.address), 30000), green, ("", 30000))
+
+    for family in ("bridge", "ip"):
+        host.nft(f"delete table {family} tulle-gwbridge")
+    assert open_paths(red, green) == ["direct", "broadcast", "routed"]
+    host.relaunch()
+    wait_until(lambda: has_rules(engine))
+    host.nft("delete table bridge tulle-gwbridge")
+    wait_until(lambda: has_rules(engine))
+
+    assert "docker network rm docker_gwbridge" in host.try_tulle("cluster", "leave", "--force").stderr
+    assert not open_paths(red, green)
+
+
+def test_the_bridge_of_an_earlier_version_is_replaced_when_it_is_unused(lab: Lab) -> None:
+    engine = stock_engine(lab)
+    host = engine.host
+    options = "-o", f"{OPTION}name=docker_gwbridge", "-o", f"{OPTION}enable_icc=false"
+    engine.docker("network", "create", "--subnet", "172.16.212.0/22", *options, "docker_gwbridge")
+    former = gwbridge(engine)["Id"]
+    engine.run("user", options=["--network", "docker_gwbridge"])
+    launch(engine)
+    if benefits := int(engine.api("GET", "/version")[1]["Version"].partition(".")[0]) >= 28:
+        wait_until(lambda: "docker_gwbridge still has enable_icc=false" in host.view("status"))
+    engine.docker("rm", "--force", "user")
+    box = start(engine, "tulle", "-p", "80")
+    assert (gwbridge(engine)["Id"] != former) == has_rules(engine) == benefits
+    wait_until(lambda: box.sees(host))
+    assert "enable_icc" not in host.view("status")
+    assert filters_bridges(engine), "others may need it"
+
+
+def test_the_bridge_of_an_administrator_gets_no_rules(lab: Lab) -> None:
+    engine = stock_engine(lab)
+    engine.docker("network", "create", "-o", f"{OPTION}name=docker_gwbridge", "docker_gwbridge")
+    launch(engine)
+    start(engine, "tulle", "-p", "80")
+    assert not has_rules(engine)
+    engine.host.tulle("cluster", "leave", "--force")
+    assert gwbridge(engine)
