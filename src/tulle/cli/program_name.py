@@ -1,6 +1,4 @@
-"""The differences between the executable names ``tulle`` and ``weave``, which has the defaults for scripts
-that were written for Weave Net.
-"""
+"""The defaults that depend on the executable's name: ``tulle``, or ``weave`` for Weave Net's scripts."""
 
 import os
 from dataclasses import dataclass
@@ -8,8 +6,6 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Personality:
-    """Defaults that depend on the executable's name."""
-
     command: str
     environment: str
     """Prefix of the environment variables."""
