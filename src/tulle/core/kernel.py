@@ -3,8 +3,6 @@
 ``Kernel`` owns the bridge, the tunnel devices with their eBPF maps, and the firewall table, and lists them
 for the reconciler. All of them stay when the daemon stops. The firewall starts before the data path, and
 accepts tunnelled frames only from current neighbours and, for ``SENDER_GRACE``, from former neighbours.
-
-The daemon exchanges frames with the bridge through a TAP device.
 """
 
 import asyncio

@@ -1,7 +1,6 @@
 """Handles the requests that connect and disconnect containers.
 
-Each request takes the container's lock, changes its records, and then reconciles. After an error, the
-container has what it had before.
+After an error, the container has what it had before.
 
 The engine of a request says who manages the container; ``NAMESPACE`` is a bare network namespace that a user
 attaches.

@@ -1,8 +1,8 @@
 """Tracks which DNS names belong to each Compose project and Nomad job of this host, including the names of
 its containers on other hosts.
 
-A container contributes words: its service name, its aliases, and a marked word that identifies it as a member
-of the project. Hosts gossip (advertise) the words of the containers that use tulle's networks.
+A container contributes words (``names.projects``), which its host advertises if the container uses tulle's
+networks.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,7 +1,6 @@
 """Changes the MAC addresses of running containers whose isolated network has got another number.
 
-A network's number is part of its containers' MAC addresses, which is how the eBPF programs isolate networks.
-It changes if two networks happen to have the same number.
+That happens if two networks turn out to have the same number.
 """
 
 import errno

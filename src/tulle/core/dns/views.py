@@ -3,8 +3,8 @@
 The resolver recognizes a container by its source address. This module keeps the view of each local address up
 to date, in memory. A change of one endpoint updates only the views of its container.
 
-Except for the DNS label of a network's zone, "labels" here are Docker labels. Zones are rivals if their
-subnets overlap. ``Endpoints.beside`` returns all endpoints of one container.
+Except for the DNS label of a network's zone, "labels" here are Docker labels. ``Endpoints.beside`` returns
+all endpoints of one container.
 
 A container on a network of tulle's Docker driver (``engine.moves_interface``) starts in three steps:
 

@@ -4,7 +4,7 @@ A host that has lost its state would otherwise bootstrap IPAM a second time. The
 addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle cluster
 leave``.
 
-The mark is the bridge's interface alias.
+This is a mark in the bridge's interface alias.
 """
 
 from collections.abc import Sequence

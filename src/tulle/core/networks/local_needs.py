@@ -1,8 +1,6 @@
 """Stores and advertises which isolated networks have containers in a runtime of this host, running or not.
 
 The runtime may be unreachable when another host wants to know, so the last result applies until the next.
-
-A network that was pruned as unused, as by ``docker network prune``, is restored if a host still needs it.
 """
 
 from collections.abc import Callable, Iterable
