@@ -3,8 +3,7 @@
 ``host connect`` and ``host forget`` change the list. A supervisor passes the same peers at each start, so
 these launch peers change it only where they differ from the previous start's peers.
 
-Each target has a preference, which decides between several addresses of one host. Seeds are the targets that
-came with a join token, and that no user has chosen.
+Seeds are the targets that came with a join token, and that no user has chosen.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
