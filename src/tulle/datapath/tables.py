@@ -3,8 +3,7 @@ them.
 
 All keys are short ids. Addresses are text, as in the mesh.
 
-A frame reaches the next host by kernel VXLAN or by the sleeve. A hop through WireGuard is a VXLAN hop to an
-address inside WireGuard.
+A hop through WireGuard is a VXLAN hop to an address inside WireGuard.
 """
 
 from collections.abc import Callable, Mapping

@@ -2,8 +2,6 @@
 
 For each link, a transport tests continuously whether it can reach the other end. It does no I/O: ``collect``
 returns the events. ``node.transports`` chooses which transport is used.
-
-The daemon sends and receives echoes through a TAP device.
 """
 
 from dataclasses import dataclass, field

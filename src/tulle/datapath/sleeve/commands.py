@@ -1,9 +1,7 @@
 """Commands from the pure part of the sleeve to ``host.sleeve``, and the reports in return.
 
-The pure part knows the peers, tests continuously whether they can be reached, and measures MTU and loss of
-each path. ``host.sleeve`` transports frames and the messages of the pure part, encrypted or not. A path
-connects this host with one peer. It has an index for each direction, by which the receiver of a datagram
-identifies the path, whatever the source address.
+A path has an index for each direction, by which the receiver of a datagram identifies it, whatever the source
+address.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,10 +1,8 @@
-"""Tests a sleeve path to a Weave Net peer.
+"""Tests a sleeve path to a Weave Net peer: whether it works, its MTU, and whether fragments pass.
 
 Both ends send heartbeats over UDP. Each confirms the first one over TCP, which proves that the direction to
 it works. Then each end sends test frames: one that is so large that it can only arrive in fragments, and
 others that must arrive whole. Test frames consist of zeros and differ only in their length.
-
-The tests find the path MTU, and whether fragments pass.
 """
 
 from math import inf
