@@ -1,7 +1,5 @@
 """Lets this host's processes reach the containers of the shared network, on all hosts.
 
-As on a bridge, they also reach this host's own containers on Docker's isolated networks.
-
 This module chooses the addresses for the nftables table that sends the host's connections to the bridge.
 Hosts gossip the addresses in use as bitmaps, one for each block of 256. Addresses on isolated networks also
 get a host route of last resort.

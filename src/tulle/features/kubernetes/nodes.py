@@ -3,8 +3,6 @@
 A peer loses its addresses only if it has announced that it is a node (``registry``), has been unreachable for
 ``GRACE``, and its Node is deleted or has another peer now. The first node that claims the peer in the
 ConfigMap reclaims them: nodes on both sides of a partition would choose different recipients.
-
-The ConfigMap ``tulle`` has the announcements, the claims and a copy of the ring.
 """
 
 import logging

@@ -1,9 +1,8 @@
-"""Deletes the MAC addresses of containers that are gone, so that the MAC table never fills up.
+"""Deletes the MAC addresses of containers that are gone, so that the eBPF map of MAC addresses never fills
+up.
 
 Silence does not show that a container is gone, and frames to a deleted address are flooded, so that all hosts
 could read them. So an address is deleted only when its host reports that no container has it.
-
-The table is the eBPF map that says on which host each MAC address is.
 """
 
 import asyncio

@@ -1,6 +1,4 @@
-"""Collects each host's own view of its problems, paths and containers for ``tulle map``, by RPC. Hosts are
-queried only while the map is open or a command needs them.
-"""
+"""Collects each host's own view of its problems, paths and containers for ``tulle map``, by RPC."""
 
 import asyncio
 import time

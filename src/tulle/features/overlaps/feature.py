@@ -3,10 +3,9 @@
 Local containers come first, then containers whose egress gateway this host is, then backends of published
 ports. An address is blocked while it moves to another network, until nothing refers to its former owner.
 
-The host's IP stack knows no networks, so it can serve each address on only one of them. A claim says that a
-network needs an address here; the first claim wins (``claimed``). An unclaimed address belongs to the
-*default* owner of its subnet (``defaults``): the first network for which this host is an egress gateway or
-has VPN clients.
+A claim says that a network needs an address here; the first claim wins (``claimed``). An unclaimed address
+belongs to the *default* owner of its subnet (``defaults``): the first network for which this host is an
+egress gateway or has VPN clients.
 """
 
 import asyncio

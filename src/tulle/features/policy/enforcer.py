@@ -1,14 +1,11 @@
 """Enforces network policy for this host's containers. No rule reaches another host.
 
-An endpoint gets its rules from the first source that has any (``decision``): a ``tulle policy`` command, the
-request that connected its container, the container's label, and its network's default.
-``_apply`` writes them into the eBPF maps. It runs when the endpoint, its container, its rules, or the
-addresses of a name in them have changed. A new endpoint that may get rules accepts nothing until then
-(``hold``), and an endpoint whose rules are not known stays as it is in the kernel.
+An endpoint gets its rules from ``effective_rules`` (``decision``). ``_apply`` writes them into the eBPF maps.
+It runs when the endpoint, its container, its rules, or the addresses of a name in them have changed. A new
+endpoint that may get rules accepts nothing until then (``hold``), and an endpoint whose rules are not known
+stays as it is in the kernel.
 
-An *attachment* is the stored record of a request to connect a container, which can bring rules. A *permit* is
-one entry in the kernel: a sender's address, with a protocol and port. ``engine.routed`` means that Podman or
-a CNI runtime connects the container.
+``engine.routed`` means that Podman or a CNI runtime connects the container.
 
 A container has up to two ids. Its attachments and endpoints have ``container.id``, the *attachment id*. The
 inventory and the store use the engine's own id (``owner``, ``runtime_id``, ``ident``), which outlasts a

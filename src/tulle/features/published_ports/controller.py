@@ -4,8 +4,7 @@ with the plans of ``planner``.
 It runs after changes of names and settings, and every few seconds, because a local process may have taken a
 port meanwhile. The kernel picks the backend of each connection: see ``resources/balancing.py``.
 
-A table that a previous daemon has left is adopted, and stays unchanged until this host has learned the
-cluster's names.
+A table that a previous daemon has left stays unchanged until this host has learned the cluster's names.
 """
 
 import asyncio
