@@ -1,7 +1,7 @@
 """Describes each endpoint in the alias of its host-side veth.
 
-So a new daemon finds all endpoints in the kernel. One form is written. The two forms of earlier versions, one
-for attached containers and one for Docker's networks, are read.
+One form is written. The two forms of earlier versions, one for attached containers and one for Docker's
+networks, are read.
 
 The alias (``IFLA_IFALIAS``) is a line of up to 255 bytes, with the words that ``write`` lists.
 """

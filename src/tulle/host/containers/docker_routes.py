@@ -3,7 +3,7 @@
 Docker rejects a new interface if the container has a route to its subnet (``checkRouteConflict`` in moby 28's
 libnetwork/osl/interface_linux.go). So the routes of attached interfaces are removed until Docker has added
 its own. Docker also ignores other interfaces when it chooses a name (``generateIfaceName``), so the driver
-gives it another prefix. A sandbox is Docker's name for the file of a container's network namespace.
+gives it another prefix.
 """
 
 import logging

@@ -1,7 +1,6 @@
 """Reads from the kernel which endpoints exist on a bridge, no matter what created them.
 
-The alias of an endpoint's host-side veth describes it, so a new daemon can take it over. Aliases of earlier
-versions lack some properties, which are then read from the container's end.
+Aliases of earlier versions lack some properties, which are then read from the container's end.
 """
 
 import asyncio

@@ -1,5 +1,4 @@
-"""Sends the packets that renew and end the DNS lease: the redirection of a container's DNS queries to the
-daemon expires unless the daemon keeps renewing it.
+"""Sends the packets that renew and end the lease of the containers' DNS redirection.
 
 The packets are sent directly on each host-side veth, so no other host gets them, and no namespace has to be
 entered. The nftables rules in each container (``redirect_rules``) tell a renewal from an end by the

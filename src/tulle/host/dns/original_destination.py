@@ -3,8 +3,8 @@
 The kernel knows both sides of a redirected connection (conntrack). It is queried, and the socket opened, in
 the container's network namespace.
 
-The daemon's own sockets there have a mark that exempts them from the redirection. ``locate`` finds the tulle
-container with an address.
+The daemon's own sockets in a container have a mark that exempts them from the redirection. ``locate`` finds
+the tulle container with an address.
 """
 
 import asyncio

@@ -3,8 +3,7 @@ places the rules.
 
 tulle's own table has already judged most of these packets, and marked those that it accepts: ``FOR_HOST`` for
 the host itself, ``ROUTED`` for egress and its replies, ``PUBLISHED`` for published ports, and ``BRIDGED``
-between containers. So most rules only match a mark. An exposed network is a container subnet in which the
-host has an address.
+between containers. So most rules only match a mark.
 """
 
 from collections.abc import Iterator

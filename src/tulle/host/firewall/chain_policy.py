@@ -7,9 +7,8 @@ list of bogons is not meant for containers' DNS queries, or for the inside of a 
 
 The backends, ``foreign_chains`` for nftables and ``legacy_iptables``, only parse rules and apply changes.
 
-The scope of a default deny is the interfaces, protocols and IP versions to which it is limited. An input
-chain ``deny 53; allow 22; drop`` becomes ``ACCEPT from tulle's bridge; deny 53; allow 22; ACCEPT other hosts;
-drop``.
+An input chain ``deny 53; allow 22; drop`` becomes ``ACCEPT from tulle's bridge; deny 53; allow 22; ACCEPT
+other hosts; drop``.
 """
 
 import itertools

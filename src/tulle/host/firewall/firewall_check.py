@@ -1,8 +1,8 @@
 """Runs the firewall check: whether containers' traffic really passes this host's other firewalls.
 
-It writes and reads the nftables tables with the counters (``checkpoints``), which ``outcome`` judges. They
-slow every packet, so they are removed when the daemon stops, and when ``outcome`` finds the host busy and no
-traffic lost.
+It writes and reads the nftables tables with the counters (``checkpoints``), which ``outcome`` judges. The
+tables slow every packet, so they are removed when the daemon stops, and when ``outcome`` finds the host busy
+and no traffic lost.
 """
 
 import asyncio

@@ -5,8 +5,7 @@ Replies to the same address on another network would reach the wrong container.
 
 For example, if containers on the networks A and B both have 10.1.0.2, and A owns that address on this host,
 packets from B's container to the host are dropped. A rule recognizes a frame's network (``sent_on``) by the
-network number in its MAC address. Each rule also exists for the container's IPv6 address, which is a fixed
-prefix plus its IPv4 address (``with_prefix``).
+network number in its MAC address. Each rule also exists for the container's IPv6 address (``with_prefix``).
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -4,7 +4,7 @@ Only packets that are about to be dropped pass these rules. The kernel counts th
 the daemon reads the sets only on request, so a flood causes it no work. Each pod may add new flows only at a
 limited rate: a port scan against one pod does not displace the flows of the others.
 
-Here, a *flow* is a source, destination, protocol and destination port.
+Flows are told apart by source, destination, protocol and destination port.
 """
 
 import struct

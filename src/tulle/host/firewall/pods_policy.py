@@ -9,9 +9,8 @@ all pods instead; it sees them with ``br_netfilter``.
 Each change is one transaction with only the differences. Without isolated pods there are no base chains,
 and the table stays only for the denied flows that it has recorded.
 
-A policy's subjects are the pods that it selects, which it isolates. A packet of an isolated pod passes: base
-chain, ``Ingress`` or ``Egress``, 16 *buckets* with the jumps to the policies, a policy's chain, and the
-peers' chain. If none accepts it, it is counted and dropped.
+A packet of an isolated pod passes: base chain, ``Ingress`` or ``Egress``, 16 *buckets* with the jumps to the
+policies, a policy's chain, and the peers' chain. If none accepts it, it is counted and dropped.
 """
 
 import errno

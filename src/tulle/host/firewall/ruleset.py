@@ -4,8 +4,7 @@ All rules are in one table, which is replaced in one transaction. Each rule has 
 
 The host has no plain routes to containers, so the rules mark packets: ``ROUTED`` for those of containers
 whose gateway the host is, ``PUBLISHED`` for published ports, and ``FOR_HOST`` for those that other firewalls
-must accept too. A host is *exposed* if it has an address in a container subnet. *Attached* containers were
-connected by `tulle attach` or the API proxy, not through an engine's network.
+must accept too.
 
 For speed, a base chain calls its rules only for packets that one of them could match (``early_exit``), and a
 rule begins with the condition that most packets fail.

@@ -1,7 +1,4 @@
-"""The maps that control the traffic of each container: anti-spoofing, policy, quarantine, egress.
-
-The quarantine map lists the hosts that a container may reach, by its MAC address and their short ids.
-"""
+"""The maps that control the traffic of each container: anti-spoofing, policy, quarantine, egress."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,7 @@
 """Carries frames and messages between this host and one other tulle host, in the sleeve's own datagram
 format. ``weave`` is the counterpart for Weave Net peers.
 
-Messages are the daemons' own probes and replies. On an encrypted path, they also carry the exchange that
+The messages are the daemons' own probes and replies. On an encrypted path, they also carry the exchange that
 renews its keys.
 """
 

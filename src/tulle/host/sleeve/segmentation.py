@@ -2,8 +2,7 @@
 
 Each segment gets a copy of the headers with its own lengths, sequence number, flags and checksums.
 
-A frame of the TAP device begins with ``PREFIX`` bytes before its Ethernet header: the vnet header
-(``virtio_net_hdr``), which has the segment size and where the checksum starts, and tulle's TAP header.
+A frame of the TAP device has ``PREFIX`` bytes before its Ethernet header (``vnet_header``).
 """
 
 import struct

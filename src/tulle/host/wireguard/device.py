@@ -1,8 +1,6 @@
 """Creates and configures the kernel's WireGuard device, which encrypts the VXLAN traffic between hosts. It is
 named after tulle's bridge.
 
-The device and its peers stay when the daemon stops, and the next daemon takes them over.
-
 Each host has an address *inside WireGuard*, derived from its public key, to which the others send their VXLAN
 packets. These contain unencrypted frames of containers, and must never leave by another interface. So eBPF
 binds them to the device (``bpf/wireguard.h``). Before Linux 5.19, ``bpf_skb_set_tunnel_key`` takes no source
