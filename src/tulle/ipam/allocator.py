@@ -8,8 +8,6 @@ the address for each request: the lowest free address, and recently released add
 Call ``collect`` after every other call. It returns records, and responses that depend on them. When the
 records are on disk, call ``written``, which puts the messages that depend on them into ``outbox``. So a crash
 cannot undo what a peer was told.
-
-``Reclaimer`` requests conflicts back from their owners.
 """
 
 import math

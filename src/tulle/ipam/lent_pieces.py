@@ -1,8 +1,7 @@
 """Lets an ephemeral host allocate addresses on small isolated networks, by borrowing from a permanent host.
 
-The addresses of the reserve stand for addresses on isolated networks in two ways
-(``networks.address_choice``). Single addresses map to the upper half of a network's subnet. And the owner of
-a whole piece of the reserve may allocate one further address on each network: the piece's share.
+The owner of a whole piece of the reserve may allocate one further address on each network, the piece's share
+(``networks.address_choice``).
 
 An ephemeral host never gives space away. If it owned a whole piece, other hosts could not get the single
 addresses in it. So the owner of the piece lends it only a small block. Then no host owns the whole piece, and

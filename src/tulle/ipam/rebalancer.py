@@ -1,7 +1,7 @@
 """Keeps this host's share of the reserve from dwindling as hosts are replaced.
 
-The fair share is the reserve divided by the number of reachable hosts. This host aims for that, or for less
-if it has no containers, or if unreachable hosts own much of the reserve.
+This host aims for the fair share (``prefetch``), or for less if it has no containers, or if unreachable hosts
+own much of the reserve.
 
 Each new host takes addresses from the others, and a host that leaves gives all of its addresses to one host.
 So a host with less than half of its share asks a host with more than a fair share. The giver keeps at least

@@ -1,7 +1,7 @@
 """Recovers addresses that are in use here but belong to another peer.
 
-Such a conflict arises if another peer takes over this host's range, for example after `tulle host rm
---force`. This host asks the new owner for each address, and the owner refuses if it uses the address itself.
+That happens if another peer takes over this host's range, for example after ``tulle host rm --force``. This
+host asks the new owner for each address, and the owner refuses if it uses the address itself.
 """
 
 from ipaddress import IPv4Address

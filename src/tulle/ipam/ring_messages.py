@@ -2,8 +2,6 @@
 
 Peers gossip the ring. Until there is one, they gossip the Paxos claims of the ``election``. Rings with
 different seeds cannot be merged, but a ring without addresses in use can yield (``unused_ring``).
-
-The journal holds each message back until the state that it reveals is on disk.
 """
 
 from collections.abc import Iterable, Mapping, Set
