@@ -4,10 +4,9 @@ The choice between two connections to one peer is made in a single step: ``LinkU
 connection that is kept, after ``LinkDown`` for the connection that it replaces. So state that is stored by
 peer always belongs to the current link.
 
-The other connection is a duplicate (``links.connection``). It may wait a moment, and replaces the link if
-that proves dead. It has a name conflict if it has the same peer ID and another UID: either the peer has
-restarted, or two hosts share the ID. A link is silent while a request for a heartbeat is overdue. The *hello*
-is the peer's parsed handshake, and its *terms* are the settings that all hosts must share.
+The other connection is a duplicate, perhaps with a name conflict (``links.connection``). A link is silent
+while a request for a heartbeat is overdue. The *hello* is the peer's parsed handshake, and its *terms* are
+the settings that all hosts must share.
 
 1. ``open`` starts the handshake, and ``receive_hello`` checks the peer's part of it.
 2. ``_register`` makes the connection the link (``_promote``), closes it, or lets it wait as a duplicate.

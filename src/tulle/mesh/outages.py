@@ -19,8 +19,8 @@ Time           s      What is kept so long                    Reason
                       its failed connections in ``status``    host never ends
 =============  =====  ======================================  ==============================================
 
-The rings are the hash rings of ``topology.rings``. The sleeve ends with its daemon, so none of this keeps its
-paths.
+The rings in the table are those of ``topology.rings``. The sleeve ends with its daemon, so none of this keeps
+its paths.
 """
 
 import math

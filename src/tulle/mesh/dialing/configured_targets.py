@@ -2,9 +2,7 @@
 
 The most recently configured address is preferred, then other configured addresses, then private addresses.
 
-A preference is a number, and the higher one wins. The dialling end sends it in the handshake, so that both
-hosts keep the same connection as their link. A new target must therefore also exceed ``seen``, the highest
-preference that any link of this host has had.
+A new target's preference must also exceed ``seen``, the highest that any link of this host has had.
 """
 
 import math

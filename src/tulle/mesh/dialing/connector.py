@@ -1,7 +1,7 @@
 """Decides which addresses to connect to, and when.
 
-A target is an address that an operator configured or, with discovery, an address of a known host (the
-``book``). Each has a ``DialTarget`` with its own retry interval.
+Each target, whether configured or from the address ``book``, has a ``DialTarget`` with its own retry
+interval.
 
 The ``plan`` lists the hosts that need a link: all in a small cluster, a few in a partial mesh. It also
 applies to configured targets, since all hosts are usually configured with the same few targets, or with all

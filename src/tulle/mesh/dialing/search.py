@@ -1,12 +1,11 @@
 """Decides when to dial hosts that this host has lost, so that a partition heals quickly, but a failed host is
 not flooded with connection attempts.
 
-The links that ``link_plan`` asks for are dialled without this module. It paces all other dials: to lost
-hosts, and fallback dials to any host while this host has too few links.
+The links that ``link_plan`` asks for are dialled without this module.
 
-A host is lost while the address book has it and frames do not reach it. It may have failed, or only the links
-to it may have passed through the other side of a partition. So a *sweep* dials each lost host once within
-seconds, nearest first. After that, all lost hosts take turns at a small bounded rate, for ever.
+A lost host may have failed, or only the links to it may have passed through the other side of a partition. So
+a *sweep* dials each lost host once within seconds, nearest first. After that, all lost hosts take turns at a
+small bounded rate, for ever.
 
 The smaller side of a partition sweeps first. Otherwise the whole cluster would dial each daemon that
 restarts. A host behind NAT hardly waits for that, because the other side cannot dial it.

@@ -1,5 +1,4 @@
-"""Remembers the highest address preference that any of this host's connections has had. Of two connections to
-one peer, both ends keep the one whose address has the higher preference.
+"""Remembers the highest address preference that any of this host's connections has had.
 
 Preferences are a logical clock: a newly configured address must outrank them, even while the links are down.
 """

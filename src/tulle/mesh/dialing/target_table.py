@@ -4,8 +4,7 @@ A target is skipped if its host already has a working link, unless the operator 
 link's address. It is also skipped if it is out of reach, or if ``link_plan`` needs no link to its host.
 
 A host may be reached at several addresses (``configured_targets``). While the preferred address is
-unreachable, another address is used. Each connection tells the other end how much its address is preferred,
-so that both keep the same connection.
+unreachable, another address is used.
 
 A target is ``busy`` while it has a dial or a connection. ``connector`` explains ``expected_peer`` and
 ``peer``.

@@ -7,8 +7,6 @@
 Periodically, each peer sends its complete state, or a digest of it, to some neighbours. This repairs lost
 messages.
 
-Changes are queued as their channel's keys, and encoded when they are sent.
-
 A local change goes from the channel's outbox (``drain``) into the queues of links, and ``encode`` reads its
 current state when a socket is writable. Merging a message yields the keys that it had (``received``), those
 that changed our state (``fresh``), and those for which the sender needs our newer state (``outdated``). A

@@ -1,8 +1,7 @@
 """The send queue of one connection.
 
 Gossip and broadcasts are queued as the keys of the changed records, and encoded only when they are sent.
-Repeated keys merge, so the queue is never larger than the state itself. Unicasts and control messages cannot
-be merged; they are queued as they are, up to a limit.
+Unicasts and control messages cannot be merged; they are queued as they are, up to a limit.
 
 Priority: handshake bytes, single messages, complete states, gossip, broadcasts.
 """

@@ -1,7 +1,5 @@
 """The housekeeping after changes of the topology: notifies the node, removes unreachable peers, and resolves
 conflicts of short ids.
-
-Each peer picks its short id at random, so two can pick the same. The lower peer ID then owns it.
 """
 
 import math
