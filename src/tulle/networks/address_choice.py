@@ -1,9 +1,8 @@
 """Allocates addresses on isolated networks, without messages between hosts.
 
-Each host owns parts of the shared address range. The reserve represents the upper halves of the subnets of
-all isolated networks: a host that owns an address of the reserve may allocate the corresponding address of a
-network (``Window``). It allocates both, so the ownership of the shared range keeps the network's addresses
-unique too.
+The reserve represents the upper halves of the subnets of all isolated networks: a host that owns an address
+of the reserve may allocate the corresponding address of a network (``Window``). It allocates both, so the
+ownership of the shared range keeps the network's addresses unique too.
 
 A small network's window is only a part of the reserve. A host that owns nothing in that window allocates from
 the second quarter of the subnet, of which each owner of a part of the reserve has a share (``Shares``). So

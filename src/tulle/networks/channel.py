@@ -7,9 +7,8 @@ partition, a host with containers on it creates it again, so running containers 
 A created network begins above all versions that its host knows (a Lamport clock). So it outranks an old
 tombstone of the same network, even if its host has joined later and lacks that tombstone.
 
-A network is immutable: its *body* is its encoded definition, and its id a digest of that. A changed
-definition is a new network with the same name and a higher generation. A *transient* network was created by
-an ephemeral host, and goes away with such hosts.
+A network is immutable: its *body* is its encoded definition, and its id a digest of that. A *transient*
+network was created by an ephemeral host, and goes away with such hosts.
 
 Each network has a number (``mac_address``). The number follows from the id. If two networks have the same
 number, the network with the higher id gets another number. All hosts choose the same number, and it does not
@@ -18,8 +17,7 @@ change afterwards (``Entry.renumbered``).
 Two networks can have one name, after a change or a partition. The latest generation, then the lowest id, owns
 the name; the others are its namesakes. *Rivals* are networks whose subnets overlap.
 
-Another channel has the networks and addresses that each host uses (``host_advertisements``). Peers that do
-not know these channels forward them unread.
+Another channel has the networks and addresses that each host uses (``host_advertisements``).
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set

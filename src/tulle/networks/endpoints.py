@@ -3,8 +3,6 @@
 ``Endpoints`` is the only list of them. Each update returns a ``Change``, and the anti-spoofing checks, DNS
 and gossip process only that. So the cost of an update does not grow with the list.
 
-A container's IPv6 addresses are its IPv4 addresses under a fixed prefix.
-
 An endpoint has several ids:
 
 - ``veth``, the name of its host-side veth, identifies the endpoint.
