@@ -14,5 +14,6 @@ are:
   ``closed_ports``, ``starting_pods``.
 
 The node touches neither kernel nor disk: ``Node.collect`` returns events, which the caller carries out. An
-address, DNS name or setting is on disk before any message or response reveals it (``write_ahead``).
+address, DNS name or setting is on disk before any message or response reveals it (``write_ahead``), so a
+crash cannot make this host give out an address twice.
 """

@@ -3,8 +3,6 @@
 Link events from the mesh start the transports' probes. Their results mark the link as established in the
 mesh, and the forwarding tables as stale. In an encrypted cluster, kernel tunnels may go only to a member's
 WireGuard address or to a trusted subnet (``_is_allowed``).
-
-``is_inside`` tells whether the address of a hop is inside WireGuard.
 """
 
 from collections import Counter

@@ -1,7 +1,8 @@
 """Gossips which hosts have left the cluster, so that no peer keeps dialling them.
 
 A host that only stops or fails is dialled at its last addresses for ``SEARCH`` seconds, and reported as lost.
-So a departure is remembered just as long. A host with another UID than in its departure has returned.
+So a departure is remembered just as long. A host has returned if its UID differs from the UID in its
+departure.
 """
 
 import math

@@ -3,11 +3,8 @@
 While two such peers have traffic, the peer with the lower ID sends a *request* to a relay. The relay
 registers both peers as its clients, and sends each a grant. From there on, the path is one of the
 ``WireguardDirectPaths``: frames take it while its probes pass. Otherwise the daemons relay them by the
-sleeve, which is slower. Every repair is another request.
-
-The relay numbers its clients with slots. Each packet carries the slots of its sender and its receiver, by
-which the relay's kernel forwards it. WireGuard at each end tells peers apart by their endpoints, so each
-relayed peer gets its own alias port at the relay's address, which never appears on the wire.
+sleeve, which is slower. Every repair is another request. ``datapath.relay_tables`` explains slots and alias
+ports.
 
 Nothing is renewed by messages, so a path outlasts all three daemons. The relay's daemon sees no traffic, so
 it sends its clients an *inquiry* each minute. A client without a path through it replies with a *release*.

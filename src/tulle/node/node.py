@@ -4,9 +4,6 @@ The daemon runs one node with real sockets and clocks, the simulator thousands o
 parts directly (``node.ipam.allocate(...)``), then ``collect``. It passes events between the parts until there
 are no more, and returns the events for the daemon.
 
-Addresses, DNS names and settings are written to disk before any message or response reveals them
-(``write_ahead``). So a crash cannot make this host give out an address twice.
-
 Most ticks concern only the transports' probes, so all other parts are polled only when they are due. An
 overloaded host polls them at most once in each ``load.batch_interval``: a *batch*.
 """

@@ -3,8 +3,8 @@
 A record is kept until a write with its latest value has succeeded. Until then, responses that depend on it
 wait here, and messages to other hosts in the part of the node that sends them. If a write fails, these
 responses become errors, and all records are written again: with the next new record, or after a second.
-Staged settings, which a user's command has changed and which apply only once they are on disk, are the
-exception: they get one attempt, because their command reports the failure.
+Staged settings (``resources.channel``) are the exception: they get one attempt, because their command reports
+the failure.
 
 Writing may take time. The node continues meanwhile, and saves the records that accumulate together
 afterwards.

@@ -1,7 +1,5 @@
 """Removes ephemeral hosts that have left or vanished. It runs on every permanent host.
 
-The sponsors of an ephemeral host publish its lease, and any permanent host can renew it with a grant.
-
 Each host reports which ephemeral hosts are overdue there: it has run for two lease periods without contact to
 them. Each step needs the same report from all permanent hosts:
 

@@ -1,8 +1,7 @@
 """Renews the lease of this ephemeral host, and decides until when its containers may use the overlay.
 
-The host sends a ``Renewal`` to a permanent host, which responds with a signed ``Grant``. The lease counts
-from the request, so no two clocks are compared. Each renewal includes the host's signed description, which
-says among other things whether it is leaving (``gone``).
+The host sends a ``Renewal`` to a permanent host, which responds with a signed ``Grant``. Each renewal
+includes the host's signed description, which says among other things whether it is leaving (``gone``).
 
 After the lease, other hosts may reuse this host's addresses. So the kernel gets a deadline, the fence, at
 which it cuts the containers off even without the daemon. A *closed* fence blocks them now.
