@@ -463,8 +463,8 @@ def _missing(report: Report, ipam: IpamReport, share: Share, host: HostReport, u
     if code is Code.DAEMON_HUNG or any(connection.failure == DialFailure.HUNG for connection in failed):
         return _hung(report, share.peer, who)
     if code is Code.DAEMON_UNREACHABLE and unique:
-        # Hosts with only a direct path lose their gossip with their last relay, although both daemons run.
-        # A path of the sleeve (userspace UDP) proves that, because it needs the daemon at the other end.
+        # Hosts with only a direct path lose their gossip with their last relay, although both daemons run. A
+        # sleeve path proves that, because it needs the daemon at the other end.
         has_direct_path = any(
             path.peer == share.peer and path.state == "direct" and path.attrs.name == "sleeve"
             for path in report.router.direct_paths
