@@ -1,10 +1,8 @@
 """Follows the events of a Docker engine, and reconnects when Docker restarts.
 
-Listeners use an event as a hint and ask the engine for the current state. So lost and repeated events do no
-harm. After each reconnect, listeners get a list of all containers (``on_resync``): the inventory is read
-again, ``container_reconciler`` attaches the containers that started meanwhile, and the driver compares its
-networks and repairs containers (``plugin/containers``). Nothing is removed while Docker is
-unreachable.
+After each reconnect, listeners get a list of all containers (``on_resync``): the inventory is read again,
+``container_reconciler`` attaches the containers that started meanwhile, and the driver compares its networks
+and repairs containers (``plugin/containers``). Nothing is removed while Docker is unreachable.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
 """Delays the command of containers that were created through the API proxy, until they are attached.
 
 Their first process is the wait helper (``host/programs/wait.c``), which this module installs with its socket
-in the state directory. It connects to a socket that is mounted into the container, waits until the container
-is attached, and executes the container's command. The connection is closed by a successful ``exec``;
-otherwise the helper sends two bytes that say why the command could not be started.
+in the state directory. The helper connects to that socket, which is mounted into the container. The
+connection is closed by a successful ``exec``; otherwise the helper sends two bytes that say why the command
+could not be started.
 """
 
 import asyncio

@@ -4,8 +4,6 @@
 The daemon restarts such containers for Docker, but not for Podman. Podman has no service that always runs,
 and a container that `podman start` creates would inherit the daemon's sandbox. Also, Podman's database is
 the same whether a user has stopped a container before or after a failed start.
-
-A sidecar's owner is the container whose network namespace it uses.
 """
 
 import re

@@ -1,7 +1,7 @@
 """Serves Docker's network and IPAM drivers over HTTP, for the normal and the managed plugin.
 
-While no daemon runs, the responder serves the same socket. Its constant responses (``FIXED``), and the calls
-that it acknowledges without doing anything (``ACCEPTED``), are the defaults here.
+The responder's constant responses (``FIXED``), and the calls that it acknowledges without doing anything
+(``ACCEPTED``), are the defaults here.
 """
 
 import logging

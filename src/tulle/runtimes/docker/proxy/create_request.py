@@ -1,5 +1,5 @@
-"""Rewrites the container creation requests that pass the Docker API proxy, so that the containers are
-attached before their command starts. The wait helper is mounted into the container.
+"""Rewrites the proxy's container creation requests: mounts the wait helper, and puts it before the entry
+point.
 """
 
 import copy

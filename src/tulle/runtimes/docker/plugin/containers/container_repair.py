@@ -8,7 +8,7 @@ removed, for example by `tulle reset`.
 
 There are two repairs, both through Docker's API. ``_revive`` gives a stopped container its current networks,
 and starts it. ``_reconnect`` disconnects a running container and connects it again, with a stored *intent*
-(``Reconnection``) in between. A sidecar's owner is the container whose network namespace it uses.
+(``Reconnection``) in between.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Registers the DNS names of containers on Docker networks, as the inventory describes them.
 
-Docker does not pass names to drivers. The names are stored under the ident of their address, and removed when
-the address is freed.
+Docker itself passes no names to drivers. The names are stored under the ident of their address, and removed
+when the address is freed.
 """
 
 import logging

@@ -1,8 +1,7 @@
 """Chooses the names of interfaces on Docker networks: ``eth0`` as on a bridge, or the user's name.
 
-A driver can only give Docker a prefix, to which Docker appends a number. If that does not result in the
-wanted name, the interface is pending, and is renamed after Docker has moved it into the container. If
-Docker's interface on ``docker_gwbridge`` has the wanted name, it is renamed first: the name is *borrowed*.
+If the driver's prefix does not result in the wanted name, the interface is pending, and is renamed after
+Docker has moved it into the container (``host.containers.interface_names``).
 
 Networks of version 0.7 and earlier have ``tulle0``, so that is the altname of ``eth0``.
 """

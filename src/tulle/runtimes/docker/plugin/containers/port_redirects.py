@@ -1,11 +1,6 @@
 """Keeps the port redirect of each Docker container with ``ports`` up to date. It lets the container see the
 clients of these ports at its tulle address (``host/containers/port_redirect.py``).
 
-Docker publishes ports only through a second interface on ``docker_gwbridge``, which also gets the default
-route. The redirect, inside the container, hands that interface's packets to the tulle interface, moves the
-default route there, and hides the second address from applications. A guard keeps them from using the second
-interface for anything else.
-
 Containers that an earlier version has connected stay as they are until they join a network: their processes
 may have chosen interfaces and addresses already.
 

@@ -7,14 +7,14 @@ Changes flow in both directions:
 - **To the engine.** ``synchronize`` compares the engine's list with the cluster's networks, and creates,
   replaces and removes copies.
 
-A copy must be replaced above all in the engine where a user has created the network. Docker's own IPAM driver
+Copies are replaced mainly in the engine where a user has created the network. Docker's own IPAM driver
 allocates the lower half of the subnet there, knows nothing of other hosts, and can choose the address of a
 remote container again and again. So if other hosts use low addresses, that copy is replaced once it has no
 containers, and then tulle allocates everywhere. A new network that cannot keep Docker's choices is replaced
 immediately.
 
-Each Docker network of the driver has a stored record, which is linked to its cluster network by that
-network's ID. Docker removes unused networks with ``prune``, and tulle restores those that are needed.
+A Docker network's record is linked to its cluster network by that network's ID. Docker removes unused
+networks with ``prune``, and tulle restores those that are needed.
 """
 
 import asyncio
