@@ -1,7 +1,5 @@
 """Checks the simulated kernels' forwarding tables by following them hop by hop, without sending frames:
 unicast must arrive, and a broadcast must reach each host exactly once.
-
-A trip through a kernel relay has two *legs*.
 """
 
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,7 @@
 Hosts without NAT are reached by their own addresses, and so are hosts of the same site. Other hosts are only
 reached by datagrams that their NAT router forwards, not by connections or the kernel's tunnels.
 
-The datagrams are WireGuard's or the sleeve's. Sites may use the same private subnet, so their addresses end
-with ``@SITE`` here.
+Sites may use the same private subnet, so their addresses end with ``@SITE`` here.
 """
 
 from dataclasses import dataclass
