@@ -107,7 +107,6 @@ class Client:
         return self.path
 
     def is_running(self) -> bool:
-        """Whether a daemon responds."""
         return self.pid() is not None
 
     def wait_until_exited(self, pid: int | None, timeout: float = TIMEOUT) -> bool:
