@@ -27,9 +27,7 @@ log = logging.getLogger(__name__)
 
 
 class DefaultGateway:
-    """Routes the egress traffic of containers that tulle connects itself, rather than through Docker's
-    driver. ``set_attached`` gives the firewall the addresses of the attached containers.
-    """
+    """``set_attached`` gives the firewall the addresses of the attached containers."""
 
     def __init__(
         self,

@@ -47,9 +47,7 @@ _FILTERS_BRIDGED = "bridge/bridge-nf-call-ip6tables"
 
 
 class PortMappings:
-    """Writes the nftables tables that forward host ports to a container, as one step of connecting it.
-
-    If another process changes the tables, such as a firewall that restarts, or a container gets another
+    """If another process changes the tables, such as a firewall that restarts, or a container gets another
     address, the tables are created again (``reconciler.Part``).
     """
 

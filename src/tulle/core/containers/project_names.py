@@ -24,11 +24,7 @@ WordsByHost = dict[PeerName, set[str]]
 
 
 class ProjectNames:
-    """Collects each project's words from the inventory and from other hosts' advertisements, so that DNS can
-    tell a client's own project's services from equally named ones.
-
-    A project has a name for as long as it has a container with that name, running or not.
-    """
+    """A project has a name for as long as it has a container with that name, running or not."""
 
     def __init__(
         self,

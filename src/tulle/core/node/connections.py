@@ -37,8 +37,6 @@ _LAST_RECEIVED = struct.Struct("=52xII")
 
 
 class LinkHandler(Protocol):
-    """Is called for events on connections."""
-
     def link_accepted(self, link: LinkId, remote: Address, local: Address) -> bool:
         """A peer connected; False rejects it."""
 

@@ -19,11 +19,7 @@ LARGE_PACKET = 1000
 
 
 class PathUse:
-    """Polls the data path for the peers that had traffic, and for those that had enough for the MTU to
-    matter.
-
-    ``data_path`` returns the current data path, which a repair replaces. Times are monotonic seconds.
-    """
+    """``data_path`` returns the current data path, which a repair replaces. Times are monotonic seconds."""
 
     def __init__(self, data_path: Callable[[], DataPath]) -> None:
         self._data_path = data_path

@@ -251,19 +251,16 @@ class NodeRunner:
         self.pump()
 
     def wireguard_endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress]) -> None:
-        """See ``Node.wireguard_endpoints_read``."""
         self.node.wireguard_endpoints_read(in_kernel, now())
         self._pump_soon(called=False)
 
     def host_addresses_changed(self, addresses: Mapping[Interface, Reach]) -> None:
-        """See ``Node.addresses_changed``."""
         self.node.addresses_changed(addresses, now())
         self.pump()
 
     # LinkHandler
 
     def link_accepted(self, link: LinkId, remote: Address, local: Address) -> bool:
-        """A peer connected."""
         taken = self.node.mesh.accepted(link, remote, local, now())
         self.pump()
         return taken
@@ -279,7 +276,6 @@ class NodeRunner:
         self._pump_soon()
 
     def link_received(self, link: LinkId, data: bytes) -> None:
-        """Data from a peer."""
         self._pump_soon(called=self.node.received(link, data, now()))
 
     def link_closed(self, link: LinkId, reason: str) -> None:
