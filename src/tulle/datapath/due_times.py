@@ -37,7 +37,6 @@ class DueTimes(Generic[Key]):
             heapq.heapify(self._entries)
 
     def drop(self, key: Key) -> None:
-        """Remove a key."""
         self._due.pop(key, None)
 
     def first(self) -> float:

@@ -119,11 +119,9 @@ class _Known(msgspec.Struct):
 
 
 class WireguardTransport(VxlanTransport):
-    """Probes each neighbour through WireGuard, and says which WireGuard peers and endpoints the kernel needs.
-
-    The base class sends the echoes and decides whether each path works; this class gives it the neighbours'
-    addresses inside WireGuard. ``identify`` returns a peer's public key, or the reason why it has none.
-    ``uid`` is a random number that marks this run's echoes to hosts without a route.
+    """The base class sends the echoes and decides whether each path works; this class gives it the
+    neighbours' addresses inside WireGuard. ``identify`` returns a peer's public key, or the reason why it has
+    none. ``uid`` is a random number that marks this run's echoes to hosts without a route.
     """
 
     name = "wireguard"

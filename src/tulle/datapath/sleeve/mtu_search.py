@@ -50,9 +50,7 @@ class _Probe(msgspec.Struct):
 
 
 class PathSizeSearch:
-    """Finds and keeps checking the largest datagram that passes one sleeve path to a tulle peer.
-
-    The answer lies between ``size``, which passes, and ``_smallest_failed``. A search narrows that gap in
+    """The answer lies between ``size``, which passes, and ``_smallest_failed``. A search narrows that gap in
     *rounds* of probes; the next round begins when all of them are answered or lost. After ``restart`` the
     search is ``_thorough``. The periodic search is not, until a larger size passes.
 

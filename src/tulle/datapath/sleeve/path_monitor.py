@@ -80,7 +80,7 @@ class PathMonitor(Protocol):
         """The path is open: start testing."""
 
     def short_id_changed(self, short_id: ShortId | None, now: Instant) -> None:
-        """The peer has another short id (its number in frames), or none: then no frames can be sent to it."""
+        """The peer has another short id, or none: then no frames can be sent to it."""
 
     def control(self, tag: int, payload: bytes, now: Instant) -> None:
         """Handle a control message from the other end, over TCP. Unknown messages are ignored."""

@@ -244,7 +244,6 @@ class SleeveTransport:
     # What comes from the sockets, and time
 
     def arrived(self, arrival: ReceivedMessage, now: Instant) -> None:
-        """Handle a message from a path."""
         path = self._paths.get(arrival.path)
         if path is not None:
             path.monitor.arrived(arrival, now)
