@@ -46,8 +46,6 @@ class DrainResult(msgspec.Struct, frozen=True):
 
 
 class Drains:
-    """Carries out ``tulle drain`` and its undoing, and confirms drains to other hosts."""
-
     def __init__(self, runner: NodeRunner, rpc: Rpc, apply: Callable[[], Awaitable[bool]]) -> None:
         """``apply`` updates this host's published ports, and returns whether that worked."""
         self._apply = apply

@@ -236,7 +236,6 @@ class VpnClients:
             self._addresses.release(holder, None)
 
     def reports(self) -> list[ClientReport]:
-        """All clients, for the HTTP API."""
         clients = self.all()
         names = Counter(client.name for client in clients)
         return [self._report(client, names[client.name] - 1) for client in clients]

@@ -8,9 +8,7 @@ from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 
 
 class AdmittedContainers:
-    """Keeps the firewall's set of admitted addresses up to date: the containers to which their engine has
-    given this host as the default gateway.
-    """
+    """Keeps the firewall's set of admitted addresses up to date."""
 
     def __init__(self, table: HostAccessTable, endpoints: Iterable[Endpoint]) -> None:
         """Docker containers that the previous daemon admitted stay admitted: ``has_egress`` is not stored,

@@ -29,8 +29,7 @@ _parse = lru_cache(maxsize=1 << 12)(parse_ip_address)
 
 
 class ReachableContainers:
-    """Keeps the kernel's table of the container addresses that this host's processes may reach up to date. It
-    compares only the address blocks that change.
+    """Compares only the address blocks that change.
 
     Other uses of an address take precedence over a container: a route into the range ``whole`` of the
     containers, another host, a DNS server. ``needed`` returns the addresses of hosts and DNS servers.

@@ -41,10 +41,7 @@ _FALLBACKS = (DEFAULT_RANGE, IPv4Network("10.244.0.0/16"), IPv4Network("172.20.0
 
 
 class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
-    """What the cluster's components say about the pod and Service ranges, and whether tulle's range fits
-    them.
-
-    ``of_proxy``: what kube-proxy takes for pods; None if its configuration and rules were not found.
+    """``of_proxy``: what kube-proxy takes for pods; None if its configuration and rules were not found.
     ``of_kubeadm``: the pod ranges given to kubeadm. ``of_nodes``: the ``podCIDRs`` of all Nodes.
     ``api_server``: the address at which pods reach the API server, normally its ClusterIP.
     """

@@ -14,11 +14,7 @@ _ICMP = 1, 58
 
 
 class Denials:
-    """Turns the kernel's records of dropped flows into connections between named pods, even if a pod is gone
-    by now.
-
-    The kernel records only addresses. ``name_at`` returns the pod or node that has an address now.
-    """
+    """The kernel records only addresses. ``name_at`` returns the pod or node that has an address now."""
 
     def __init__(self, node: str, name_at: Callable[[Address], str]) -> None:
         self._node, self._name_at = node, name_at

@@ -15,8 +15,6 @@ log = logging.getLogger(__name__)
 
 
 class NamespaceMount:
-    """Notices that /run/netns was mounted again since the daemon started, and then ends the daemon."""
-
     def __init__(self) -> None:
         self._at_start = _mount_ids()
 

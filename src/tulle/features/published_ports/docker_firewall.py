@@ -21,9 +21,7 @@ from tulle.resources.unapplied import Unapplied
 
 
 class DockerFirewall(Feature):
-    """Reads the administrator's rules, and maintains the nftables table that shows them a container's tulle
-    address instead of its address on ``docker_gwbridge``. It is also a ``reconciler.Part``.
-    """
+    """A ``reconciler.Part``."""
 
     def __init__(self, core: Core) -> None:
         self._core, self._firewall, self._addresses = core, core.kernel.firewall, core.containers.gwbridge

@@ -23,8 +23,6 @@ from tulle.resources.unapplied import Unapplied
 
 
 class PublishedPorts(Feature):
-    """Creates the parts of this package, and passes changes of containers, names and networks to them."""
-
     def __init__(self, core: Core) -> None:
         self._core, options, kernel = core, core.options, core.kernel
         # tulle's own ports are never published: the mesh port, the next two, and those of the HTTP API.

@@ -31,9 +31,7 @@ SECONDS = 1.0
 
 
 class Hops:
-    """Responds to requests about this host's next hop to another host, and about firewalls that drop packets.
-
-    It serves the RPC subjects ``trace-hop`` and ``trace-host``, whose body is the name of the other host, and
+    """Serves the RPC subjects ``trace-hop`` and ``trace-host``, whose body is the name of the other host, and
     ``trace-drops``.
     """
 

@@ -88,7 +88,6 @@ class FileProvider:
         return not self._directories or await self._file_check.catch_up()
 
     def proxies(self) -> list[Addresses]:
-        """The Traefiks of all hosts."""
         return [proxy for offer in self._offers().values() for proxy in offer.proxies]
 
     def endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:

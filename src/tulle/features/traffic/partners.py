@@ -26,10 +26,7 @@ def name_of(row: ContainerReport, node: Node, network: Network) -> str:
 
 
 class Partners:
-    """Looks a MAC address up among this host's containers, the other hosts and the DNS records.
-
-    ``own_bridge``: the MAC address of this host's bridge. ``here``: its containers, by MAC address.
-    """
+    """``own_bridge``: the MAC address of this host's bridge. ``here``: its containers, by MAC address."""
 
     def __init__(
         self, node: Node, path: DataPath, own_bridge: str, here: Mapping[bytes, ContainerReport]
