@@ -83,7 +83,6 @@ class Check:
         return await asyncio.shield(self._waiting[-1])
 
     async def run(self, immediately: bool = True) -> None:
-        """Check until this is cancelled."""
         self._is_running = True
         try:
             if immediately:

@@ -17,11 +17,7 @@ MakeRequest = Callable[[int], Request]
 
 
 class InterfaceRequests:
-    """Sends requests inside a container, and retries the failed ones in the background until the container
-    exits.
-
-    A refusal in one container never reaches the caller, which may serve many. ``rechecks`` reports it.
-    """
+    """A refusal in one container never reaches the caller, which may serve many. ``rechecks`` reports it."""
 
     def __init__(self, endpoints: Endpoints, rechecks: Rechecks) -> None:
         self._endpoints, self._rechecks = endpoints, rechecks

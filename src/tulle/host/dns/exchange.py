@@ -27,11 +27,7 @@ _MAX_REPLY_SIZE = 65535
 
 
 class Exchange:
-    """The attempts to get one valid query answered: sends it to one server after another, and collects their
-    replies.
-
-    ``tcp``: the client can receive long replies. ``over_tcp``: do not use UDP.
-    """
+    """``tcp``: the client can receive long replies. ``over_tcp``: do not use UDP."""
 
     def __init__(self, query: bytes, port: int, tcp: bool, over_tcp: bool) -> None:
         self._query, self._port, self._tcp, self._over_tcp = query, port, tcp, over_tcp
@@ -60,7 +56,6 @@ class Exchange:
         return [*self._sockets.values(), *self._tasks.values()]
 
     def ask(self, server: str) -> None:
-        """Send the query to a server."""
         sent = secrets.token_bytes(2) + self._query[2:]
         if self._over_tcp:
             self._ask_over_tcp(server, sent)

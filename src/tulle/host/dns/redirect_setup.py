@@ -62,7 +62,7 @@ _SUSPENDED = "tulle-dns-suspended"
 
 
 class State(enum.Enum):
-    """Of the redirection in a container."""
+    """The state of the redirection in a container."""
 
     ACTIVE = enum.auto()
     SUSPENDED = enum.auto()

@@ -40,8 +40,7 @@ _USEFUL = (int(dns.rcode.NOERROR), int(dns.rcode.NXDOMAIN))
 
 
 class Upstream:
-    """Forwards a query to the servers of a resolv.conf, with failover between them. The file may change at
-    any time.
+    """The resolv.conf may change at any time.
 
     ``timeout`` is the limit for one query in seconds; ``is_self`` returns whether an address belongs to our
     server. It also owns the two queues that all of the daemon's DNS ports share: ``held`` for queries that
@@ -147,7 +146,6 @@ class Upstream:
                     self._avoid(server)
 
     def _avoid(self, server: str) -> None:
-        """Try a server last from now on."""
         self._avoided[server] = time.monotonic() + AVOIDED_FOR
         if server not in self._silent:
             self._silent.add(server)

@@ -65,9 +65,7 @@ class _Opening(NamedTuple):
 
 
 class Allowlists:
-    """Searches the other firewalls' ``tables`` for allowlists that tulle bypasses.
-
-    It evaluates a packet that no list would allow. If that packet reaches a default deny which tulle's rules
+    """Evaluates a packet that no list would allow. If that packet reaches a default deny which tulle's rules
     precede, and the firewall also has a selective accept rule for such traffic, that is a problem.
     """
 

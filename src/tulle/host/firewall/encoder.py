@@ -175,8 +175,6 @@ def encode_rule(family: str, expressions: Sequence[Expression], new_set: NewSet)
 
 
 class _Rule:
-    """Encodes the expressions of one rule."""
-
     def __init__(self, family: str, new_set: NewSet) -> None:
         self.encoded: list[bytes] = []
         self._new_set = new_set

@@ -226,8 +226,6 @@ def contents(
 
 
 class _Encoder:
-    """Encodes the commands of one transaction."""
-
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
         self._sets: dict[str, Command] = {}

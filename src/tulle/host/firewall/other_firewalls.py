@@ -56,7 +56,6 @@ class OtherFirewalls:
         return [plan for table in tables for plan in chain_policy.plans(table, accepted) if plan.differs]
 
     def apply(self, plan: ChainPlan, accepted: AcceptedTraffic | None) -> None:
-        """Apply one of the ``changes``."""
         if not isinstance(plan.table, legacy_iptables.LegacyTable):
             foreign_chains.apply(plan, accepted, self._bridge)
         else:

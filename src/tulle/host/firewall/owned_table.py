@@ -81,9 +81,7 @@ class _Listing:
 
 
 class OwnedTable:
-    """Writes one of tulle's tables, and compares the kernel's content with what was written.
-
-    All methods but ``differences`` block, and raise OSError.
+    """All methods but ``differences`` block, and raise OSError.
 
     The kernel lists rules in a different form than it received them. So ``write`` notes only their number and
     the members of sets. The first listing with that number of rules becomes the reference (``_listing``) for

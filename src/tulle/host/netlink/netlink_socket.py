@@ -116,7 +116,6 @@ def refusal_in(kind: int, flags: int, body: bytes) -> KernelRefused | None:
 
 
 def encode(kind: int, flags: int, sequence: int, body: bytes) -> bytes:
-    """A netlink message."""
     return _HEADER.pack(_HEADER.size + len(body), kind, flags | _REQUEST, sequence, 0) + body
 
 

@@ -145,7 +145,6 @@ class Ping:
             self._socket.send(_ECHO.pack(request, 0, summed, self._number))
 
     def is_answered(self) -> bool:
-        """Whether the reply has arrived."""
         while True:
             try:
                 packet = self._socket.recv(128)

@@ -118,7 +118,6 @@ class KernelObjects:
         self._describe = describe
 
     async def differences(self, complete: bool) -> Sequence[Difference]:
-        """See Part."""
         description = [
             kernel_object
             for kernel_object in self._describe()
@@ -168,12 +167,10 @@ class Reconciler:
         self._tasks = Tasks()
 
     def add(self, part: Part) -> None:
-        """Also restore this part from now on."""
         self._parts.append(part)
         self._check.request()
 
     def remove(self, part: Part) -> None:
-        """Stop restoring this part."""
         self._parts.remove(part)
 
     def start(self) -> None:

@@ -115,7 +115,6 @@ class DirectLoop(asyncio.SelectorEventLoop):
         func: Callable[[*_Arguments], _Result],
         *args: *_Arguments,
     ) -> "asyncio.Future[_Result]":
-        """See ``asyncio.loop``."""
         if executor is None and self.workers is not None:
             return self.workers.run(partial(func, *args))
         return super().run_in_executor(executor, func, *args)

@@ -49,10 +49,7 @@ class _PathKeys:
 
 
 class Native:
-    """One path to a tulle peer: joins its sending and its receiving half, and passes on what arrives.
-
-    It implements ``paths.Path`` and ``receiving.UnitHandler``.
-    """
+    """Implements ``paths.Path`` and ``receiving.UnitHandler``."""
 
     def __init__(
         self,

@@ -114,7 +114,6 @@ class Sleeve:
         self._end_reading = add_reader(self.socket.fileno(), self.receive)
 
     def use_tap(self, tap: Tap) -> None:
-        """Exchange frames with this TAP device."""
         self._tap = tap
         tap.on_data(self._send_frames)
 
@@ -294,7 +293,6 @@ class Sleeve:
         return self._reported
 
     def take(self, batch: Batch, source: UdpAddress) -> None:
-        """Handle datagrams from one source."""
         unit = batch.whole()
         if unit is not None and unit.kind & KIND == _FRAME:
             path = self._native.get(unit.path)
@@ -313,7 +311,6 @@ class Sleeve:
             at += run.number
 
     def take_one(self, datagram: memoryview, source: UdpAddress) -> None:
-        """Handle a single datagram."""
         if len(datagram) > HEADER.size:
             index, sequence, kind, position, last, padding = HEADER.unpack_from(datagram)
             path = self._native.get(index)

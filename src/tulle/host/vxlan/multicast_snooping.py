@@ -79,7 +79,6 @@ class GroupWatch:
         )
 
     async def run(self) -> None:
-        """Watch until this is cancelled."""
         with closing(Notifications(ROUTING, MEMBERSHIPS, self._notified, self._check.request)):
             await self._check.run()
 

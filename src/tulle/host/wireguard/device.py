@@ -123,7 +123,6 @@ class Wireguard:
                 wireguard.change_peers(self.name, back, ())
 
     def describe(self) -> list[KernelObject]:
-        """The desired state."""
         return [
             WireguardLink(self.name, self._mtu, self._private, self.port, lambda: self._peers),
             Address(self.name, IPv4Interface(self.address), netlink.SCOPE_LINK),

@@ -43,11 +43,7 @@ _CHAIN = nft.Chain("arriving", "input", "filter", 312)
 
 
 class EndpointReconciler:
-    """Periodically reads the peers' endpoints from the kernel, and carries out the corrections that the node
-    orders.
-
-    ``report`` gets the kernel's endpoints, by public key.
-    """
+    """``report`` gets the kernel's endpoints, by public key."""
 
     def __init__(self, device: Wireguard, report: Callable[[Mapping[bytes, UdpAddress]], None]) -> None:
         self._device, self._report = device, report
