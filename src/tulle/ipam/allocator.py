@@ -385,7 +385,6 @@ class Allocator:
         return NO_KEYS if fine else None
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
-        """Handle a message to this peer."""
         before = self._owned.ring
         match weave.decode_direct(payload):
             case weave.SpaceRequest(wanted):

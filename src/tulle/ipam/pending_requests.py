@@ -36,10 +36,8 @@ def check_subnet(subnet: IPv4Network, allocation_range: IPv4Network) -> None:
 
 
 class PendingRequests:
-    """The local requests to allocate or claim an address that cannot be completed yet.
-
-    Each is retried until there is a ring and space for it. Requests are identified by their tickets, and
-    their responses go to the journal.
+    """Each request is retried until there is a ring and space for it. Requests are identified by their
+    tickets, and their responses go to the journal.
     """
 
     def __init__(

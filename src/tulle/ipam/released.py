@@ -16,10 +16,7 @@ MAX_RELEASED = 1024
 
 
 class ReleasedAddresses:
-    """A bounded history of released addresses, which orders the candidates for the next allocation.
-
-    Each address has the sequence number of its release. Changes are saved in ``journal``.
-    """
+    """Each address has the sequence number of its release. Changes are saved in ``journal``."""
 
     def __init__(self, restored: Mapping[int, int], journal: Journal) -> None:
         self._journal = journal

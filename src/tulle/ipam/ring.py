@@ -35,7 +35,6 @@ class Range(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The number of addresses."""
         return self.end - self.start
 
     def __contains__(self, address: object) -> bool:
@@ -109,7 +108,6 @@ class Ring:
 
     @cached_property
     def digest(self) -> bytes:
-        """A hash of the whole ring."""
         entries = [(entry.token, entry.peer, entry.version, entry.free) for entry in self.entries]
         return blake2b(repr((self.start, self.end, self.seeds, entries)).encode(), digest_size=16).digest()
 

@@ -28,7 +28,6 @@ class Space:
         return index >= 0 and address < self._owned[index].end
 
     def is_used(self, address: int) -> bool:
-        """Whether the address is in use here."""
         index = bisect_left(self._used, address)
         return index < len(self._used) and self._used[index] == address
 
@@ -51,7 +50,6 @@ class Space:
         return next((run.start for run in self.free_runs(within)), None)
 
     def free_in(self, within: Range) -> int:
-        """How many addresses of the range are free."""
         return sum(piece.size - len(self.used_in(piece)) for piece in self._owned_in(within))
 
     def free_runs(self, within: Range) -> Iterator[Range]:

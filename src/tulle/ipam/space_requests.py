@@ -117,7 +117,6 @@ class SpaceRequests:
                 del self._queries[wanted]
 
     def unreachable_owners(self, wanted: Range, ring: Ring) -> list[PeerName]:
-        """Owners of a part of the range that are not reachable."""
         return sorted(self.donors(wanted, ring).keys() - self.reachable)
 
     def _retry_at(self, query: _Query) -> float:

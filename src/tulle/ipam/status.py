@@ -59,7 +59,6 @@ class IpamStatus(msgspec.Struct, frozen=True):
 
 
 def entries(owned: OwnedRanges, directory: Directory) -> Iterator[EntryStatus]:
-    """All tokens of the ring."""
     for entry, ranges in owned.ring.arcs():
         yield EntryStatus(
             token=IPv4Address(entry.token),
