@@ -52,6 +52,5 @@ class MeshConfig:
 
 
 def is_within(ip: str, subnets: Iterable[IPv4Network | IPv6Network]) -> bool:
-    """Whether an address is in one of these subnets."""
     address = ip_address(ip)
     return any(address in subnet for subnet in subnets if subnet.version == address.version)

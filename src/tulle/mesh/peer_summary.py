@@ -37,7 +37,6 @@ class PeerSummary:
 
     @property
     def neighbours(self) -> set[PeerName]:
-        """The peers that it has connections to."""
         return {connection.name for connection in self.connections}
 
     def __hash__(self) -> int:

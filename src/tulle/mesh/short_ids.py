@@ -13,7 +13,6 @@ _RANDOM_TRIES = 10
 
 
 def draw(rng: Random) -> int:
-    """A random short id."""
     return rng.randrange(SHORT_IDS)
 
 

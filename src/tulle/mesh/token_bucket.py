@@ -55,7 +55,6 @@ class TokenBuckets:
         self._buckets: dict[Hashable, TokenBucket] = {}
 
     def of(self, source: Hashable) -> TokenBucket:
-        """The bucket of this source."""
         bucket = self._buckets[source] = self._buckets.pop(source, self._new())
         if len(self._buckets) > self._max_buckets:
             del self._buckets[next(iter(self._buckets))]

@@ -78,10 +78,6 @@ _DIALS_PER_SECOND = 20
 
 
 class Connector:
-    """Collects the addresses to dial in the ``table``, starts the dials that are due, and processes their
-    results.
-    """
-
     def __init__(
         self,
         config: MeshConfig,

@@ -58,7 +58,6 @@ class DialTarget:
         return self._dialled_at + DIAL_SECONDS if dialling and self._dialled_at is not None else None
 
     def dial(self, mono: float) -> None:
-        """Start an attempt."""
         self._dialled_at = self.last_attempt = mono
 
     def opened(self, link: Link) -> None:

@@ -22,10 +22,7 @@ grows with the cluster. The pause grows with it, so the work per second does not
 
 
 class Coalescing:
-    """Collects the changed keys of each channel during a short pause, and forwards them as one message.
-
-    It calls ``forward`` with a channel, the changed keys, and a neighbour to skip (None: no neighbour).
-    """
+    """Calls ``forward`` with a channel, the changed keys, and a neighbour to skip (None: no neighbour)."""
 
     def __init__(self, forward: Callable[[str, Keys, PeerName | None], None]) -> None:
         self._forward = forward

@@ -27,10 +27,7 @@ _NEW_LINK = ""
 
 
 class Stalls:
-    """Tracks the doubts about each neighbour, and lists the neighbours whose doubt has lasted too long.
-
-    ``request`` asks a neighbour for a heartbeat and its digests. Times are monotonic seconds.
-    """
+    """``request`` asks a neighbour for a heartbeat and its digests. Times are monotonic seconds."""
 
     def __init__(self, links: LinkTable, request: Callable[[Link], None]) -> None:
         self._links = links

@@ -167,7 +167,6 @@ class Link:
             self.preference = hello.preference or 0
 
     def promote(self, now: Instant) -> None:
-        """Make this connection the link to its peer."""
         self.state = LinkState.PENDING
         self.name_conflict = False
         self.up_since = now.mono

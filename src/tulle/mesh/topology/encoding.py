@@ -50,7 +50,6 @@ class Descriptions:
         self._cached: dict[PeerName, tuple[PeerSummary, bytes]] = {}
 
     def encode(self, peers: Iterable[PeerSummary]) -> bytes:
-        """The payload with these descriptions."""
         return b"".join(map(self._record, peers))
 
     def decode(self, payload: bytes) -> list[PeerSummary]:

@@ -36,11 +36,9 @@ def bits(mask: int) -> list[int]:
 
 
 class Graph:
-    """The mesh's peers and the connections between them, on which routes and broadcast trees are searched.
-
-    Three counters show what has changed: ``generation`` the peers and ``listed``, ``claims_generation`` the
-    connections that a peer reports as established, ``mutual_generation`` the mutual ones. Most updates do not
-    affect container frames.
+    """Three counters show what has changed: ``generation`` the peers and ``listed``, ``claims_generation``
+    the connections that a peer reports as established, ``mutual_generation`` the mutual ones. Most updates do
+    not affect container frames.
     """
 
     def __init__(self) -> None:

@@ -152,7 +152,6 @@ class Topology:
         self._update_self(short_id=short_id)
 
     def collect_garbage(self) -> tuple[PeerName, ...]:
-        """Remove and return the unreachable peers."""
         gone = sorted(self._peers.keys() - self.graph.reach(self._name))
         for name in gone:
             peer = self._peers.pop(name)

@@ -18,8 +18,7 @@ _Step = Callable[[], None]
 
 
 class WeaveSession:
-    """One end of a connection in Weave Net's protocol: does the opening exchange, and then converts between
-    bytes and messages. It implements ``tulle.mesh.wire_protocol.Session``.
+    """Implements ``tulle.mesh.wire_protocol.Session``.
 
     ``private_key`` (32 random bytes for this connection) and ``waits`` (see ``MessageStream``) are used only
     with a password. Only one end may wait. After a BadMessage, the connection must be closed.
