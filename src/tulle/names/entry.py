@@ -24,7 +24,6 @@ class Key(NamedTuple):
 
     @property
     def ip(self) -> IPv4Address:
-        """The address as an object."""
         return IPv4Address(self.address)
 
 

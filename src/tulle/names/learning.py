@@ -20,10 +20,7 @@ SYNC_TIMEOUT = 2.0
 
 
 class Learning:
-    """Tells which unknown names are still worth waiting for, and when the period ends.
-
-    ``stored``: the names of other hosts before the start.
-    """
+    """``stored``: the names of other hosts before the start."""
 
     def __init__(self, stored: Iterable[str], domain: str, now: Instant) -> None:
         self.expected = {wire_form(when_ready(name)) for name in stored if is_hostname(name)}

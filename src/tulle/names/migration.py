@@ -8,8 +8,6 @@ from tulle.names.entry import Key
 
 
 class Migration:
-    """Finds stored names under another domain and their names under the current domain."""
-
     def __init__(self, domain: str) -> None:
         self._domain = domain
         self._stored_domain: str | None = None

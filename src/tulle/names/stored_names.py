@@ -13,7 +13,6 @@ DOMAIN_KIND, _DOMAIN_KEY = "names", "domain"
 
 
 def save(entry: Entry) -> Save:
-    """The stored record of an entry."""
     return Save(KIND, _record_key(entry.key), msgspec.json.encode((entry.version, entry.tombstone)))
 
 

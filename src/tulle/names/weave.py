@@ -45,7 +45,6 @@ class NamesMessage(NamedTuple):
 
 
 def encode(timestamp: int, entries: Mapping[Key, Entry]) -> bytes:
-    """A message with these entries."""
     rows = [_row(entries[key]) for key in sorted(entries)]
     return gob.encode((_MESSAGE, {"Timestamp": timestamp, "Entries": rows}))
 
