@@ -81,7 +81,6 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         return self.version, not self.removed, self.pruned
 
     def merged(self, other: "Entry") -> "Entry":
-        """Merge two entries of the same network."""
         latest = max(self, other, key=lambda entry: entry.order)
         return msgspec.structs.replace(latest, renumbered=max(self.renumbered, other.renumbered))
 
@@ -95,8 +94,6 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """A list of networks."""
-
     networks: tuple[Entry, ...] = ()
 
 

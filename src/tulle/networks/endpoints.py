@@ -225,7 +225,6 @@ class Endpoints:
         return [endpoint for endpoint in by_port.values() if endpoint.container.may_share(container)]
 
     def on(self, network: Network) -> list[Endpoint]:
-        """The endpoints on a network."""
         return list(self._with("network", network.id))
 
     def is_used(self, network_id: str) -> bool:

@@ -490,7 +490,6 @@ class HostAdvertisements:
 
     @property
     def own_count(self) -> int:
-        """The number of notes of this host."""
         return len(self._notes.get(self._me, ()))
 
     def __contains__(self, key: AdvertisementKey) -> bool:

@@ -16,8 +16,6 @@ from enum import Enum, auto
 
 
 class Need(Enum):
-    """Why a host needs a network."""
-
     RUNNING = auto()
     STOPPED = auto()
     """All its containers on the network are stopped."""

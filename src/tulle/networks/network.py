@@ -57,9 +57,7 @@ _ID_SIZE = 8
 
 
 class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
-    """One container network, as an immutable value that is the same on all hosts.
-
-    ``engine``: the host whose Docker Engine allocates addresses in the lower half of the subnet; "": none;
+    """``engine``: the host whose Docker Engine allocates addresses in the lower half of the subnet; "": none;
     ``SWARM_ENGINE``: a swarm allocates all of them.
 
     ``gateway`` is a container or machine that routes to other networks; "": the host of each container.

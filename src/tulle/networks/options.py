@@ -53,7 +53,6 @@ def ipv6(options: Mapping[str, str], default: bool = True) -> bool:
 
 
 def specifies_ipv6(options: Mapping[str, str]) -> bool:
-    """Whether the user has turned IPv6 on or off."""
     return _first(options, IPV6) is not None
 
 
