@@ -75,8 +75,7 @@ class _Demand(msgspec.Struct):
 
 
 class KernelRelays(NeighbourUnicasts):
-    """Requests and grants kernel relays over the channel "tulle-relays", and computes this host's relay
-    tables, both as an end and as a relay.
+    """The channel "tulle-relays", for both roles: an end and a relay.
 
     ``adopted``: what an earlier daemon left in the kernel.
     """

@@ -29,7 +29,6 @@ def short_id_record(short_id: ShortId) -> Save:
 
 
 def restored_short_id(records: Iterable[tuple[str, str, bytes]]) -> ShortId | None:
-    """The stored short id, if it is valid."""
     for value in saved_values(records, _KIND, _KEY):
         if value.isdigit() and len(value) <= _MAX_DIGITS and int(value) < SHORT_IDS:
             return ShortId(int(value))

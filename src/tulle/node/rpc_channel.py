@@ -104,7 +104,6 @@ class RpcChannel(OnlyUnicasts):
         self._requests.pop(ticket, None)
 
     def respond(self, incoming: RpcRequest, body: object) -> None:
-        """Respond to another host's request."""
         message = pack(_FORMAT, _Message(_RESPONSE, incoming.number, "", body))
         if len(message) > MAX_BYTES:
             self.refuse(incoming, f"the answer would have {len(message)} bytes, and {MAX_BYTES} are allowed")
@@ -112,7 +111,6 @@ class RpcChannel(OnlyUnicasts):
             self._finish(incoming, message)
 
     def refuse(self, incoming: RpcRequest, error: str) -> None:
-        """Respond with an error."""
         message = _Message(_REFUSAL, incoming.number, error[:_MAX_TEXT], None)
         self._finish(incoming, pack(_FORMAT, message))
 

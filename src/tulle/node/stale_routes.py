@@ -29,7 +29,6 @@ class StaleRoutes:
         self.to_probe: dict[ShortId, PeerName] = {}
 
     def update(self, now: Instant) -> None:
-        """Follow the topology."""
         routes, deadline = self._mesh.routes, now.mono + DELAY + self._mesh.load.extra_timeout
         contradicted = routes.unicast.keys() & routes.contradicted()
         self._overdue &= contradicted

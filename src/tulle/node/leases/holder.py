@@ -42,8 +42,6 @@ class _Request(NamedTuple):
 
 
 class Holder:
-    """Asks permanent hosts for renewals, verifies their grants, and emits the ``Fence``."""
-
     def __init__(
         self, members: MembersChannel, ipam: Allocator, networks: NetworkChannel, outbox: list[Outgoing]
     ) -> None:

@@ -28,11 +28,7 @@ MAX_SEEN = 4
 
 
 class LocalAddresses:
-    """Collects the addresses at which peers may reach this host, from its interfaces and from what others
-    see, and filters the addresses that peers announce.
-
-    ``port`` is the mesh port; ``overlay`` the network of the containers, if known.
-    """
+    """``port`` is the mesh port; ``overlay`` the network of the containers, if known."""
 
     def __init__(self, port: int, overlay: IPv4Network | None) -> None:
         self._port = port
