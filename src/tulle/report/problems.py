@@ -35,7 +35,6 @@ MAX_LOST_HOSTS = 5
 
 
 def find_problems(report: Report) -> list[Problem]:
-    """The problems that follow from the report's state."""
     problems = _about_docker(report)
     if any(
         member.name == report.router.name and member.state in ("revoked", "excluded")

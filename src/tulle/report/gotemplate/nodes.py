@@ -6,8 +6,6 @@ import msgspec
 
 
 class Literal(msgspec.Struct, frozen=True):
-    """A constant."""
-
     value: Any
 
 
