@@ -55,7 +55,6 @@ def parse_check(text: str, subnet: Subnet) -> Address:
 
 
 def contains(outer: Subnet, inner: Subnet) -> bool:
-    """Whether all addresses of ``inner`` are in ``outer``."""
     return outer == INTERNET or (inner.network_address in outer and inner.prefixlen >= outer.prefixlen)
 
 

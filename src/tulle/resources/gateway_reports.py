@@ -43,7 +43,6 @@ class GatewayReports:
         self._reports: dict[str, Report] = {}
 
     def about(self, subject: str) -> Report | None:
-        """The latest report with this subject."""
         return self._reports.get(subject)
 
     def tell(self, subject: str, host: PeerName, problem: str) -> None:

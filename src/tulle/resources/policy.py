@@ -151,7 +151,6 @@ def prefixed_addresses(text: str) -> list[IPv4Interface]:
 
 
 def format_rules(rules: Iterable[Rule]) -> str:
-    """The text of rules, as users write it."""
     return ", ".join(map(str, rules)) or NOBODY
 
 
