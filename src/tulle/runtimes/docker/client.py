@@ -292,8 +292,6 @@ class Swarm(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Info(msgspec.Struct, frozen=True, rename="pascal"):
-    """The engine itself."""
-
     security_options: list[str] | None = None
     server_version: str = ""
     docker_root_dir: str = ""

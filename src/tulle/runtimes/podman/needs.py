@@ -10,11 +10,7 @@ from tulle.runtimes.engine_files import second_name
 
 
 class PodmanNeeds:
-    """Translates the network names of Podman's containers into tulle's network IDs, and stores them as this
-    host's needs.
-
-    ``shared`` is the name of the shared network.
-    """
+    """``shared`` is the name of the shared network."""
 
     def __init__(self, networks: IsolatedNetworks, needs: LocalNeeds, shared: str) -> None:
         self._networks, self._shared = networks, shared

@@ -78,7 +78,6 @@ class ManagedPlugin:
         self._rechecks.request(self._find_peers)
 
     async def stop(self) -> None:
-        """Close the socket."""
         await self._rechecks.stop()
         await self._server.close()
         await self._driver.stop()

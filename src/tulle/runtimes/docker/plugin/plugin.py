@@ -8,11 +8,9 @@ which one is due:
 - ``_read_containers``: stopped containers keep their networks and chosen addresses, and removed ones do not.
 - ``_remove_leftovers``: each endpoint and address belongs to a container. This works without the engine.
 
-A host *needs* a network while it has containers on it, and advertises that, so that other hosts keep the
-network. A *chosen* address, such as an ``--ip``, stays allocated but *idle* while its container is stopped.
+A host advertises the networks that it needs, so that other hosts keep them.
 
-The plugin's socket belongs to the *responder*, a small process that responds to Docker while no daemon runs.
-The daemon borrows the socket from it: the ``Lease``.
+The plugin's socket belongs to the responder. The daemon borrows the socket from it: the ``Lease``.
 """
 
 import asyncio
@@ -75,9 +73,7 @@ LIST_PAUSE = 0.005
 
 
 class Plugin:
-    """Serves the network and IPAM drivers on the plugin's socket, and schedules the checks that keep Docker
-    and the cluster consistent. It is a service of ``runtime.Docker``.
-    """
+    """A service of ``runtime.Docker``."""
 
     def __init__(
         self,

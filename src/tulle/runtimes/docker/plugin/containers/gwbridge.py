@@ -51,11 +51,7 @@ log = logging.getLogger(__name__)
 
 
 class Gwbridge:
-    """Makes sure that ``docker_gwbridge``, the bridge through which Docker publishes ``ports``, exists with a
-    small subnet and the right options.
-
-    ``container_subnets`` returns the cluster's range, and the subnets of its networks.
-    """
+    """``container_subnets`` returns the cluster's range, and the subnets of its networks."""
 
     def __init__(self, engine: DockerClient, container_subnets: Callable[[], Iterable[IPv4Network]]) -> None:
         self._engine, self._container_subnets = engine, container_subnets

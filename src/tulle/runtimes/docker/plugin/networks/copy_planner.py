@@ -31,10 +31,6 @@ START_TIME = 5.0
 
 
 class CopyPlanner:
-    """Compares the engine's copies with the cluster's networks, and keeps the state that spans several
-    plans.
-    """
-
     def __init__(
         self,
         engine: DockerClient,

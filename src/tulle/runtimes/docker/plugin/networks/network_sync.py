@@ -58,7 +58,7 @@ class NetworkSync(ABC):
 
 
 class SharedOnly(NetworkSync):
-    """Treats every Docker network as a part of the shared network, tulle's default, and isolates none."""
+    """Treats every Docker network as a part of the shared network and isolates none."""
 
     def __init__(self, ipam: Ipam, scope: str = "local") -> None:
         self._ipam, self.scope = ipam, scope

@@ -42,9 +42,8 @@ async def remove_all_networks(engine: DockerClient, driver: str) -> bool:
 
 
 async def remove_without_daemon(docker_socket: str, plugin_socket: Path, lease: Path) -> None:
-    """Remove the networks that a daemon has left, and then end the *responder*, the small process that
-    serves the driver's socket while no daemon runs. ``borrow`` takes that socket from it, through
-    ``lease``.
+    """Remove the networks that a daemon has left, and then end the responder. ``borrow`` takes that socket
+    from it, through ``lease``.
     """
     driver = plugin_socket.stem
     # A stopped daemon leaves this file only if Docker has tulle networks.
