@@ -69,7 +69,6 @@ class Resolves(Operation):
     hosts: tuple[int, ...] = ()
 
     def apply(self, world: World) -> None:
-        """Check."""
         for machine in world.running():
             if machine.daemon is None or (self.hosts and machine.number not in self.hosts):
                 continue

@@ -51,7 +51,6 @@ class Clock:
         self.call_at(self.mono + seconds, call, *arguments)
 
     def run_until(self, mono: float) -> None:
-        """Run all calls up to this moment."""
         calls = self._calls
         while calls and calls[0][0] <= mono:
             self.mono, _, call, arguments = heapq.heappop(calls)

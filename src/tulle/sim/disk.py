@@ -49,7 +49,6 @@ class Disk:
                 self.records[change.kind, change.key] = change.value
 
     def load(self) -> list[tuple[str, str, bytes]]:
-        """All records."""
         return [(kind, key, value) for (kind, key), value in self.records.items()]
 
     def host_key(self, rng: Random) -> bytes:
@@ -58,7 +57,6 @@ class Disk:
         return self._host_key
 
     def snapshot(self) -> None:
-        """Make a backup."""
         self._snapshot = dict(self.records)
 
     def roll_back(self) -> None:
@@ -67,6 +65,5 @@ class Disk:
         self.records = dict(self._snapshot or {})
 
     def wipe(self) -> None:
-        """Delete all records."""
         self.records = {}
         self._host_key = b""

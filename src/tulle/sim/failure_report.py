@@ -21,7 +21,6 @@ class FailureReport:
     log: tuple[Line, ...]
 
     def lines(self) -> list[str]:
-        """The report as text."""
         return [
             f"{self.scenario}, seed {self.seed}: {self.failure}",
             "",

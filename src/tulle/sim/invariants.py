@@ -125,7 +125,6 @@ class Invariants:
     # -- requests
 
     def answered(self, machine: Machine, asked: UserRequest, answer: Done | Failed) -> None:
-        """A request has completed."""
         if isinstance(answer, Failed):
             self.refusals[f"{asked.what}: {answer.error}"] += 1
             self._log.add(machine.number, f"{asked.what} {asked.ident} refused: {answer.error}")
@@ -256,7 +255,6 @@ class Invariants:
     # -- logs
 
     def logged(self, machine: Machine, level: str, text: str) -> None:
-        """A log line."""
         if level != "debug":
             self._log.add(machine.number, f"log {level}: {text}")
         if level == "error":

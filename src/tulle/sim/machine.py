@@ -152,7 +152,6 @@ class Machine:
 
     @property
     def powered(self) -> bool:
-        """Whether the machine is on."""
         return self.kernel.alive
 
     def launch(

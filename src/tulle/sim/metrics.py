@@ -41,7 +41,6 @@ class Observer:
         self._bytes = 0
 
     def watch(self, world: World) -> None:
-        """Start recording."""
         world.clock.call_after(self._interval, self._sample, world)
 
     def _sample(self, world: World) -> None:

@@ -181,7 +181,6 @@ class Network:
     # -- streams
 
     def dial(self, host: Host, target: Address) -> None:
-        """Connect ``host`` to ``target``."""
         ip = own_address(host.addresses, target[0])
         if ip is None:
             self.clock.call_after(0, self._tell_failed, host, target, "network is unreachable")

@@ -21,7 +21,6 @@ class Operation:
     is_check: ClassVar[bool] = False
 
     def apply(self, world: World) -> None:
-        """Execute the event."""
         raise NotImplementedError
 
 

@@ -131,7 +131,6 @@ class Paths:
         return (source, target) not in self._blocked
 
     def both_ways(self, first: str, other: str) -> bool:
-        """Whether packets pass in both directions."""
         return self.passes(first, other) and self.passes(other, first)
 
     def mtu(self, first: str, other: str) -> int:

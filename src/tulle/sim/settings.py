@@ -37,9 +37,7 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Describes a simulated cluster: its size, who connects to whom, and what each host supports.
-
-    ``hosts`` are numbered from 1. Times are in seconds. ``universe`` is the range of all addresses.
+    """``hosts`` are numbered from 1. Times are in seconds. ``universe`` is the range of all addresses.
 
     ``targets``: to how many of the first hosts all others connect (None: to all). ``links``: instead, each
     host connects to this many random hosts, and all are connected. ``seeds``: these hosts share the range

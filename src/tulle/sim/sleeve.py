@@ -199,7 +199,6 @@ class SimulatedSleeve:
             self._internet.send(source, order.endpoint, datagram)
 
     def _source(self, target: UdpAddress) -> UdpAddress | None:
-        """The address of this host with the family of the target."""
         return next(
             (udp_address for udp_address in self.here if is_ipv6(udp_address.ip) == is_ipv6(target.ip)), None
         )

@@ -201,7 +201,6 @@ class World:
         return [line for machine in self.machines.values() for line in _state_of(self.clock.mono, machine)]
 
     def running(self) -> list[Machine]:
-        """Machines with a daemon."""
         return [machine for machine in self.machines.values() if machine.daemon is not None]
 
     def components(self) -> list[list[Machine]]:
