@@ -7,7 +7,7 @@
  * No daemon is needed. Each key is in `expiry_queue` exactly once, and each new connection examines the oldest keys. Only that
  * deletes entries, so both maps must be kept or replaced together. host/maps/connections.py has the same layout.
  *
- * A tick is 2^30 ns, about a second. Hosts (`peer`) are identified by their short id, a number of 12 bits.
+ * A `peer` is a short id.
  */
 #ifndef TULLE_CONNECTIONS_H
 #define TULLE_CONNECTIONS_H

@@ -1,8 +1,9 @@
 /* The security checks of a container's veth, for TCX.
  *
  * A program of another tool that runs before from_container or to_container can skip them by accepting a frame. On such veths,
- * the daemon attaches these two programs in front of all others. They only drop: whatever they accept continues to the other
- * tool, and then to tulle's usual programs.
+ * the daemon attaches these two programs in front of all others. They drop or reset what the usual programs would. What they
+ * accept continues to the other tool, and then to the usual programs, except a frame that was replaced by a neighbour
+ * solicitation.
  *
  * A veth's `guard` has its container's MAC address, which contains the number of its network, and says whether it has allow
  * rules.

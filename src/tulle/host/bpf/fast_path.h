@@ -19,9 +19,9 @@
  * No flow is reordered. Sending is synchronous on both paths, with the same source port. Received packets wait in a queue of the
  * VXLAN device, so after one has taken the regular path, all do until the last of them has left that queue.
  *
- * Departures and admissions are the *proofs*. Each CPU caches them in a *slot*, chosen by a hash of the neighbour's address,
- * and they are valid for one *epoch* (proof_epoch). A packet that asks for an admission gets a sequence number, its *ticket*;
- * the admission is confirmed when that ticket arrives at the VXLAN device. A neighbour is a host with a direct tunnel.
+ * Departures and admissions are the *proofs*. Each CPU caches them in a slot, chosen by a hash of the neighbour's address,
+ * and they are valid for one epoch (proof_epoch). A packet that asks for an admission gets a sequence number, its *ticket*;
+ * the admission is confirmed when that ticket arrives at the VXLAN device.
  */
 #ifndef TULLE_FAST_PATH_H
 #define TULLE_FAST_PATH_H

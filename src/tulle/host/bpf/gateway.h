@@ -21,8 +21,7 @@
  *
  * `gateway_mac` is the same for all hosts. It is on the container's network, and no container may use it.
  *
- * Hosts (`peer`) are identified by their short id, a number of 12 bits. A `network` is the number that an isolated network has
- * in its containers' MAC addresses, or 0 for the shared network. `now` is in ticks of about a second.
+ * A `peer` is a short id, a `network` a network number, and `now` is in ticks.
  */
 #ifndef TULLE_GATEWAY_H
 #define TULLE_GATEWAY_H

@@ -1,8 +1,6 @@
 /* Learns the peer and the veth of each MAC address.
  *
- * A peer is another host, identified by a number. The flow cache stores each CPU's forwarding decisions for pairs of MAC
- * addresses, so it is invalidated when an address moves. With the *bypass*, frames are redirected to a veth without passing the
- * bridge.
+ * The flow cache stores each CPU's forwarding decisions for pairs of MAC addresses, so it is invalidated when an address moves.
  */
 #ifndef TULLE_MAC_TABLE_H
 #define TULLE_MAC_TABLE_H

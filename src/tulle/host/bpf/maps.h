@@ -1,7 +1,6 @@
 /* Declares the data path's main eBPF maps, and the helpers that update its counters.
  *
- * A peer is another host, and its key in these maps is its *short id*, a number below IDS. A neighbour is a peer with a direct
- * tunnel. A flow is all frames from one MAC address to another.
+ * A peer's key in these maps is its short id, a number below IDS. A flow is all frames from one MAC address to another.
  */
 #ifndef TULLE_MAPS_H
 #define TULLE_MAPS_H
@@ -86,11 +85,11 @@ struct {
 	__type(value, struct guard);
 } guards SEC(".maps");
 
+/* The IPv4 source addresses that the container at a veth may use. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, MAX_GUARDED_ADDRESSES);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	/* The IPv4 source addresses that the container at a veth may use. */
 	__type(key, struct guarded_address);
 	__type(value, __u8);
 } guarded SEC(".maps");

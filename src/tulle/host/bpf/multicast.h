@@ -1,7 +1,7 @@
 /* Sends multicast only to hosts with members of the group, and recognizes IGMP, MLD and neighbour discovery messages.
  *
  * Multicast is copied along a spanning tree of the hosts; each source host has its own. This host sends a copy to each of its
- * children in that tree. Hosts are identified by their short id, a number of 12 bits. A tick is about a second.
+ * children in that tree.
  *
  * A child and all hosts behind it are a branch. A branch in the map `branches` receives only the groups that are listed for it
  * in `listeners`. All others receive everything, and so does every branch if the daemon does not renew the maps in time.

@@ -12,8 +12,7 @@
  *
  * The functions that are not static are verified once, instead of for each call, so the daemon starts sooner.
  *
- * A *guard* is a veth's entry in the anti-spoofing map. An *exchange* is the equivalent of a conntrack entry. A tick is about a
- * second.
+ * A *guard* is a veth's entry in the anti-spoofing map. An *exchange* is the equivalent of a conntrack entry.
  */
 #ifndef TULLE_RULES_H
 #define TULLE_RULES_H

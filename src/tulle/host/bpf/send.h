@@ -1,9 +1,7 @@
 /* Sends frames to neighbours over all transports, and copies them along broadcast trees.
  *
- * Hosts are identified by short ids of 12 bits, and the VNI holds those of source and destination. A `hop` is the neighbour
- * that gets a frame next, over VXLAN or over the *sleeve*: the fallback, in which the daemon reads the frame from a TAP device
- * and sends it over UDP. For the sleeve and for IPv6, `remote` is no IPv4 address, but the neighbour's short id plus a
- * constant.
+ * The VNI holds the short ids of source and destination. For the sleeve and for IPv6, a hop's `remote` is no IPv4 address, but
+ * the neighbour's short id plus a constant.
  */
 #ifndef TULLE_SEND_H
 #define TULLE_SEND_H

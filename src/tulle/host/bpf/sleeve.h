@@ -2,9 +2,6 @@
  *
  * On the TAP device, each frame has a header with source, destination and neighbour. That header poses as an Ethernet header
  * with the ethertype of IPv4, because bpf_skb_adjust_room, which removes it, only works on IP packets.
- *
- * The *sleeve* is the fallback transport: UDP sent by the daemon, where kernel tunnels do not work. Hosts are identified by
- * short ids of 12 bits (ID_BITS).
  */
 #ifndef TULLE_SLEEVE_H
 #define TULLE_SLEEVE_H
