@@ -1,6 +1,7 @@
 """Handles the requests that connect and disconnect containers.
 
-After an error, the container has what it had before.
+Each request changes the container's records, and then reconciles. After an error, the container has what it
+had before.
 
 The engine of a request says who manages the container; ``NAMESPACE`` is a bare network namespace that a user
 attaches.

@@ -1,6 +1,6 @@
 """Changes the MAC addresses of running containers whose isolated network has got another number.
 
-That happens if two networks turn out to have the same number.
+A network gets another number if it turns out to share its number with another network.
 """
 
 import errno

@@ -1,10 +1,8 @@
-"""Remembers on the bridge that other hosts have a part of the address range.
+"""Marks in the bridge's interface alias that other hosts have a part of the address range.
 
 A host that has lost its state would otherwise bootstrap IPAM a second time. The others would refuse it, and
 addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle cluster
 leave``.
-
-This is a mark in the bridge's interface alias.
 """
 
 from collections.abc import Sequence
