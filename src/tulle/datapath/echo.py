@@ -1,4 +1,4 @@
-"""Tests a tunnel to another host with *echoes*: probe frames that the peer's eBPF data path sends back.
+"""Tests a tunnel to another host with echoes.
 
 The kernel at the other end returns an echo without its daemon. So a reply proves that the path works, in both
 directions and for this size of frame. A missing answer proves a failure only if this daemon was able to
