@@ -1,6 +1,5 @@
 """Typed access to the eBPF maps of policy, anti-spoofing, egress, connections, multicast and traffic.
 
 Each module mirrors the layouts of a header in ``host/bpf``, and must change together with it. The maps stay
-in the kernel without the daemon, so they start with the previous daemon's content. So their content applies
-even while no daemon runs.
+in force without the daemon, so they start with the previous daemon's content.
 """
