@@ -5,8 +5,10 @@ changes only its own records. ``resolver`` and ``network_answers`` answer from m
 asking container may see. The sockets are in ``host/dns``.
 
 - Gossip: ``entry``, ``digest``, ``tombstones``, ``entries_before_peer``, ``clock_skew``, ``weave``.
-- Look-ups: ``directory``, ``catalog``, ``stand_ins``, ``hostname``, ``short_names``.
-- Answers: ``visible``, ``projects``, ``nearest``, ``negative_answers``, ``suffixes``.
+- Look-ups: ``record_table``, ``directory``, ``catalog``, ``readiness``, ``stand_ins``, ``hostname``,
+  ``short_names``.
+- Answers: ``question``, ``reply``, ``visible``, ``projects``, ``nearest``, ``negative_answers``,
+  ``suffixes``.
 - Restarts and outages: ``stored_names``, ``unsaved_entries``, ``migration``, ``snapshot``, ``absent_hosts``,
   ``learning``.
 """
