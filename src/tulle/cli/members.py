@@ -133,10 +133,10 @@ def owner_key(session: Session, as_json: bool) -> None:
 def _ask_since(session: Session, host: str) -> str | None:
     """List the hosts that only this host admitted, and ask from what join time on they are revoked too."""
     preview = session.client.post("revoke", body={"host": host, "preview": True})
-    guests, excluded = preview.get("guests", []), preview.get("excluded", [])
-    if not guests and not excluded:
+    staying, excluded = preview.get("guests", []), preview.get("excluded", [])
+    if not staying and not excluded:
         return None
-    note(f"admitted only by {host}: {', '.join([*excluded, *guests])} (`status members` says when)")
+    note(f"admitted only by {host}: {', '.join([*excluded, *staying])} (`status members` says when)")
     note(f"expelled too by default: {', '.join(excluded) or 'none of them'}")
     text: str = click.prompt(
         "or expel those that joined since (2h, 2026-01-31)", default="as above", err=True
@@ -221,5 +221,16 @@ def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None
         inform(
             f"These join tokens have ended; `host invite` creates new ones: {', '.join(response['tokens'])}"
         )
-    if response["disconnected"]:
+    if suspects := response.get("suspects"):
+        inform(
+            f"These hosts joined recently, possibly with the password of {revoked}. Revoke any unknown host:"
+        )
+        for fingerprint, name in suspects.items():
+            inform(f"  tulle host revoke {fingerprint}    # {name}")
+    if response["disconnected"] and revoked:
+        inform(
+            f"Disconnected, because they have no key: {', '.join(response['disconnected'])}. The revoked host"
+            " can pose as such a host, so give the new password only to machines that you know."
+        )
+    elif response["disconnected"]:
         inform(f"Restart these hosts with the new password: {', '.join(response['disconnected'])}")

@@ -270,7 +270,7 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
     names = _host_names(report)
     addresses = {host["Name"]: [host.get("Address", "")] for host in report.get("Hosts") or ()}
     members = {
-        member["Name"]: (member["Name"], member["NickName"], member["Key"])
+        member["Name"]: (member["NickName"], member["Name"], member["Key"])
         for member in report.get("Members") or ()
     }
     found: dict[str, str] = {}
@@ -288,14 +288,14 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
 
 
 def _host_names(report: Any) -> dict[str, tuple[str, ...]]:
-    """The peer ID, host name and fingerprint of each host that can be removed, by peer ID."""
+    """The host name, peer ID and fingerprint of each host that can be removed, by peer ID."""
     hosts = report.get("Hosts")
     if not hosts:  # a daemon before version 0.10
         entries = (report["IPAM"] or {}).get("Entries") or ()
         hosts = [{"Name": entry["Peer"], "NickName": entry["Nickname"]} for entry in entries]
         hosts += report["Router"]["Peers"]
         hosts += [member for member in report["Members"] if member["State"] not in ("revoked", "excluded")]
-    return {host["Name"]: (host["Name"], host["NickName"], host.get("Key", "")) for host in hosts}
+    return {host["Name"]: (host["NickName"], host["Name"], host.get("Key", "")) for host in hosts}
 
 
 @click.command()

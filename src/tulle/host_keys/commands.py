@@ -135,10 +135,15 @@ class MemberCommands(Gatekeeper):
     def remove(self, name: PeerName) -> None:
         """Remove a host that no longer exists or has lost its key, until a member admits it again."""
         key = self.view.keys.get(name)
-        if key is not None and key != self.own.public and self._store.is_member:
-            self._remove(key)
+        if key is not None and key != self.own.public:
+            self.remove_key(key)
         elif name in self.view.ephemeral and self._store.is_member:
             self.sponsor.end(name)
+
+    def remove_key(self, key: bytes) -> None:
+        """Like ``remove``, for exactly this key, even if another key has the same peer ID."""
+        if self._store.is_member:
+            self._remove(key)
 
     def require_permanent(self) -> None:
         """Raise UserError on an ephemeral host. The other hosts would ignore its statements anyway."""

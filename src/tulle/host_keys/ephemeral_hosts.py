@@ -71,7 +71,9 @@ def compute_ephemeral_hosts(
         lease = read(statement, Lease) if statement.signer in sponsors else None
         if lease is not None and PeerName(lease.name) not in permanent:
             leases[PeerName(lease.name)].append((statement.signer, lease))
-    ends = (read(statement, TokenEnd) for statement in statements.of(TOKEN_END))
+    ends = (
+        read(statement, TokenEnd) for statement in statements.of(TOKEN_END) if statement.signer in members
+    )
     revoked = {end.public for end in ends if end is not None and end.revokes}
     return {name: _merged(leases[name], members, revoked) for name in sorted(leases)}
 

@@ -28,12 +28,11 @@ from tulle.host_keys.admission_chain import chain
 from tulle.host_keys.handshake import NOT_INVITED
 from tulle.host_keys.host_key import HostKey, fingerprint
 from tulle.host_keys.invitation import Invitation
-from tulle.host_keys.members import View, times_removed
+from tulle.host_keys.members import View, contents, times_removed
 from tulle.host_keys.open_invitations import OpenInvitations
 from tulle.host_keys.own_token import OwnToken
 from tulle.host_keys.password_manager import PasswordManager
 from tulle.host_keys.records import stored_revocations
-from tulle.host_keys.revocations import revocation_ids
 from tulle.host_keys.sponsor import Sponsor
 from tulle.host_keys.statement import (
     ADMISSION,
@@ -227,6 +226,12 @@ class Gatekeeper:
         """Whether this peer ID belongs to a key. Then hosts without a key may not use it."""
         return name in self.view.keys or name in self.view.ephemeral
 
+    def peer_ids_of(self, keys: Collection[bytes]) -> set[PeerName]:
+        """The peer IDs that these hosts announce, and those under which they were admitted."""
+        admissions = contents(self._store.statements, ADMISSION, Admission)
+        admitted = {PeerName(admission.name) for signed, admission in admissions if signed.slot in keys}
+        return admitted | {host.name for key, host in self.view.hosts.items() if key in keys}
+
     @property
     def invitation(self) -> Invitation | None:
         """The join token of this host, until it was admitted with it and knows the password.
@@ -275,8 +280,7 @@ class Gatekeeper:
         wall = int(store.now.wall)
         # An admission lists the revocations that its signer knew. Otherwise they make it void.
         if self.own.public in self.view.present:
-            # With the confirmed revocations, which are still in force for a member that has been off.
-            after, knew = marks(sets.revoked), revocation_ids(sets.standing)
+            after, knew = marks(sets.revoked), sets.knew
             share = b"" if self.is_revoked(key) else self._passwords.share_for(key)
         else:
             # This host may accept an old password, so the admission must stay void if it is a member again.

@@ -26,6 +26,8 @@ def find_host(view: View, text: str) -> bytes:
 
 def find_ephemeral(view: View, text: str) -> PeerName | None:
     """The ephemeral host with this host name, peer ID or fingerprint, if any. Raises UserError."""
+    if text.lower() in map(fingerprint, view.hosts):  # a sponsor can put any key into a lease
+        return None
     names = {
         name: (host.nickname, format_name(name), fingerprint(host.lease.key))
         for name, host in view.ephemeral.items()

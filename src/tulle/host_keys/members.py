@@ -74,8 +74,12 @@ class MemberSets(NamedTuple):
 
     @property
     def knew(self) -> bytes:
-        """The ``knew`` field for a statement that is made in this state."""
-        return revocation_ids(self.in_force)
+        """The ``knew`` field for a statement that is made in this state.
+
+        It includes the confirmed revocations: these are valid for a member that has been off, or in a
+        dispute between revokers.
+        """
+        return revocation_ids(self.standing)
 
     @property
     def standing(self) -> frozenset[Revoked]:
@@ -165,20 +169,17 @@ def compute_members(
         Admitted(statement.signer, statement.slot, known_revocations(content))
         for statement, content in admissions
     ]
-    known = reachable(own, admitted)
+    known = _reachable(own, admitted)
     authors = known | {seniority.owner}
     ignored = set(without)
-    revocations = [
+    signed = [
         made
-        for statement, content in contents(statements, REVOCATION, Revocation)
-        if (made := revocation_of(statement, content)).by in authors
-        and made.key in known
-        and made.key != made.by
-        and made not in ignored
+        for made in map(revocation_of, statements.of(REVOCATION))
+        if made.by in authors and made.key in known and made.key != made.by and made not in ignored
     ]
-    revocations = considered(revocations, seniority.rank)
+    revocations = considered((made for made in signed if made.is_readable), seniority.rank)
     valid = valid_revocations(revocations, admitted, seniority.rank, seniority.owner)
-    confirmed = confirmed_revocations(revocations, valid)
+    confirmed = confirmed_revocations(signed, valid)
     revoked = {revocation.key: revocation.by for revocation in (*confirmed, *reversed(valid))}
     rest = known - revoked.keys()
     members = {key for key in rest if all(mark(key) in counted for counted in valid.values())}
@@ -228,19 +229,19 @@ def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority)
     )
 
 
-def revocation_of(statement: Statement, content: Revocation) -> Revoked:
+def revocation_of(statement: Statement) -> Revoked:
     """The content of a revocation statement, in the form that ``revocations`` uses."""
+    if (content := read(statement, Revocation)) is None:
+        return Revoked(statement.signer, statement.slot, frozenset(), is_readable=False)
     stay, knew = frozenset(split(content.stay)), frozenset(split(content.knew))
     return Revoked(statement.signer, statement.slot, stay, knew)
 
 
-def reachable(start: bytes, admissions: Iterable[Admitted], without: bytes = b"") -> set[bytes]:
-    """This host and all hosts that it has admitted, directly or indirectly, ignoring admissions by
-    ``without``."""
+def _reachable(start: bytes, admissions: Iterable[Admitted]) -> set[bytes]:
+    """This host and all hosts that it has admitted, directly or indirectly."""
     by_host: dict[bytes, list[bytes]] = {}
     for admission in admissions:
-        if admission.by != without:
-            by_host.setdefault(admission.by, []).append(admission.key)
+        by_host.setdefault(admission.by, []).append(admission.key)
     reached, frontier = {start}, [start]
     while frontier:
         new = set(by_host.get(frontier.pop(), ())) - reached

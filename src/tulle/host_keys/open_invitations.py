@@ -20,7 +20,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from tulle.host_keys.invitation import SECRET_SIZE, Invitation
-from tulle.host_keys.members import contents
+from tulle.host_keys.members import T, contents
 from tulle.host_keys.records import received_record, restored_received
 from tulle.host_keys.statement import ADMISSION, EPHEMERAL_INVITATION, INVITATION, TOKEN_END, Slot, Statement
 from tulle.host_keys.statement_contents import Admission, Offer, TokenEnd, known_revocations, marks, write
@@ -185,17 +185,21 @@ class OpenInvitations:
 
     def _users(self) -> defaultdict[bytes, set[bytes]]:
         """The keys of the hosts that have used each join token."""
-        statements, users = self._store.statements, defaultdict[bytes, set[bytes]](set)
-        for statement, admission in contents(statements, ADMISSION, Admission):
+        users = defaultdict[bytes, set[bytes]](set)
+        for statement, admission in self._by_members(ADMISSION, Admission):
             users[admission.invitation].add(statement.slot)
-        for _, end in contents(statements, TOKEN_END, TokenEnd):
+        for _, end in self._by_members(TOKEN_END, TokenEnd):
             if end.used_by:
                 users[end.public].add(end.used_by)
         return users
 
     def _cancelled(self) -> set[bytes]:
-        ends = contents(self._store.statements, TOKEN_END, TokenEnd)
-        return {end.public for _, end in ends if not end.used_by}
+        return {end.public for _, end in self._by_members(TOKEN_END, TokenEnd) if not end.used_by}
+
+    def _by_members(self, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
+        """An expelled host cannot end a token. The tokens that it did end have ended with the revocation."""
+        members = self._store.sets.members
+        return [pair for pair in contents(self._store.statements, kind, content) if pair[0].signer in members]
 
     def _withdraw(self, tokens: set[bytes]) -> None:
         """Withdraw each of these tokens that this host has created."""

@@ -31,12 +31,16 @@ class Admitted(NamedTuple):
 
 
 class Revoked(NamedTuple):
-    """The host ``by`` has revoked the host ``key``. ``stay``: marks of the hosts that remain."""
+    """The host ``by`` has revoked the host ``key``. ``stay``: marks of the hosts that remain.
+
+    An unreadable revocation is never valid, but can be confirmed.
+    """
 
     by: bytes
     key: bytes
     stay: Marks
     knew: Marks = frozenset()
+    is_readable: bool = True
 
     @property
     def id(self) -> bytes:

@@ -1,23 +1,22 @@
 """Computes the effects of revoking a host: which hosts are excluded with it, and which are restored.
 
-The revoked host may have been compromised for some time, so its recent actions are suspect. Its *guests* are
-the hosts that were admitted only through it. Those that joined recently are *excluded*: they are not revoked,
-but must be admitted again, and may keep their keys. If the user specifies the time, the hosts that it has
-revoked or removed since then are *restored*.
+The revoked host may have been compromised for some time, so its recent actions are suspect. Its *dependents*
+are the hosts that were admitted only through it. Those that joined recently are excluded. If the user
+specifies the time, the hosts that it has revoked or removed since then are *restored*.
 
-If hosts revoke each other, the *senior* host, which joined first, *outranks* the junior one. The operator's
-*owner key* outranks all hosts. ``present`` are the members that have neither left nor been removed.
-
-``Revoking`` computes in three steps, from ``before``, the current view:
+``Revoking`` computes in four steps, from ``before``, the current view:
 
 1. It undoes the revocations and removals that the new revocation overrules.
-2. Of the hosts that are present then, all ``stay`` except the target and its recent guests.
+2. Of the hosts that are present then, all ``stay`` except the target and its recent dependents.
 3. It drafts the statements, which list the hosts that stay, and computes the view ``after`` them.
+4. It admits again each host that stays, but whose membership rests on a statement of a host that does not.
 """
 
 import math
 from collections.abc import Set
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from tulle.errors import UserError
 from tulle.host_keys.former_hosts import DAY
@@ -28,13 +27,12 @@ from tulle.host_keys.members import (
     compute_members,
     compute_view,
     contents,
-    reachable,
     times_removed,
 )
-from tulle.host_keys.revocations import MAX_EACH, Admitted, Revoked, revocation_ids
+from tulle.host_keys.revocations import MAX_EACH, Revoked, revocation_ids
 from tulle.host_keys.seniority import Seniority
 from tulle.host_keys.statement import ADMISSION, REMOVAL, REVOCATION, Slot, Statement, Statements
-from tulle.host_keys.statement_contents import Admission, Revocation, action_id, mark, marks, write
+from tulle.host_keys.statement_contents import Admission, Revocation, action_id, mark, marks, read, write
 from tulle.host_keys.statement_store import StatementStore
 
 
@@ -49,6 +47,19 @@ class Terms(NamedTuple):
     key: bytes
     since: float | None
     owner: bytes | None
+
+
+class _Admitted(NamedTuple):
+    """An admission of the host ``key``. ``by``: the creator of its join token, or else the signer."""
+
+    key: bytes
+    signer: bytes
+    by: bytes
+    has_token: bool
+
+    def is_backed_by(self, hosts: Set[bytes]) -> bool:
+        """The signer must be among the hosts too, because it can claim any creator."""
+        return self.signer in hosts and self.by in hosts
 
 
 class Revoking:
@@ -68,15 +79,20 @@ class Revoking:
         undone_view = compute_view(self._sets, statements.without(removals), seniority)
         candidates = undone_view.present - {key} - _with_new_key(removals, key, before)
         admitted = _admissions(statements)
-        guests = candidates - reachable(own, admitted, without=key)
-        # Guests that joined from this time on are excluded; by default none, if it alone admitted this host.
-        doubtful = math.inf if since is None and _sponsors(own, admitted, seniority) == {key} else recent
-        stay = candidates - {guest for guest in guests if seniority.joined(guest) >= doubtful}
+        dependents = candidates - _admitted_without(key, own, admitted)
+        # Dependents that joined since then are excluded; by default none, if it alone admitted this host.
+        doubtful = math.inf if since is None and _admitters(own, admitted, seniority) == {key} else recent
+        stay = candidates - {host for host in dependents if seniority.joined_since(host, doubtful)}
         self._drafts, after = self._outcome(terms, stay | {own})
+        self._drafts += _readmissions(terms, after, store)
         self.excluded = before.present - after.present - {key}
         """The other hosts that leave the cluster. They must be admitted again."""
-        self.guests = guests & after.present
+        self.dependents = dependents & after.present
         """Hosts that were admitted only through the revoked host, and stay."""
+        newcomers = {host for host in after.present - {own} if seniority.joined_since(host, recent)}
+        newcomers = {host for host in newcomers if seniority.rank(host) > seniority.rank(key)}
+        self.suspects = _without_token(newcomers, after.present, admitted, seniority) - dependents
+        """Hosts that stay, but may have joined through another host with the revoked host's password."""
         self.restored = after.present - before.present - {own}
         """Hosts that are members again, because the revoked host had revoked or removed them."""
         self.kept_out = {revocation.key for revocation in self._sets.standing if revocation.by == key}
@@ -191,15 +207,33 @@ def _with_new_key(removals: Set[Slot], revoked: bytes, view: View) -> set[bytes]
     return {key for key in removed if view.keys.get(view.hosts[key].name, key) not in (revoked, key)}
 
 
-def _admissions(statements: Statements) -> list[Admitted]:
-    """All admissions. A host with a join token counts as admitted by the token's creator."""
+def _admissions(statements: Statements) -> list[_Admitted]:
     return [
-        Admitted(admission.inviter or statement.signer, statement.slot, frozenset())
-        for statement, admission in contents(statements, ADMISSION, Admission)
+        _Admitted(signed.slot, signed.signer, admission.inviter or signed.signer, bool(admission.invitation))
+        for signed, admission in contents(statements, ADMISSION, Admission)
     ]
 
 
-def _sponsors(host: bytes, admitted: list[Admitted], seniority: Seniority) -> set[bytes]:
+def _admitted_without(revoked: bytes, own: bytes, admitted: list[_Admitted]) -> set[bytes]:
+    """This host, and the hosts to which a chain of admissions leads that does not involve ``revoked``."""
+    reached = {own}
+    while new := {one.key for one in admitted if one.is_backed_by(reached)} - reached - {revoked}:
+        reached |= new
+    return reached
+
+
+def _without_token(
+    newcomers: Set[bytes], present: Set[bytes], admitted: list[_Admitted], seniority: Seniority
+) -> set[bytes]:
+    """The ``newcomers``, except those that used a join token, according to hosts that are not suspect."""
+    trusted = set(present - newcomers)
+    for admission in sorted(admitted, key=lambda admission: seniority.rank(admission.key)):
+        if admission.has_token and admission.key in newcomers and admission.is_backed_by(trusted):
+            trusted.add(admission.key)
+    return set(newcomers - trusted)
+
+
+def _admitters(host: bytes, admitted: list[_Admitted], seniority: Seniority) -> set[bytes]:
     """The senior hosts that have admitted this host."""
     rank = seniority.rank
     return {
@@ -210,8 +244,9 @@ def _sponsors(host: bytes, admitted: list[Admitted], seniority: Seniority) -> se
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
     """This host signs even if the owner key does, which versions up to 0.3.3 do not know."""
     host = view.hosts[terms.key]
-    knew = revocation_ids(sets.standing)
-    body = write(Revocation(int(host.name), host.nickname, marks(stay), knew))
+    # A host with older Unicode tables finds a new character unprintable, and would ignore the revocation.
+    nickname = host.nickname if host.nickname.isascii() else ""
+    body = write(Revocation(int(host.name), nickname, marks(stay), sets.knew))
     return [
         Statement(REVOCATION, signer, terms.key, 0, body) for signer in (terms.own, terms.owner) if signer
     ]
@@ -222,6 +257,24 @@ def _own_admission(own: bytes, statements: Statements, view: View) -> Statement:
         int(view.hosts[own].name), removals=times_removed(statements, view.sets.members, own)
     )
     return Statement(ADMISSION, own, own, 0, write(admission))
+
+
+def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Statement]:
+    """Admissions for the hosts that joined after an earlier revocation, through a host that is expelled now.
+
+    They are members only because that host's admission lists the earlier revocation, and it can replace that.
+    """
+    signer, trusted = terms.owner or terms.own, after.sets.members | {store.seniority.owner}
+    admitters = {signed.slot: signed.signer for signed in store.of(ADMISSION) if signed.signer not in trusted}
+    readmissions = []
+    for key in sorted(admitters.keys() & after.present - {signer}):
+        # Only the revocations before it joined: repeating a later one with ``since`` must still exclude it.
+        if knew := revocation_ids(one for one in after.sets.standing if mark(key) not in one.stay):
+            existing = store.statements.all.get(Slot(ADMISSION, signer, key))
+            new = Admission(int(after.hosts[key].name), at=int(store.now.wall), inviter=admitters[key])
+            admission = replace((existing and read(existing, Admission)) or new, knew=knew)
+            readmissions.append(Statement(ADMISSION, signer, key, 0, write(admission)))
+    return readmissions
 
 
 def _view_with(drafts: list[Statement], own: bytes, statements: Statements, seniority: Seniority) -> View:

@@ -82,6 +82,10 @@ class Seniority:
         arrived here. 0: it is unknown, or older than the records."""
         return self._joined.get(key, 0) / 1000
 
+    def joined_since(self, key: bytes, wall: float) -> bool:
+        """Whether a host joined at or after this Unix time. A host without a description may have."""
+        return self._joined.get(key, LATEST) / 1000 >= wall
+
     def is_final(self, wall: float) -> bool:
         """Whether this host knows which host joined first."""
         return self._is_final or wall * 1000 >= self._joined.get(self._own, math.inf) + FINAL_AFTER

@@ -199,8 +199,14 @@ def write(content: msgspec.Struct) -> bytes:
 
 
 def read(statement: Statement, kind: type[T]) -> T | None:
-    """Decode the body of a statement; None if it is invalid, or unknown to this version."""
+    """Decode the body of a statement; None if it is invalid, or unknown to this version.
+
+    An admission applies whatever its body. Its signer can replace the body even after it was revoked, and
+    must not be able to cut the chain by which other hosts know the revoker.
+    """
     content = _decoded(statement, kind)
+    if content is None and kind is Admission and len(statement.slot) == PUBLIC_SIZE:
+        content = Admission(name=int.from_bytes(statement.slot[:6]) or 1)  # any peer ID, so that it is listed
     return content if isinstance(content, kind) else None
 
 

@@ -474,6 +474,10 @@ class Mesh:
         """The peers that are known only by name, because their descriptions are in flight."""
         return self._topology.placeholders
 
+    def neighbours_with_keys(self) -> set[PeerName]:
+        """The peer IDs of the connections whose handshake has proved a host key."""
+        return {peer for peer, link in self._links.up.items() if link.session.peer_key is not None}
+
     def links(self) -> list[LinkView]:
         """All open connections."""
         return [link.view() for link in self._links.all.values()]

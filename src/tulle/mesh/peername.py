@@ -1,7 +1,7 @@
 """Peer IDs (``PeerName``): 48 bits, written like a MAC address."""
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NewType, TypeVar
 
@@ -9,6 +9,7 @@ PeerName = NewType("PeerName", int)
 Host = TypeVar("Host")
 
 UNKNOWN_PEER = PeerName(0)
+_FINGERPRINT = re.compile(r"[a-z2-7]{4}(-[a-z2-7]{4}){7}")
 _GROUP = re.compile(r"[0-9A-Fa-f]{2}\Z")
 _LAST_OR_FIRST = re.compile(r"[0-9A-Fa-f]{1,2}\Z")
 
@@ -48,15 +49,20 @@ def parse_name(text: str) -> PeerName:
     return name
 
 
-def called(text: str, hosts: Mapping[Host, Collection[str]]) -> list[Host]:
-    """The hosts that a user means by ``text``; ``hosts`` has the names and the peer ID of each.
+def called(text: str, hosts: Mapping[Host, Sequence[str]]) -> list[Host]:
+    """The hosts that a user means by ``text``; ``hosts`` has the host name of each, and then its peer ID and
+    fingerprint.
 
-    Case matters only if several hosts match.
+    A compromised host can choose any host name. So a peer ID takes precedence, and a fingerprint is never
+    taken for a host name. Case matters only if several hosts match.
     """
     with suppress(ValueError):  # a peer ID may be shortened
         text = format_name(parse_name(text))
     folded = text.casefold()
     matches = [host for host, names in hosts.items() if folded and folded in map(str.casefold, names)]
+    identified = [host for host in matches if folded in hosts[host][1:]]
+    if identified or _FINGERPRINT.fullmatch(folded):
+        return identified
     return [host for host in matches if text in hosts[host]] or matches
 
 

@@ -258,5 +258,6 @@ def _matching(text: str, hosts: Sequence[Host]) -> list[Host]:
         host: (host.name, format_name(host.id), fingerprint(host.key) if host.key else "") for host in hosts
     }
     matches = called(text, names)
-    # A host cannot make another host's peer ID ambiguous by taking it as its name.
-    return [host for host in matches if format_name(host.id) == text.lower()] or matches
+    # A sponsor can put a permanent host's key into a lease.
+    permanent = [host for host in matches if host.role is not Role.EPHEMERAL]
+    return [host for host in permanent if names[host][2] == text.lower()] or matches

@@ -122,6 +122,16 @@ def test_a_revoked_host_without_a_range_can_be_removed(monkeypatch: pytest.Monke
         hosts.find_to_remove("h3")
 
 
+def test_a_fingerprint_means_only_the_permanent_host_with_that_key() -> None:
+    key = bytes(32)
+    permanent = host_row(PeerName(1), "h1", role=Role.PERMANENT, key=key)
+    namesake = host_row(PeerName(2), fingerprint(key))
+    leased = host_row(PeerName(3), "h3", role=Role.EPHEMERAL, key=key)
+    assert find_among(fingerprint(key), [namesake, leased, permanent]) == permanent
+    with pytest.raises(UserError, match="there is no peer"):
+        find_among(fingerprint(key), [namesake])
+
+
 def test_namesakes_need_a_peer_id() -> None:
     hosts = [host_row(PeerName(2), "web"), host_row(PeerName(3), "web", connected=False)]
     with pytest.raises(UserError, match=r":02 \(connected\), 00:00:00:00:00:03 \(unreachable\)") as caught:

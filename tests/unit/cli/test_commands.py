@@ -59,7 +59,8 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
         ("revoke", "h4", None, True),
         "h4 is revoked. `host rm --force h4` frees its addresses.\n"
         "The password was changed. On every other host, it is in /var/lib/tulle/password.\n"
-        "Restart these hosts with the new password: old\n",
+        "Disconnected, because they have no key: old. The revoked host can pose as such a host, so give the"
+        " new password only to machines that you know.\n",
     ),
     (
         "revoke stolen",

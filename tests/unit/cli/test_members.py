@@ -9,7 +9,7 @@ import pytest
 from tulle.api.client import Client
 from tulle.cli import lock
 from tulle.cli.command_line import run
-from tulle.cli.members import _parse_time
+from tulle.cli.members import _parse_time, _tell
 from tulle.cli.program_name import TULLE
 from tulle.errors import UserError
 from tulle.host_keys.owner_key import parse_owner_key
@@ -30,3 +30,9 @@ def test_a_full_disk_does_not_lose_the_only_owner_key(capsys: pytest.CaptureFixt
     with open("/dev/full", "w") as full, redirect_stdout(full):
         assert run(TULLE, ["cluster", "owner-key"]) == 1
     assert parse_owner_key(capsys.readouterr().err.splitlines()[1])
+
+
+def test_revoke_prints_a_command_for_each_suspect(capsys: pytest.CaptureFixture[str]) -> None:
+    response = {"password_file": "file", "outdated": [], "disconnected": [], "suspects": {"abcd-efgh": "h5"}}
+    _tell(response, as_json=False, revoked="h3")
+    assert "\n  tulle host revoke abcd-efgh    # h5\n" in capsys.readouterr().out

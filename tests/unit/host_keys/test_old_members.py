@@ -79,17 +79,18 @@ def test_a_removed_host_that_is_still_in_the_topology_does_not_block_a_rotation(
     lab = Lab(2)
     lab.introduce()
     lab.hosts[1].remove(PeerName(2))
-    mesh = Mock(self_name=1, peers=lambda: dict.fromkeys((1, 2)), label=str)
+    mesh = Mock(self_name=1, peers=lambda: dict.fromkeys((1, 2)), label=str, neighbours_with_keys=set)
     members = Members(
         Mock(node=Mock(members=lab.hosts[1], mesh=mesh), spawn=lambda work: work.close()), Mock(), tmp_path
     )
-    assert members._without_key(force=False, except_for=None) == []
+    assert members._without_key(force=False) == []
 
 
 async def test_a_rotation_does_not_list_its_own_host_as_outdated(tmp_path: Path) -> None:
     """A host confirms a change in its next description, which may follow the command's response."""
     lab = Lab(2)
     lab.introduce()
-    node = Mock(members=lab.hosts[1], mesh=Mock(self_name=1, peers=dict), hosts=Mock(others=list))
+    mesh = Mock(self_name=1, peers=dict, neighbours_with_keys=set)
+    node = Mock(members=lab.hosts[1], mesh=mesh, hosts=Mock(others=list))
     members = Members(Mock(node=node, spawn=lambda work: work.close(), saved=AsyncMock()), Mock(), tmp_path)
     assert len((await members.rotate("new password", force=False)).outdated) == 1

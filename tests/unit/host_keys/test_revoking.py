@@ -5,7 +5,11 @@ from random import Random
 
 import pytest
 
+from host_keys.histories import statements_of
 from host_keys.members_lab import Lab
+from tulle.host_keys.host_key import HostKey
+from tulle.host_keys.statement import ADMISSION, HOST, REVOCATION, encode, sign
+from tulle.host_keys.statement_contents import Admission, Host, Revocation, read, write
 from tulle.mesh.peername import PeerName
 
 
@@ -59,6 +63,72 @@ def test_hosts_that_the_revoked_host_removed_come_back_only_on_request() -> None
     assert lab.members(1) == {1}
     lab.hosts[1].revoke(revoked, b"newer", since=0.0)
     assert lab.members(1) == {1, 3}
+
+
+def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects() -> None:
+    """h2 is older than the revoked h3. h4 has used the password, and h5 a token. Only h4 vouches for h6."""
+    lab = Lab(6)
+    keys = {number: host.own.public for number, host in lab.hosts.items()}
+    tokens = [lab.hosts[1].invite(3600, lab.now).proof.public for _ in range(2)]
+    for number in (2, 3, 4):
+        assert lab.meet(1, number)
+    lab.hosts[1].admit(PeerName(5), keys[5], tokens[0])
+    lab.hosts[5].admit(PeerName(1), keys[1])
+    claimed = Admission(6, invitation=tokens[1], inviter=keys[1])
+    lab.hear(1, encode([sign(lab.hosts[4].own, ADMISSION, keys[6], 1, write(claimed))]), 4)
+    lab.settle(1)
+    assert numbers(lab, lab.hosts[1].revoking(keys[3]).suspects) == {4, 6}
+    assert lab.hosts[1].revoking(keys[3], since=lab.now.wall + 1).suspects == set()
+
+
+@pytest.mark.parametrize("trick", ["no description", "unreadable admission", "false token"])
+def test_a_key_that_the_revoked_host_has_just_admitted_is_excluded(trick: str) -> None:
+    lab = Lab(2)
+    lab.introduce()
+    revoker, revoked, extra = lab.hosts[1], lab.hosts[2].own, HostKey(bytes(32))
+    admission = Admission(9, invitation=bytes(32), inviter=revoker.own.public)
+    body = {
+        "no description": write(Admission(9)),
+        "unreadable admission": b"",
+        "false token": write(admission),
+    }
+    statements = [sign(revoked, ADMISSION, extra.public, 1, body[trick])]
+    if trick == "false token":
+        statements.append(sign(extra, HOST, b"", 1, write(Host(9, "h9", values={"joined": b"9" * 13}))))
+    lab.hear(1, encode(statements), 2)
+    assert revoker.view.present <= revoker.view.hosts.keys()
+    revoker.revoke(revoked.public, b"new")
+    assert revoker.view.present == {revoker.own.public}
+
+
+def test_a_revocation_is_readable_with_any_unicode_tables() -> None:
+    lab = Lab(2)
+    lab.introduce()
+    revoked = lab.hosts[2].own
+    lab.hear(1, encode([sign(revoked, HOST, b"", 99, write(Host(2, "h\N{SNOWMAN}")))]), 2)
+    lab.hosts[1].revoke(revoked.public, b"new")
+    (signed,) = (statement for statement in statements_of(lab.hosts[1]) if statement.kind == REVOCATION)
+    assert read(signed, Revocation).nickname == ""
+
+
+def test_a_host_that_the_revoker_has_admitted_again_can_still_be_excluded() -> None:
+    """h4 has joined through h3 after an earlier revocation, so its membership rests on h3's admission."""
+    lab = Lab(4)
+    lab.groups = [{1, 2, 3}]
+    lab.settle(1)
+    revoker, keys = lab.hosts[1], {number: host.own.public for number, host in lab.hosts.items()}
+    revoker.revoke(keys[2], b"second", since=lab.now.wall + 1)
+    lab.settle(1)
+    lab.launch(4, b"second", new_key=True, joins=True)
+    assert lab.meet(3, 4)
+    for group in ({3, 4}, {1, 3}):
+        lab.groups = [group]
+        lab.settle(1)
+    revoker.revoke(keys[3], b"third", since=lab.now.wall + 1)
+    lab.hear(1, encode([sign(lab.hosts[3].own, ADMISSION, lab.hosts[4].own.public, 1 << 40, b"")]), 3)
+    assert lab.members(1) == {1, 4}
+    revoker.revoke(keys[3], b"fourth", since=0.0)
+    assert lab.members(1) == {1}
 
 
 @pytest.mark.slow

@@ -34,7 +34,7 @@ from tulle.host.concurrency.waiting import wait_until
 from tulle.host.state.atomic_files import write_private
 from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.commands import NOT_JOINED
-from tulle.host_keys.host_key import PUBLIC_SIZE
+from tulle.host_keys.host_key import PUBLIC_SIZE, fingerprint
 from tulle.host_keys.invitation import token_id
 from tulle.host_keys.lookup import find_ephemeral, find_host, shown_name
 from tulle.host_keys.owner_key import parse_owner_key
@@ -83,7 +83,7 @@ class Members:
     async def rotate(self, password: str | None, force: bool) -> PasswordChange:
         """Change the password of all hosts to this one, or to a random one."""
         members = self.channel
-        disconnected = self._without_key(force, except_for=None)
+        disconnected = self._without_key(force)
         chosen = _password_or_random(password)
         members.rotate(chosen)
         change = await self._distribute(members, disconnected)
@@ -102,24 +102,25 @@ class Members:
         owner = None if terms.owner_key is None else parse_owner_key(terms.owner_key)
         revoking = members.revoking(key, terms.since, owner)
         sponsored = [
-            guest.nickname
-            for guest in members.view.ephemeral.values()
-            if guest.is_active and guest.sponsors <= {key, *revoking.excluded}
+            other.nickname
+            for other in members.view.ephemeral.values()
+            if other.is_active and other.sponsors <= {key, *revoking.excluded}
         ]
         change = PasswordChange(
             password_file=str(self._file),
             outdated=[],
             disconnected=[],
-            guests=self._names(revoking.guests),
+            guests=self._names(revoking.dependents),
             excluded=self._names(revoking.excluded) + sorted(sponsored),
             restored=self._names(revoking.restored),
             kept_out=self._names(revoking.kept_out - {key}),
+            suspects={fingerprint(one): shown_name(members.view, one) for one in sorted(revoking.suspects)},
             senior=owner is None and members.outranks(key),
             tokens=[token.id for token in self.join_tokens()],
         )
         if terms.preview:
             return change
-        disconnected = self._without_key(force, except_for=members.view.hosts[key].name)
+        disconnected = self._without_key(force, revoked=key)
         members.revoke(key, _password_or_random(password), terms.since, owner)
         sent = await self._distribute(members, disconnected)
         # Others may have revoked some of them, too.
@@ -228,7 +229,7 @@ class Members:
             raise UserError("this is the key of this host: run the command on another one")
         if key not in members.view.present:
             raise UserError(f"the key of {host} is not valid any more, and its name is free", 409)
-        members.remove(members.view.hosts[key].name)
+        members.remove_key(key)
         await self._runner.saved()
 
     async def leave(self) -> None:
@@ -267,20 +268,21 @@ class Members:
             problems.append(Problem(Code.PASSWORD_IS_COMMENT, COMMENT_AS_PASSWORD))
         return problems + expiring_tokens(members.join_tokens(now()))
 
-    def _without_key(self, force: bool, except_for: PeerName | None) -> list[str]:
+    def _without_key(self, force: bool, revoked: bytes = b"") -> list[str]:
         """The hosts without a key, which a new password disconnects. Raises UserError without ``force``.
 
         Hosts that were just revoked or removed may be in the topology for a moment.
         """
         mesh, view = self._runner.node.mesh, self.channel.view
-        out = {view.hosts[key].name for key in (view.sets.known - view.present) & view.hosts.keys()}
-        old = sorted(mesh.peers().keys() - {*view.keys, *view.ephemeral} - out - {mesh.self_name, except_for})
+        former = self.channel.peer_ids_of({revoked, *view.sets.known - view.present})
+        with_key = {mesh.self_name, *view.keys, *view.ephemeral, *former, *mesh.neighbours_with_keys()}
+        old = sorted(mesh.peers().keys() - with_key)
         names = [mesh.label(name) for name in old]
         if names and not force:
             raise UserError(
                 f"a new password would disconnect {', '.join(names)}: Weave Net and older versions of tulle"
-                " know the password alone. Upgrade them first, or repeat this with --force and start them"
-                " again with the new password",
+                " know the password alone. Upgrade them first, or repeat this with --force and restart those"
+                " that you trust with the new password",
                 409,
             )
         return names

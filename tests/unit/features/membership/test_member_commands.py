@@ -11,8 +11,11 @@ from host_keys.test_ephemeral_hosts import GUEST, guest_with
 from tulle.core.requests import RevokeTerms
 from tulle.errors import Kind, UserError
 from tulle.features.membership.members import Members
+from tulle.host_keys.host_key import HostKey, fingerprint
 from tulle.host_keys.invitation import token_id
 from tulle.host_keys.owner_key import owner_key_text, parse_owner_key
+from tulle.host_keys.statement import ADMISSION, HOST, LEASE, encode, sign
+from tulle.host_keys.statement_contents import Admission, Host, Lease, write
 from tulle.mesh.peername import format_name
 
 
@@ -28,6 +31,7 @@ def runner(lab: Lab) -> Mock:
     runner = Mock(saved=AsyncMock(), spawn=lambda work: work.close())
     runner.node.members = lab.hosts[1]
     runner.node.mesh.peers.return_value = {}
+    runner.node.mesh.neighbours_with_keys.return_value = set()
     runner.node.hosts.others, runner.node.hosts.resolve_address = list, str
     return runner
 
@@ -111,6 +115,32 @@ async def test_disconnecting_hosts_without_a_key_needs_force(runner: Mock, membe
     assert members.channel.password == SECRET
     assert (await members.rotate("new", force=True)).disconnected == ["h3"]
     assert members.channel.password == b"new"
+
+
+async def test_a_revoked_host_with_other_peer_ids_is_not_taken_for_a_host_without_a_key(
+    lab: Lab, runner: Mock, members: Members
+) -> None:
+    """It was admitted as 2, describes itself as 7, and is connected as 8."""
+    lab.hear(1, encode([sign(lab.hosts[2].own, HOST, b"", 99, write(Host(7, "h2")))]), 2)
+    runner.node.mesh.peers.return_value = dict.fromkeys((1, 2, 7, 8))
+    runner.node.mesh.neighbours_with_keys.return_value = {8}
+    runner.node.mesh.label = str
+    assert (await members.revoke("h2", None, True, RevokeTerms())).disconnected == []
+
+
+async def test_a_fingerprint_decides_before_anything_that_a_host_chooses(lab: Lab, members: Members) -> None:
+    first, second = lab.hosts[2].own, HostKey(bytes(32))
+    statements = [
+        sign(first, ADMISSION, second.public, 1, write(Admission(2))),
+        sign(first, HOST, b"", 99, write(Host(2, fingerprint(second.public)))),
+        sign(second, HOST, b"", 1, write(Host(2, fingerprint(first.public)))),
+        sign(first, LEASE, b"0", 1, write(Lease(9, first.public, 30, bytes(32), first.public))),
+    ]
+    lab.hear(1, encode(statements), 2)
+    await members.forget_key(fingerprint(second.public))
+    assert members.channel.view.present == {members.channel.own.public, first.public}
+    await members.revoke(fingerprint(first.public).upper(), None, False, RevokeTerms())
+    assert members.channel.is_revoked(first.public)
 
 
 async def test_only_the_first_valid_owner_key_is_accepted(lab: Lab, members: Members) -> None:
