@@ -144,7 +144,6 @@ class SshShell(Shell):
         return subprocess.run(words, stdin=subprocess.DEVNULL, check=False, **options).returncode
 
     def close(self) -> None:
-        """End the connection."""
         words = [*self._ssh(), "-Oexit", "--", self.name]
         subprocess.run(words, capture_output=True, check=False, **self._process())
 
