@@ -172,7 +172,6 @@ class Mesh:
         return True
 
     def dialled(self, link: LinkId, target: Address, local: Address, now: Instant) -> None:
-        """A Dial succeeded."""
         if self._connector.is_redundant(target, now):
             self._events.append(CloseLink(link, DUPLICATE))
             return
@@ -190,7 +189,6 @@ class Mesh:
         self._connector.dial_failed(target, reason, now, failure)
 
     def resolved(self, host: str, ips: Sequence[str], now: Instant) -> None:
-        """Process the result of a Resolve."""
         self._connector.resolved(host, ips, now)
 
     def received(self, link: LinkId, data: bytes, now: Instant) -> Content:
@@ -418,7 +416,6 @@ class Mesh:
         self._close_all(links, "the password of the cluster was changed", now)
 
     def targets(self) -> list[str]:
-        """The configured targets."""
         return self._connector.targets()
 
     def save_addresses(self) -> None:
@@ -442,7 +439,6 @@ class Mesh:
 
     @property
     def self_name(self) -> PeerName:
-        """Our own name."""
         return self.config.name
 
     @property
@@ -479,7 +475,6 @@ class Mesh:
         return {peer for peer, link in self._links.up.items() if link.session.peer_key is not None}
 
     def links(self) -> list[LinkView]:
-        """All open connections."""
         return [link.view() for link in self._links.all.values()]
 
     def target_views(self) -> list[TargetView]:
@@ -533,7 +528,6 @@ class Mesh:
 
     @property
     def neighbours(self) -> Set[PeerName]:
-        """The peers with a link."""
         return self._links.up.keys()
 
     def neighbours_without(self, channel: str) -> set[PeerName]:
