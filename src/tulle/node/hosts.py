@@ -73,11 +73,7 @@ class Host(msgspec.Struct, frozen=True):
 
 
 class Hosts:
-    """Looks up and lists the cluster's hosts, including this one (``me``), each with its name, role and
-    state.
-
-    ``departed`` returns the hosts that have left for good.
-    """
+    """``departed`` returns the hosts that have left for good."""
 
     def __init__(
         self, parts: Parts, states: HostStates, leases: Leases | None, departed: Callable[[], Set[PeerName]]
