@@ -199,8 +199,8 @@ def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None
             inform("Until then, the revoked host can still exchange traffic with their containers.")
     if response.get("senior"):
         inform(
-            f"{revoked} joined before this host, so an attacker who has it can expel this one instead."
-            " Against that, repeat the command on a host that joined earlier, or with --owner-key."
+            f"{revoked} joined before this host or admitted it, so an attacker who has it can expel this one"
+            " instead. Against that, repeat the command on a host that joined earlier, or with --owner-key."
         )
     if response.get("excluded"):
         inform(f"Expelled too, because they were admitted by {revoked}: {', '.join(response['excluded'])}")

@@ -150,11 +150,6 @@ class MemberCommands(Gatekeeper):
         if self.is_ephemeral:
             raise UserError(NOT_PERMANENT, 409)
 
-    def outranks(self, key: bytes) -> bool:
-        """Whether the host with this key joined before this host, and so wins if they revoke each other."""
-        rank = self._store.seniority.rank
-        return rank(key) < rank(self.own.public)
-
     def origins(self) -> dict[bytes, Origin]:
         """Which host admitted each host."""
         return origins(self._store.statements, self._store.seniority)

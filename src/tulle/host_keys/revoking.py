@@ -120,6 +120,17 @@ class Revoking:
                 return drafts, after
 
     @property
+    def can_be_undone(self) -> bool:
+        """Whether the revoked host is senior, or can withdraw the admission that makes this host a member."""
+        store, own = self._store, self._store.own.public
+        withdrawn = [
+            replace(signed, body=b"") for signed in store.of(ADMISSION) if signed.signer == self._key
+        ]
+        members = _view_with(withdrawn + self._drafts, own, store.statements, store.seniority).sets.members
+        is_senior = store.seniority.rank(self._key) < store.seniority.rank(own)
+        return self._owner is None and (is_senior or own not in members)
+
+    @property
     def is_allowed(self) -> bool:
         """Whether this host is a member or has the owner key, or outranks the host that revoked or excluded
         it."""

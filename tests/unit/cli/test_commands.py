@@ -67,8 +67,8 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
         ("revoke", "stolen", None, False),
         "stolen is revoked. `host rm --force stolen` frees its addresses.\n"
         "The password was changed. On every other host, it is in /var/lib/tulle/password.\n"
-        "stolen joined before this host, so an attacker who has it can expel this one instead."
-        " Against that, repeat the command on a host that joined earlier, or with --owner-key.\n"
+        "stolen joined before this host or admitted it, so an attacker who has it can expel this one"
+        " instead. Against that, repeat the command on a host that joined earlier, or with --owner-key.\n"
         "Expelled too, because they were admitted by stolen: guest\n"
         "To admit one of them again, start it with the new password or a join token.\n",
     ),

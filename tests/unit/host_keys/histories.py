@@ -21,6 +21,7 @@ class History:
         self.now = Instant(100.0, 1e9)
         self.hosts: list[MembersChannel] = []
         self.records: dict[bytes, dict[tuple[str, str], bytes | None]] = {}
+        self._readmitted: list[MembersChannel] = []
         self.members = [self._new_host()]
         self.owner = HostKey(self.rng.randbytes(32))
         self.members[0].set_owner(self.owner.public)
@@ -41,7 +42,8 @@ class History:
         """A removed or excluded host returns."""
         absent = [host for host in self.hosts if host not in self.members]
         if absent := [host for host in absent if not self.members[0].is_revoked(host.own.public)]:
-            self._connect(self.rng.choice(absent))
+            self._readmitted.append(host := self.rng.choice(absent))
+            self._connect(host)
 
     def remove(self) -> None:
         if len(self.members) > 3:
@@ -65,8 +67,9 @@ class History:
             self.join()
 
     def revoke(self, revoker: MembersChannel, revoked: MembersChannel) -> None:
-        """With the owner key if the revoker is junior, as the manual says."""
-        owner = self.owner if revoker.outranks(revoked.own.public) else None
+        """With the owner key if the revoker is junior or was admitted again, as the manual says."""
+        is_junior = self.name(revoker) > self.name(revoked)
+        owner = self.owner if is_junior or revoker in self._readmitted else None
         since = self.now.wall + self.rng.choice((HOUR, HOUR, -1.5 * HOUR))
         revoker.revoke(revoked.own.public, self.rng.randbytes(8).hex().encode(), since, owner)
 

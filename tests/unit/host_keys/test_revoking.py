@@ -131,6 +131,22 @@ def test_a_host_that_the_revoker_has_admitted_again_can_still_be_excluded() -> N
     assert lab.members(1) == {1}
 
 
+def test_a_revocation_can_be_undone_by_a_senior_host_or_by_the_only_admitter() -> None:
+    """h2 is excluded with h4, and then admitted again by the junior h3."""
+    lab = Lab(4)
+    keys = {number: host.own.public for number, host in lab.hosts.items()}
+    for group in ({1, 3}, {1, 4}, {2, 4}, {1, 4}, {1, 3}):
+        lab.groups = [group]
+        lab.settle(1)
+    assert [lab.hosts[2].revoking(keys[number]).can_be_undone for number in (1, 3)] == [True, False]
+    lab.hosts[1].revoke(keys[4], b"second")
+    lab.settle(1)
+    assert lab.members(3) == {1, 3}
+    lab.hosts[3].admit(PeerName(2), keys[2])
+    lab.hear(2, lab.hosts[3].encode_all("weave", lab.now), 3)
+    assert lab.hosts[2].revoking(keys[3]).can_be_undone
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_the_listed_hosts_are_exactly_those_that_leave(seed: int) -> None:

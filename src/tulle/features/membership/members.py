@@ -115,7 +115,7 @@ class Members:
             restored=self._names(revoking.restored),
             kept_out=self._names(revoking.kept_out - {key}),
             suspects={fingerprint(one): shown_name(members.view, one) for one in sorted(revoking.suspects)},
-            senior=owner is None and members.outranks(key),
+            senior=revoking.can_be_undone,
             tokens=[token.id for token in self.join_tokens()],
         )
         if terms.preview:
