@@ -24,7 +24,7 @@ from tulle.config.shared_options import as_settings, not_inherited_note
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
-from tulle.deploy.upgrading import Outcome, ReportStep, upgrade
+from tulle.deploy.upgrading import Outcome, ReportStep, upgrade, wait_for_dpkg
 from tulle.deploy.workplace import CLEANUP_TIMEOUT, workplace
 from tulle.errors import UserError
 from tulle.host.sockets.socket_addresses import is_own_address
@@ -36,8 +36,6 @@ from tulle.report.schema import Report
 
 CONNECT_TIMEOUT = 60.0
 """Seconds to wait until a new host is connected."""
-LOCK_TIMEOUT = 600.0
-"""Seconds to wait for apt, which installs updates on a new cloud server."""
 PAUSE = 0.3
 
 _UPGRADES = threading.Lock()
@@ -157,19 +155,6 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
             raise UserError(f"{error}. {_undone(shell, place, host)}") from None
 
 
-def _wait_for_dpkg(shell: Shell, cluster: Cluster, report_step: ReportStep) -> None:
-    """The installation waits for the lock too, but cannot be interrupted."""
-    probe = "! is_dpkg_busy || echo busy"
-    if not shell.run(probe):
-        return
-    report_step("waits until apt or dpkg has finished there")
-    deadline = time.monotonic() + LOCK_TIMEOUT
-    while shell.run(probe):
-        cluster.check()
-        if time.monotonic() > deadline:
-            raise UserError(f"apt or dpkg is still running there after {LOCK_TIMEOUT:.0f} s; try again later")
-
-
 def _undo_script(host: Survey) -> str:
     """The script that restores a host to its surveyed state."""
     if not (host.version or host.has_state or host.has_settings):
@@ -191,7 +176,7 @@ def _join(
     if host.version != package.version:
         report_step("receives the package")
         shell.put(package.file(), f"{place}/new.{package.format}")
-        _wait_for_dpkg(shell, cluster, report_step)
+        wait_for_dpkg(shell, report_step, cluster.check)
         cluster.check()
         report_step("installs it")
         shell.run(f"keep_package {place}; install_package {place}/new.{package.format}")

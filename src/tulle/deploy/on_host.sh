@@ -52,6 +52,7 @@ survey() { # what is known about this host, and the report of its daemon at the 
 # except NAME: a rollback still sends that file to other hosts.
 keep_package() { # DIRECTORY [NAME]
 	[ -e $metadata/files ] || return 0
+	[ -n "$(installed_version)" ] || return 0 # after a killed dpkg, the files may belong to two versions
 	mkdir -p -m 700 "$1"
 	file=$1/tulle_$(installed_version)_$(sed -n 's/^Architecture: //p' $metadata/control).deb
 	if is_rpm_installed && $python -I -c 'import tulle.deploy.rpm' 2>/dev/null; then
@@ -73,11 +74,12 @@ keep_package() { # DIRECTORY [NAME]
 	echo "$file"
 }
 
-install_package() { # FILE
+install_package() { # FILE: prints the package's notes, which each installer leaves in $said
 	case $1 in
 	*.rpm) rpm_install "$1" ;;
 	*) if has_dpkg; then run_dpkg --install "$1"; else unpack "$1"; fi ;;
 	esac
+	echo "$said" | sed -n 's/^tulle: //p'
 }
 
 # rpm 6 demands a signature whose key the host has. dnf does not for a local file, unless it is configured to.
@@ -111,7 +113,9 @@ with_dpkg_lock() { # SECONDS COMMAND...
 		sysopen($lock, $path, O_RDWR | O_CREAT, 0640) && fcntl($lock, F_SETLKW, $whole_file)
 			or die "error: cannot lock $path: $!\n";
 		alarm 0;
-		exit(system(@command) ? 1 : 0);
+		system(@command);
+		warn "error: $command[0] was killed; repeat this command\n" if $? & 127;
+		exit($? ? 1 : 0);
 	' "${DPKG_ADMINDIR:-/var/lib/dpkg}/lock-frontend" "$@"
 }
 
@@ -136,7 +140,7 @@ unpack() { # and run the scripts of the package, as dpkg would
 		restorecon -R /usr/lib/tulle
 		grep -v '^\./usr/lib/tulle/' $metadata/files | while read -r path; do [ -d "/$path" ] || restorecon "/$path"; done
 	fi
-	sh $metadata/postinst configure "$before" >/dev/null
+	said=$(sh $metadata/postinst configure "$before" 2>&1 >/dev/null) || { echo "$said" >&2 && return 1; }
 }
 
 unpacker() { # what can unpack the package. A minimal RHEL has no tar, but its package manager needs Python

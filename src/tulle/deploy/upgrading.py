@@ -25,6 +25,8 @@ class Outcome(NamedTuple):
 
 RECONNECT_TIMEOUT = 60.0
 """Seconds to wait until a host is back."""
+LOCK_TIMEOUT = 600.0
+"""Seconds to wait for apt, which installs updates on a new cloud server."""
 PAUSE = 0.5
 KEPT = "/var/lib/tulle"
 """Where the package of the old version is kept."""
@@ -60,26 +62,46 @@ def upgrade(
     with workplace(shell) as place:
         report_step(f"receives version {package.version}")
         shell.put(package.file(), f"{place}/new.{package.format}")
+        wait_for_dpkg(shell, report_step)
         # A version that does not start must not replace the package of the last version that did.
         keep = f"keep_package {KEPT} {shlex.quote(package.path.name)}"
         kept = shell.run(keep).strip() if host.report else ""
         report_step("installs it, and connects again")
         try:
-            shell.run(f"install_package {place}/new.{package.format}")
+            notes = shell.run(f"install_package {place}/new.{package.format}")
         except Lost as error:
             raise Lost(
                 f"{error}; the installation may go on, so check the version in `tulle host ls`"
             ) from None
     if host.report is None:  # the package does not restart a failed service
         shell.run("systemctl start --no-block tulle.service")
-    if problem := _wait(shell, host.report):
+    previous = host.version or "an incomplete installation"  # dpkg was killed
+    if problem := _wait(shell, host.report, notes.strip()):
         back = f"`tulle host upgrade {kept}`" if kept else "install its package again"
-        raise UserError(f"{problem}. To return to {host.version} there: {back}")
-    return Outcome(f"{package.version} instead of {host.version}", modified=True)
+        raise UserError(f"{problem}. To return to {host.version or 'the old version'} there: {back}")
+    return Outcome(f"{package.version} instead of {previous}", modified=True)
 
 
-def _wait(shell: Shell, before: dict[str, Any] | None) -> str:
-    """Wait until the daemon has restarted and is connected again. Returns what is wrong, "" for nothing."""
+def wait_for_dpkg(
+    shell: Shell, report_step: ReportStep, check_cancelled: Callable[[], None] = lambda: None
+) -> None:
+    """Wait for dpkg's lock. The installation does that too, but silently, and cannot be interrupted."""
+    probe = "! is_dpkg_busy || echo busy"
+    if "busy" not in shell.run(probe):
+        return
+    report_step("waits until apt or dpkg has finished there")
+    deadline = time.monotonic() + LOCK_TIMEOUT
+    while "busy" in shell.run(probe):
+        check_cancelled()
+        if time.monotonic() > deadline:
+            raise UserError(f"apt or dpkg is still running there after {LOCK_TIMEOUT:.0f} s; try again later")
+
+
+def _wait(shell: Shell, before: dict[str, Any] | None, notes: str) -> str:
+    """Wait until the daemon has restarted and is connected again. Returns what is wrong, "" for nothing.
+
+    ``notes``: what the package has said, such as why it did not restart the daemon.
+    """
     deadline = time.monotonic() + RECONNECT_TIMEOUT
     while True:
         try:
@@ -88,7 +110,8 @@ def _wait(shell: Shell, before: dict[str, Any] | None) -> str:
             problem = f"its daemon does not run: {error}"
         else:
             if before and now["Pid"] == before["Pid"]:
-                return "the service did not start its daemon: run `tulle daemon stop` and `tulle up` there"
+                hint = "the service did not start its daemon: run `tulle daemon stop` and `tulle up` there"
+                return notes.replace("\n", "; ") or hint
             had_others = bool(_others(before) if before else now["Router"]["Targets"])
             if now["Ready"] and (_others(now) or not had_others):
                 return ""

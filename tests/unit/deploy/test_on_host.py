@@ -89,11 +89,16 @@ def test_a_kept_package_is_replaced_only_by_a_complete_one(tmp_path: Path) -> No
     assert rollback.exists(), "a rollback sends this file to the next hosts"
 
 
-@pytest.mark.skipif(shutil.which("dpkg") is None or os.geteuid() != 0, reason="needs dpkg and root")
-@pytest.mark.slow
-def test_dpkg_waits_for_its_lock(tmp_path: Path) -> None:
-    """With the real dpkg, and a database of its own."""
+needs_dpkg = pytest.mark.skipif(
+    shutil.which("dpkg") is None or os.geteuid() != 0, reason="needs dpkg and root"
+)
+
+
+def dpkg_host(tmp_path: Path, postinst: str = "") -> str:
+    """The start of a script for the real dpkg, with a database of its own and the package new.deb."""
     (tmp_path / "files/DEBIAN").mkdir(parents=True)
+    (tmp_path / "files/DEBIAN/postinst").write_text(f"#!/bin/sh\n{postinst}\n")
+    (tmp_path / "files/DEBIAN/postinst").chmod(0o755)
     (tmp_path / "files/DEBIAN/control").write_text(
         "Package: tulle\nVersion: 1\nArchitecture: all\nMaintainer: -\nDescription: -\n"
     )
@@ -101,6 +106,28 @@ def test_dpkg_waits_for_its_lock(tmp_path: Path) -> None:
     Shell().run(
         f"{host} mkdir info updates; touch status; chmod -R g-s,go=rx files; dpkg-deb -b files new.deb"
     )
+    return host
+
+
+@needs_dpkg
+def test_the_notes_of_the_package_are_printed(tmp_path: Path) -> None:
+    host = dpkg_host(tmp_path, "echo 'tulle: policy-rc.d forbids a restart' >&2")
+    assert Shell().run(f"{host} install_package new.deb") == "policy-rc.d forbids a restart\n"
+
+
+@needs_dpkg
+def test_a_killed_dpkg_is_reported_and_its_files_do_not_replace_the_kept_package(tmp_path: Path) -> None:
+    host = dpkg_host(tmp_path, "[ -e $DPKG_ADMINDIR/survive ] || kill -KILL $PPID")
+    with pytest.raises(Failed, match="dpkg was killed; repeat this command"):
+        Shell().run(f"{host} install_package new.deb")
+    assert Shell().run(f"{host} metadata=$PWD; python=false; keep_package kept") == ""
+    assert Shell().run(f"{host} touch survive; install_package new.deb; installed_version") == "1"
+
+
+@needs_dpkg
+@pytest.mark.slow
+def test_dpkg_waits_for_its_lock(tmp_path: Path) -> None:
+    host = dpkg_host(tmp_path)
     for command, version in ("install_package new.deb", "1"), ("remove_program", ""):
         with ThreadPoolExecutor() as pool, (tmp_path / "lock-frontend").open("w") as lock:
             fcntl.lockf(lock, fcntl.LOCK_EX)

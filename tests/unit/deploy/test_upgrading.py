@@ -47,9 +47,32 @@ def test_a_host_that_does_not_return(
     monkeypatch.setattr(upgrading, "RECONNECT_TIMEOUT", -1)
     monkeypatch.setattr(type(PACKAGE), "file", lambda package: package.path)
     shell = Mock(Shell)
-    shell.run.side_effect = lambda script: json.dumps(report(pid)) if script == "tulle report" else kept
+    outputs = {"tulle": json.dumps(report(pid)), "keep_package": kept}
+    shell.run.side_effect = lambda script: outputs.get(script.split()[0], "")
     with pytest.raises(UserError, match=advice):
         upgrading.upgrade(shell, PACKAGE, replace(GOOD, version="0.4", report=report(1, "h2")), print)
+
+
+def test_the_package_explains_why_the_daemon_was_not_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(type(PACKAGE), "file", lambda package: package.path)
+    outputs = {"tulle": json.dumps(report(1)), "install_package": "policy-rc.d forbids a restart\n"}
+    shell = Mock(Shell, run=lambda script: outputs.get(script.split()[0], ""))
+    with pytest.raises(UserError, match=r"^policy-rc\.d forbids a restart\. To return to 0\.4"):
+        upgrading.upgrade(shell, PACKAGE, replace(GOOD, version="0.4", report=report(1)), print)
+
+
+def test_an_upgrade_says_that_it_waits_for_dpkg_and_what_it_replaces(monkeypatch: pytest.MonkeyPatch) -> None:
+    probes, steps = ["busy\n", "busy\n", ""], []
+
+    def run(script: str) -> str:
+        assert not (probes and script.startswith(("keep_package", "install_package")))
+        return probes.pop(0) if "is_dpkg_busy ||" in script else json.dumps(report(2))
+
+    monkeypatch.setattr(type(PACKAGE), "file", lambda package: package.path)
+    half_installed = replace(GOOD, version="", report=report(1))
+    outcome = upgrading.upgrade(Mock(Shell, run=run), PACKAGE, half_installed, steps.append)
+    assert "waits until apt or dpkg has finished there" in steps
+    assert outcome.text == f"{PACKAGE.version} instead of an incomplete installation"
 
 
 def test_a_service_that_does_not_start_is_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
