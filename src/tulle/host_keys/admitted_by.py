@@ -1,8 +1,4 @@
-"""Reports which host admitted each member, for display.
-
-An admission is a signed *statement* whose ``slot`` is the key of the admitted host. Of two hosts, the
-*senior* one has joined first, and has the lower rank.
-"""
+"""Reports which host admitted each member, for display."""
 
 from typing import NamedTuple
 

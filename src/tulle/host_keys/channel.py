@@ -5,10 +5,6 @@ same members (``members``). Peers that do not know this channel forward it unrea
 
 ``MembersChannel`` is the top of three layers, each of which uses only the layers below: ``gatekeeper``
 decides who may connect, ``commands`` changes the members, and this module exchanges the statements.
-
-A host's *description* is its statement about itself: peer ID, host name and published values. An *ephemeral*
-host has no statements of its own: it belongs to the cluster while a permanent host, its *sponsor*, publishes
-a lease for it. *Seniority* is the order in which hosts joined, and decides if they revoke each other.
 """
 
 import math
@@ -18,10 +14,10 @@ from random import Random
 from tulle.host_keys.change_reporter import ChangeReporter
 from tulle.host_keys.commands import MemberCommands
 from tulle.host_keys.gatekeeper import ThisHost
-from tulle.host_keys.joining import LearnSeniority
 from tulle.host_keys.member_events import Event
 from tulle.host_keys.members import View
 from tulle.host_keys.password_requests import decode as decode_request
+from tulle.host_keys.seniority_exchange import SeniorityExchange
 from tulle.host_keys.statement import (
     EPHEMERAL_INVITATION,
     HOST,
@@ -49,8 +45,7 @@ uses the same key, because each replaces the other's description."""
 
 
 class MembersChannel(MemberCommands):
-    """This host's replica of the signed membership statements, and the entry point of this package: gossips
-    them, and publishes this host's own description.
+    """Gossips this host's replica of the statements, and publishes its description.
 
     ``records`` were saved by earlier runs.
     """
@@ -60,7 +55,7 @@ class MembersChannel(MemberCommands):
     def __init__(self, me: ThisHost, rng: Random, records: Iterable[tuple[str, str, bytes]] = ()) -> None:
         super().__init__(me, rng, list(records))
         self.outbox: list[Outgoing] = self._store.outbox
-        self._learning = LearnSeniority(self._store)
+        self._join_times = SeniorityExchange(self._store)
         self._changes = ChangeReporter(self, self._store, me.name)
         self._values: dict[str, bytes] = {}
         self._interval = MIN_INTERVAL
@@ -138,11 +133,11 @@ class MembersChannel(MemberCommands):
             self._publish_host()
         self._passwords.tick(now)
         self._invitations.tick(now)
-        self._learning.tick(now, self._passwords.peers)
+        self._join_times.tick(now, self._passwords.peers)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, by the monotonic clock."""
-        others = (self._passwords, self._invitations, self._learning)
+        others = (self._passwords, self._invitations, self._join_times)
         return min(self._host_due(), *(part.next_deadline() for part in others))
 
     def collect(self, now: Instant) -> list[Event]:
@@ -191,4 +186,4 @@ class MembersChannel(MemberCommands):
         """Handle another member's request or response. Raises BadMessage."""
         message = decode_request(payload)
         self._passwords.receive(message, src)
-        self._learning.receive(message, src)
+        self._join_times.receive(message, src)

@@ -1,9 +1,9 @@
 """Converts an unauthenticated cluster into an encrypted cluster (``tulle cluster encrypt``).
 
-Computes the records with which each host restarts as a member, by running a temporary ``MembersChannel``, the
-gossip channel for membership. That channel ignores the dialect argument ("weave"). The initiating host admits
-all others, and creates a password that only they can read. Their *seniority*, which decides who wins if hosts
-revoke each other, is the order of its list, whatever they say about themselves.
+Computes the records with which each host restarts as a member, by running a temporary ``MembersChannel``.
+That channel ignores the dialect argument ("weave"). The initiating host admits all others, and creates a
+password that only they can read. Their seniority is the order of its list, whatever they say about
+themselves.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,9 +1,6 @@
 """The operator's commands that change the members, the password and the join tokens.
 
-Each command publishes signed *statements*, from which all hosts compute the members. A *removed* host may be
-admitted again, but a *revoked* key may not. If hosts revoke each other, the host that joined first wins, and
-the operator's optional *owner key* outranks all hosts. An *ephemeral* host belongs to the cluster only while
-a permanent host, its *sponsor*, publishes a *lease* for it.
+Each checks that this host may give the command, and publishes the statements for it.
 """
 
 from collections.abc import Sequence
@@ -37,10 +34,6 @@ NOT_PERMANENT = "this host is ephemeral and cannot change who is in the cluster;
 
 
 class MemberCommands(Gatekeeper):
-    """Carries out membership commands, such as rotate, revoke and invite: checks that this host may give the
-    command, and publishes the signed statements for it.
-    """
-
     def rotate(self, password: bytes) -> None:
         """Change the password of all hosts. Raises UserError if this host is not a member."""
         self._must_be_member()

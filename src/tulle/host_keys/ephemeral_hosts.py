@@ -1,11 +1,9 @@
 """Computes the ephemeral hosts from the leases that permanent hosts have signed.
 
 An ephemeral host is never admitted: no host stores its statements or gives it the password, whatever its
-version. It belongs to the cluster only while a permanent host, its *sponsor*, publishes a ``Lease`` for it.
-Sponsors reuse the slots of withdrawn leases, so a removed host leaves no tombstone.
+version. It belongs to the cluster only while a sponsor publishes a ``Lease`` for it. Sponsors reuse the slots
+of withdrawn leases, so a removed host leaves no tombstone.
 
-*Statements* are the signed records that hosts gossip; a new one replaces the signer's previous one in the
-same *slot*. Of the ``members``, which are admitted and not revoked, those that have not left are ``present``.
 If a sponsor is no longer present, a member *adopts* its leases: it publishes them as its own.
 """
 

@@ -2,9 +2,6 @@
 
 Each host finds the members by following admissions from itself. So a removed host's admissions can be dropped
 unless they are what connects the remaining hosts, as the first host's admissions often do.
-
-Admissions and removals are signed *statements*, whose ``slot`` is the key of the host that they concern. The
-``present`` hosts are the members that have neither left nor been removed.
 """
 
 from collections import deque

@@ -1,14 +1,8 @@
 """Decides which hosts may connect, admits new hosts, and proves that this host is a member.
 
-Hosts gossip signed *statements*, such as admissions and revocations, whose ``slot`` is the key that they
-concern. The ``view`` computed from them has three nested sets of keys: ``known`` were ever admitted,
-``members`` were not expelled by a revocation, and ``present`` have not left or been removed either. In a
-conflict, the host that joined first has the lower ``rank``, and wins.
+*Evidence* is the statements with which a host proves its membership in a handshake, before any gossip.
 
-*Evidence* is the statements with which a host proves its membership in a handshake, before any gossip. An
-*ephemeral* host is never admitted: a permanent host, its *sponsor*, publishes a *lease* for it instead.
-
-An ``Invitation`` is a join token. A handshake uses the gatekeeper in this order:
+A handshake uses the gatekeeper in this order:
 
 1. The ends exchange their ``evidence`` (``receive_evidence``), so both know the latest admissions.
 2. ``refuses`` rejects revoked keys, and peer IDs that belong to other keys.
@@ -91,11 +85,7 @@ def _readmit(me: ThisHost) -> str:
 
 
 class Gatekeeper:
-    """Tells the handshake whether a peer's key is a member, revoked or new, and admits hosts that prove the
-    password or a join token.
-
-    It implements ``Membership``. ``saved``: the records of earlier runs.
-    """
+    """Implements the handshake's ``Membership``. ``saved``: the records of earlier runs."""
 
     def __init__(self, me: ThisHost, rng: Random, saved: Collection[tuple[str, str, bytes]]) -> None:
         self.own = me.key

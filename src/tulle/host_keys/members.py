@@ -1,13 +1,11 @@
 """Computes the members of the cluster, their names and the password from all statements.
 
-*Statements* are the signed records that hosts gossip; the ``slot`` of an admission, revocation or removal is
-the key that it concerns. Members are the hosts that members have admitted, except hosts that were revoked or
-removed since. All hosts compute the same result from the same statements, in whatever order these arrive.
-``revocations`` decides which revocations are valid.
+Members are the hosts that members have admitted, except hosts that were revoked or removed since. All hosts
+compute the same result from the same statements, in whatever order these arrive. ``revocations`` decides
+which revocations are valid.
 
-A revocation lists the hosts that stay trusted, by their *marks* (key prefixes). Any other host is *excluded*,
-unless it is admitted again by a host that knew of the revocation. For that, statements list in ``knew`` the
-revocations that their author knew. *Ephemeral* hosts are never admitted, but have a lease from a member.
+A revocation lists the hosts that stay trusted, by their marks. Any other host is excluded, unless it is
+admitted again by a host that knew of the revocation.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set

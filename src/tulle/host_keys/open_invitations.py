@@ -4,10 +4,9 @@ All members receive a join token, so any of them can admit the invited host. The
 expiry time, and withdraws it then, so that a host with a wrong clock cannot accept it again. Any member can
 cancel it, and the member that admits a host publishes that it was used.
 
-A token (in the code an *invitation*) is gossiped as an ``Offer``, a signed *statement* with the token's
-public key. Each host has a fixed number of *slots* for its offers, and withdraws one by publishing an empty
-statement in its slot. A token with a *lease* is for ephemeral hosts, which are removed when they stop
-renewing it.
+A token is gossiped as an ``Offer``, a statement with the token's public key. Each host has a fixed number of
+slots for its offers, and withdraws one by publishing an empty statement in its slot. A token with a lease is
+for ephemeral hosts.
 
 Clocks may differ, so each host times a token itself: ``update`` stores when the offer arrived, and counts its
 lifetime from then. An offer that arrives late, for example after an outage, ends at most ``TOLERANCE`` after

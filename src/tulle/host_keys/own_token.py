@@ -2,9 +2,6 @@
 
 A token can stay in the options for years, while the statements that show its use are forgotten with their
 hosts. An unused token makes this host trust the token's creator, so it must never count as unused again.
-
-*Statements* are the signed records that hosts gossip. The ``slot`` of an admission or removal is the key of
-the host that it concerns.
 """
 
 from collections.abc import Collection
@@ -18,10 +15,6 @@ from tulle.host_keys.statement_store import StatementStore
 
 
 class OwnToken:
-    """Tells whether this host was admitted with its join token, and records that on disk before the evidence
-    is forgotten.
-    """
-
     def __init__(
         self, token: Invitation, store: StatementStore, records: Collection[tuple[str, str, bytes]]
     ) -> None:

@@ -1,7 +1,7 @@
 """Encrypts and decrypts the new cluster passwords that hosts gossip, so that only members can read them.
 
-Each password is encrypted with a random key of its own, and published in a signed *statement*. A *share* is
-that key, encrypted for one member, which finds it by its *mark*, a prefix of its host key.
+Each password is encrypted with a random key of its own, and published in a statement. A *share* is that key,
+encrypted for one member, which finds it by its mark.
 
 A statement lists the revocations that its author ``knew``, and the password's key ends with a *tag*, a hash
 of that list. Without the tag, a revoked host could sign a copy of the statement with a shorter list, and a
@@ -32,8 +32,8 @@ _HAS_TAG = b"knew"
 
 
 class Passwords:
-    """Encrypts a new password for the members, and decrypts published passwords with the keys that this host
-    has. ``keys``: keys received from other hosts, each with the ``ident``, the random ID of its password.
+    """The keys of the passwords that this host can read. ``keys``: keys received from other hosts, each with
+    the ``ident``, the random ID of its password.
     """
 
     def __init__(self, own: HostKey, rng: Random, keys: Iterable[tuple[bytes, bytes]] = ()) -> None:

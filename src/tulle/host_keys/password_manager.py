@@ -1,7 +1,7 @@
 """Manages the current password: requests it, changes it, and replaces it if a revoked host knows it.
 
-A changed password is gossiped encrypted, with a *share* for each member: the decryption key, encrypted for
-that member's host key. A host that was admitted later gets its share with its admission, or asks a member.
+A changed password is gossiped encrypted, with a share of its key for each member (``password_encryption``). A
+host that was admitted later gets its share with its admission, or asks a member.
 """
 
 import math
@@ -30,11 +30,7 @@ _MAX_STEPS = 20
 
 
 class PasswordManager:
-    """Knows which cluster password is current, and asks other members for its key if this host cannot read
-    it.
-
-    ``given``: the password at launch; None: the host joined with a join token.
-    """
+    """This host's view of the password. ``given``: the password at launch; None: it joined with a token."""
 
     def __init__(
         self,

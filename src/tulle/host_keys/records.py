@@ -1,8 +1,8 @@
 """Converts the membership state (signed statements, password keys and join times) to and from records in the
 state file.
 
-A record is (kind, key, value), and ``Save`` writes one. The record key of a statement is its *place*: its
-kind, its signer, and its *slot*, which says what it is about. ``invitation`` is a join token's public key.
+A record is (kind, key, value), and ``Save`` writes one. The record key of a statement is its place.
+``invitation`` is a join token's public key.
 """
 
 import re

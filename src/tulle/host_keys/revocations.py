@@ -4,11 +4,7 @@
   admitted it since, knowing of the revocation. So backdating a statement does not help an attacker.
 - Statements of an untrusted host are void, including its revocations. But a revocation lists the earlier
   revocations, and their targets stay revoked.
-- If hosts revoke each other, the revocation by the *senior* host, which joined first, is valid.
-
-A *statement* is a signed admission or revocation. Its ``knew`` has the ids of the revocations that its author
-knew. Hosts are listed by their *marks*, the first bytes of their keys. The operator's *owner key* outranks
-all hosts.
+- If hosts revoke each other, the revocation by the senior host is valid.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -11,7 +11,7 @@ and the others put it after all hosts that they have known for some time.
 A machine without a clock battery may start in 1970. When its clock is set, it corrects the time of its first
 start; others always accept a later time.
 
-The **owner key** outranks all hosts. The valid owner key is the key that the first host announced.
+The valid owner key is the key that the first host announced.
 """
 
 import math

@@ -1,10 +1,9 @@
-"""Publishes the host leases by which this permanent host, as their *sponsor*, makes ephemeral hosts part of
-the cluster. ``node.leases`` decides when.
+"""Publishes the host leases by which this permanent host, as their sponsor, makes ephemeral hosts part of the
+cluster. ``node.leases`` decides when.
 
-An *ephemeral* host is removed automatically when it stops renewing its lease. Each lease is a signed,
-gossiped *statement* in one of the sponsor's numbered *slots*, and carries the host's own *description* of
-itself. It is first *ended*, and *withdrawn* once the host's addresses are reclaimed. For that decision, each
-permanent host reports the ephemeral hosts that are *overdue* there.
+Each lease is a statement in one of the sponsor's numbered slots, and carries the host's own description. It
+is first *ended*, and *withdrawn* once the host's addresses are reclaimed. For that decision, each permanent
+host reports the ephemeral hosts that are *overdue* there.
 """
 
 from collections.abc import Callable

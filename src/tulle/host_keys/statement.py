@@ -3,9 +3,6 @@
 Only its signer can create or replace a statement: of two for the same ``slot``, the later version is valid.
 So statements merge in any order, and replayed old statements have no effect. Unknown kinds of statements are
 stored and forwarded too.
-
-The *slot* is what a statement is about, such as the key of the admitted host. Kind, signer and slot together
-are its *place*, the class ``Slot``.
 """
 
 from collections import Counter
@@ -42,7 +39,7 @@ _OVERHEAD = 200
 
 
 class Slot(NamedTuple):
-    """Identifies a statement. A later statement with the same kind, signer and slot replaces it."""
+    """A statement's place. A later statement with the same kind, signer and slot replaces it."""
 
     kind: int
     signer: bytes

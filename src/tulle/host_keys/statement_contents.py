@@ -1,11 +1,7 @@
 """The body of each kind of signed statement that hosts gossip about membership, such as an admission or a
 revocation.
 
-Besides its body, a statement has a signer, a version, and a *slot* that says what it is about. A later
-version replaces the signer's statement of that kind and slot.
-
-Lists of hosts consist of *marks*: the first 12 bytes of each host key. It is infeasible to create another key
-with the same mark.
+Lists of hosts consist of marks. It is infeasible to create another key with the same mark.
 """
 
 from collections.abc import Iterable, Mapping

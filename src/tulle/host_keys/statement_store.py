@@ -5,9 +5,8 @@ Only hosts that have been admitted may store statements. If the store is full, t
 that joined last are dropped first. So an attacker cannot crowd out the statements of senior hosts, however
 many keys it has.
 
-A statement, such as an admission, replaces an earlier one in the same *place*: its kind, signer and ``slot``
-(what it is about). *Senior* hosts are those that joined earlier. Of the cached results, ``sets`` has the
-admitted and the revoked keys, and ``view`` adds names, removals and the password.
+Of the cached results, ``sets`` has the admitted and the revoked keys, and ``view`` adds names, removals and
+the password.
 
 ``receive`` holds a statement in ``_early`` until its signer is admitted, checks its version, quota and
 signature (``_accept``), and stores it (``put``). That discards the cached results, which are recomputed when

@@ -3,4 +3,14 @@
 It writes the gossiped member statements, the state file and the password file. A move and ``tulle cluster
 encrypt`` change the state file in one transaction and restart the daemon, so an interruption leaves the host
 in exactly one cluster.
+
+To *lock* means to encrypt the cluster, after the command's earlier name; no mutex is involved. ``host_keys``
+has the terms of the protocol.
+
+- ``feature`` creates the parts, and ``routes`` serves them.
+- ``members`` rotates the password and revokes hosts; ``invitations`` creates join tokens.
+- ``joining`` moves this host to another cluster, with ``readdressing``.
+- ``locking`` encrypts a cluster, with ``lock_channel``, ``peer_keys`` and ``encryption_record``.
+- ``setup`` and ``differing_options`` report problems; ``early_bootstrap`` starts the IPAM bootstrap.
+- ``ephemeral`` has the daemon's part of ephemeral hosts.
 """

@@ -1,7 +1,6 @@
-"""Starts the IPAM bootstrap, the vote that first divides the address range among the hosts, as soon as this
-host has reached one of its configured peers. The result of the vote is the *ring*.
+"""Starts the IPAM bootstrap as soon as this host has reached one of its configured peers.
 
-Otherwise the first container would start the vote, and other hosts may be unreachable by then. A host without
+Otherwise the first container would start it, and other hosts may be unreachable by then. A host without
 configured peers never starts it here, because a ring of its own would keep it out of other clusters.
 """
 

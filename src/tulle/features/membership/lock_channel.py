@@ -1,5 +1,4 @@
-"""The messages with which one host encrypts an unauthenticated cluster, and the others agree. *Lock* is the
-earlier name of ``tulle cluster encrypt``; no mutex is involved.
+"""The messages with which one host encrypts an unauthenticated cluster, and the others agree.
 
 That host sends each other host an ``OFFER`` with the state of the encrypted cluster. Each replies with an
 ``ANSWER``: "", or why it does not accept the offer. ``BEGIN`` then tells them to use that state.

@@ -1,18 +1,10 @@
-"""Changes the password of all hosts, and revokes hosts.
+"""Rotates the password, revokes hosts, cancels join tokens, and leaves the cluster.
 
 Each change is a signed statement (``host_keys``). The command waits until it is on disk, and for a moment
 until all reachable hosts have it. The current password is also written to the state directory, for new hosts.
 
-Every permanent host has a key, and was admitted by another member. Revoking a host assumes that it is
-compromised, so the revocation also affects what that host has done:
-
-- Hosts that were admitted only through it are *excluded* if they joined recently (after ``terms.since``, by
-  default during the last day), and must be admitted again. The others stay, and are reported as *guests*. An
-  ephemeral host is expelled if all its *sponsors*, the hosts that admitted it, leave.
-- Hosts that it has revoked or removed are either *restored* as members, or *kept out*.
-
-If two hosts revoke each other, the *senior* one, which joined first, wins. A revocation that is signed with
-the administrator's *owner key* wins over all hosts.
+``host_keys.revoking`` computes what else a revocation affects. An ephemeral host is expelled if all its
+sponsors are.
 """
 
 import asyncio
@@ -61,10 +53,6 @@ NO_PASSWORD = (
 
 
 class Members:
-    """Carries out the commands that change who is a member: rotate the password, revoke a host, cancel a join
-    token, and leave.
-    """
-
     def __init__(self, runner: NodeRunner, rpc: Rpc, state_dir: str) -> None:
         self._runner, self._rpc = runner, rpc
         rpc.serve(TOKEN_ENDED, self._confirm_token_end)

@@ -1,13 +1,11 @@
 """Gives running containers of this host other addresses, if theirs belong to containers of other hosts.
 
-That happens after this host has moved to another cluster, or an ephemeral host has lost its addresses. An
-address's *holder* is the container id under which IPAM has allocated it; its *owner* is the host whose part
-of the range contains it.
+That happens after this host has moved to another cluster, or an ephemeral host has lost its addresses.
 
-``reconcile`` asks the owners for all addresses in use here, and replaces those that are denied or not granted
-in time. On a Docker network, Docker reconnects the container (``_reconnect``); otherwise tulle changes the
-address itself (``_change``). On an isolated network, the address that IPAM allocated may only stand for the
-address that the container has, the *shown* address.
+``reconcile`` asks the hosts that own their ranges for all addresses in use here, and replaces those that are
+denied or not granted in time. On a Docker network, Docker reconnects the container (``_reconnect``);
+otherwise tulle changes the address itself (``_change``). On an isolated network, the address that IPAM
+allocated may only stand for the address that the container has, the *shown* address.
 """
 
 import asyncio
@@ -38,8 +36,7 @@ ALLOCATION_TIMEOUT = 30.0
 
 
 class Readdressing:
-    """Replaces each conflicting address of a local container with a free one, without restarting the
-    container.
+    """Replaces conflicting addresses without restarting the containers.
 
     ``by_engine`` connects a container again that only its engine can connect, and returns the new address.
 

@@ -1,7 +1,7 @@
-"""Plugs ephemeral hosts, which are members only while they renew their host lease, into the daemon.
+"""Plugs ephemeral hosts into the daemon.
 
-When the lease ends, other hosts may reuse this host's addresses. So the eBPF programs then cut its containers
-off from other hosts: the *fence* closes. ``_holder`` tracks the lease; it is None on a permanent host.
+When the lease ends, other hosts may reuse this host's addresses. So the fence closes then. ``_holder`` tracks
+the lease; it is None on a permanent host.
 """
 
 import logging

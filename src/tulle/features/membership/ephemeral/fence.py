@@ -1,12 +1,11 @@
-"""Writes the end of this ephemeral host's lease into the kernel, as the *fence*: from then on, the eBPF
-programs cut its containers off from other hosts, even without a daemon (``host/bpf/fence.h``).
+"""Writes the end of this ephemeral host's lease into the kernel, as the fence, which works even without a
+daemon (``host/bpf/fence.h``).
 
 The daemon counts monotonic time, which stands still while the machine is suspended. The kernel counts boot
 time, which does not.
 
-An *ephemeral* host holds its addresses only for a lease, after which other hosts may reuse them. ``holder``
-tracks that lease. The kernel's value is a deadline, ``NO_FENCE`` on a permanent host, or ``FENCE_CLOSED``
-while the daemon waits for a lease.
+``holder`` tracks the lease. The kernel's value is a deadline, ``NO_FENCE`` on a permanent host, or
+``FENCE_CLOSED`` while the daemon waits for a lease.
 """
 
 import time
@@ -38,10 +37,7 @@ def remove_fence(kernel: Kernel) -> None:
 
 
 class KernelFence:
-    """Converts the host lease's deadline to the kernel's clock, and writes it into the eBPF map.
-
-    It continues the lease of the previous daemon. Raises UserError without eBPF.
-    """
+    """Continues the lease of the previous daemon. Raises UserError without eBPF."""
 
     def __init__(self, kernel: Kernel, runner: NodeRunner, holder: Holder) -> None:
         self._kernel, self._runner, self._holder = kernel, runner, holder

@@ -1,8 +1,7 @@
 """The problems with the leases of ephemeral hosts that ``tulle status`` reports. A missing ephemeral host is
 not a problem.
 
-An *ephemeral* host holds its addresses only while permanent hosts renew its lease. It is *fenced*, that is
-its containers are cut off from other hosts, while it has no lease or uses another host's addresses.
+A host is fenced while it has no lease or uses another host's addresses.
 """
 
 from tulle.mesh.peername import format_name

@@ -1,9 +1,8 @@
-"""Tells a new host in which order the members joined. This *seniority* decides who wins if hosts revoke each
-other.
+"""Tells a new host in which order the members joined.
 
 The new host sends a request to one member. The reply is a signed statement of the kind MEMORY, with the join
-times as that member remembers them. The new host adopts them, and its order is then *final*. Only hosts with
-a final order reply.
+times as that member remembers them. The new host adopts them, and its order is then final. Only hosts with a
+final order reply.
 """
 
 import math
@@ -24,7 +23,7 @@ PAUSE, MAX_PAUSE = 5.0, 80.0
 """Seconds between two requests. The pause doubles each time, as the other host may be as new as this host."""
 
 
-class LearnSeniority:
+class SeniorityExchange:
     """Requests the join times until this host knows them, and serves them to other hosts."""
 
     def __init__(self, store: StatementStore) -> None:
@@ -34,25 +33,16 @@ class LearnSeniority:
         self._asked = b""
 
     def tick(self, now: Instant, peers: Collection[PeerName]) -> None:
-        """Send a request if it is time to. It goes to the first reachable host that this host has admitted,
-        which has proved the password too. An ephemeral host asks a *sponsor*, a member that holds its lease.
-        """
+        """Send a request to the first reachable source, if it is time to."""
         if now.mono < self._ask_at:
             return
         store, view = self._store, self._store.view
         self._ask_at = math.inf if store.seniority.is_final(now.wall) else now.mono + self._pause
-        # The time and the key of each host that this host has admitted. An admission's slot is that key.
-        met = sorted(
-            (admission.at, statement.slot)
-            for statement, admission in contents(store.statements, ADMISSION, Admission)
-            if statement.signer == store.own.public and self._answers(statement.slot)
-        )
-        if (ephemeral := self._ephemeral(store.own.public)) is not None:
-            met = [(0, key) for key in sorted(ephemeral.sponsors & view.present) if self._answers(key)]
-        near = [key for _, key in met if view.hosts[key].name in peers]
-        if near and self._ask_at < math.inf:
+        sources = filter(self._supports_request, self._sources())
+        reachable = [key for key in sources if view.hosts[key].name in peers]
+        if reachable and self._ask_at < math.inf:
             self._pause = min(2 * self._pause, MAX_PAUSE)
-            self._asked = near[0]
+            self._asked = reachable[0]
             request = requests.encode(requests.SeniorityRequest(store.own.public))
             store.outbox.append(Unicast(view.hosts[self._asked].name, request))
 
@@ -70,15 +60,25 @@ class LearnSeniority:
                 memory = sign(own, MEMORY, message.key, 1, seniority.memory(store.now.wall))
                 store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))
         elif isinstance(message, requests.SeniorityReply) and not seniority.is_final(store.now.wall):
-            said = message.memory
-            if (said.kind, said.signer, said.slot) == (MEMORY, self._asked, own.public) and said.is_genuine():
-                seniority.adopt(said.body, store.now.wall)
+            signed = message.memory
+            if signed.place == (MEMORY, self._asked, own.public) and signed.is_genuine():
+                seniority.adopt(signed.body, store.now.wall)
                 store.changed(sets=True)
+
+    def _sources(self) -> list[bytes]:
+        """The hosts that this host has admitted, which have proved the password too, earliest first. For an
+        ephemeral host, its sponsors."""
+        store, own = self._store, self._store.own.public
+        if (ephemeral := self._ephemeral(own)) is not None:
+            return sorted(ephemeral.sponsors & store.view.present)
+        admissions = contents(store.statements, ADMISSION, Admission)
+        admitted_at = {signed.slot: admission.at for signed, admission in admissions if signed.signer == own}
+        return sorted(admitted_at, key=lambda key: (admitted_at[key], key))
 
     def _ephemeral(self, key: bytes) -> EphemeralHost | None:
         return next((host for host in self._store.view.ephemeral.values() if host.lease.key == key), None)
 
-    def _answers(self, key: bytes) -> bool:
-        """Whether this is a member whose version supports the request."""
+    def _supports_request(self, key: bytes) -> bool:
+        """Only the versions that publish their join time do."""
         host = self._store.view.descriptions.get(key)
         return host is not None and JOINED_VALUE in host.values
