@@ -61,7 +61,7 @@ def running(labels: dict[str, str]) -> ContainerInfo:
 @pytest.fixture
 def containers() -> Mock:
     """Each container has ``ENDPOINT``."""
-    inventory = Mock(endpoints_of=lambda _: [ENDPOINT], guests_of=lambda _: [], unlisted=set())
+    inventory = Mock(endpoints_of=lambda _: [ENDPOINT], sidecars_of=lambda _: [], unlisted=set())
     inventory.network_owner = lambda container: container
     return Mock(inventory=inventory, full_name=lambda name, _: name)
 

@@ -10,6 +10,6 @@ A network's number is part of its containers' MAC addresses (``mac_address``), w
 networks. The other modules are:
 
 - Definitions: ``options``, ``definitions``, ``zones``, ``docker_subnets``; removal: ``lifecycle``, ``needs``.
-- This host's containers: ``endpoints``, ``ranking``, ``address_owners``, ``ipv6``, ``port_ranges``.
+- This host's containers: ``endpoints``, ``ranking``, ``overlaps``, ``ipv6``, ``port_ranges``.
 - User input: ``container_reference``, ``address_arguments``, ``chosen_addresses``.
 """

@@ -20,8 +20,7 @@ Further DNS labels in front give a range, affinity or one address:
 ``_range-101._affinity._at-7f000001._443-…``. Version 0.6 does not read such a name as a claim, so it opens
 nothing for it.
 
-The names of a container that is not ready have a prefix, which ``when_ready`` removes. A variable ``label``
-is a claim's whole DNS name, except in ``names_for``, where it is the value of the container label.
+The names of a container that is not ready have a prefix, which ``when_ready`` removes.
 """
 
 import re
@@ -243,14 +242,16 @@ def queued(
 
     port, number = wanted.port, f"_{wanted.port.number}-"
     # Parsing is slow, and a single port overlaps only names with its number or with a range.
-    labels = (label for label in directory.services if port.size > 1 or number in label or "_range-" in label)
-    claims = [(claim_of_name(label, domain), label) for label in set(map(when_ready, labels))]
+    claim_names = (
+        full for full in directory.services if port.size > 1 or number in full or "_range-" in full
+    )
+    claims = [(claim_of_name(full, domain), full) for full in set(map(when_ready, claim_names))]
     claims += [(claim_of_setting(setting), "") for setting in settings]
     own, others = [], []
-    for claim, label in claims:
+    for claim, full in claims:
         if claim is None or not claim.port.overlaps(port):
             continue
-        if claim.name != wanted.name or (label and project and not may_join(label)):
+        if claim.name != wanted.name or (full and project and not may_join(full)):
             others.append(claim.place)
         elif claim.port._replace(affinity=port.affinity) == port:
             own.append(claim.place)
@@ -292,11 +293,11 @@ def services(
     directory: Directory,
     domain: str,
     zones: Mapping[str, bool],
-    labels: Iterable[str],
+    claim_names: Iterable[str],
     settings: Iterable[PublishedPort],
     can_serve_remote_clients: Callable[[PeerName], bool],
 ) -> dict[Port, Service]:
-    """The backends of the ports that these ``labels`` (of ``Directory.services``) and settings claim.
+    """The backends of the ports that these ``claim_names`` (of ``Directory.services``) and settings claim.
     ``zones``: the DNS labels of the isolated networks, each with whether it is internal.
 
     Each container gets connections at one port: the port in its own label, or else in the first setting.
@@ -305,7 +306,7 @@ def services(
     """
     domain = domain.lower().rstrip(".")
     claims: dict[Port, list[tuple[Claim, str]]] = {}  # each with the name of its containers
-    for full in sorted(set(map(when_ready, labels))):  # a name that is not ready keeps its place
+    for full in sorted(set(map(when_ready, claim_names))):  # a name that is not ready keeps its place
         if (claim := claim_of_name(full, domain)) is not None:
             claims.setdefault(claim.port, []).append((claim, full.removesuffix(f".{domain}")))
     for claim in map(claim_of_setting, settings):
@@ -378,17 +379,17 @@ def running_backends(
     directory: Directory,
     domain: str,
     zones: Container[str],
-    labels: Iterable[str],
+    claim_names: Iterable[str],
     settings: Iterable[PublishedPort],
 ) -> dict[Port, set[Backend]]:
     """All containers that may have open connections through each port, even if they get no new connections:
     they are unhealthy, stopping, or on a drained host."""
     domain = domain.lower().rstrip(".")
     claims = [(claim, claim.name) for claim in map(claim_of_setting, settings)]
-    labelled = set(map(when_ready, labels))
+    ready_names = set(map(when_ready, claim_names))
     claims += [
         (claim, full.removesuffix(f".{domain}"))
-        for full in labelled
+        for full in ready_names
         if (claim := claim_of_name(full, domain))
     ]
 

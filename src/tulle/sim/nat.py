@@ -31,11 +31,11 @@ def can_meet(kind: Kind, other: Kind) -> bool:
 class _Mapping:
     """The state of one outside port.
 
-    ``owner``: the inside address, and for symmetric NAT the only destination that the port serves.
+    ``inside``: the inside address, and for symmetric NAT the only destination that the port serves.
     ``contacts``: all destinations so far. ``used``: the time of the last use.
     """
 
-    owner: tuple[UdpAddress, UdpAddress | None]
+    inside: tuple[UdpAddress, UdpAddress | None]
     contacts: set[UdpAddress] = field(default_factory=set)
     used: float = 0.0
 
@@ -85,7 +85,7 @@ class Nat:
         if mapping is None or not self._admits(mapping, source):
             return None
         mapping.used = now
-        return mapping.owner[0]
+        return mapping.inside[0]
 
     def seen_as(self, source: UdpAddress, target: UdpAddress, now: float) -> UdpAddress | None:
         """The result of ``outward`` if the mapping exists; changes nothing."""
@@ -97,11 +97,11 @@ class Nat:
         """The result of ``inward``; changes nothing."""
         self._expire(now)
         mapping = self._mappings.get(port)
-        return mapping.owner[0] if mapping is not None and self._admits(mapping, source) else None
+        return mapping.inside[0] if mapping is not None and self._admits(mapping, source) else None
 
     def _port_of(self, source: UdpAddress, target: UdpAddress) -> int | None:
-        owner = (source, target if self.kind is Kind.SYMMETRIC else None)
-        return self._ports.get(owner)
+        inside = (source, target if self.kind is Kind.SYMMETRIC else None)
+        return self._ports.get(inside)
 
     def _admits(self, mapping: _Mapping, source: UdpAddress) -> bool:
         if self.kind is Kind.FULL_CONE:
@@ -115,5 +115,5 @@ class Nat:
         if self._oldest_use >= limit:
             return
         self._mappings = {port: mapping for port, mapping in self._mappings.items() if mapping.used >= limit}
-        self._ports = {mapping.owner: port for port, mapping in self._mappings.items()}
+        self._ports = {mapping.inside: port for port, mapping in self._mappings.items()}
         self._oldest_use = min((mapping.used for mapping in self._mappings.values()), default=now)

@@ -17,7 +17,7 @@ from tulle.features.policy.effective_rules import OPEN, UNDECIDED, Access, Decis
 from tulle.features.policy.store import NOTHING, StoredPolicy
 from tulle.features.published_ports.labels import desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.features.traefik.http_sites import desired_site
+from tulle.features.traefik.http_backends import desired_http_backend
 from tulle.host.state.store import Record
 from tulle.networks import options
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
@@ -106,7 +106,7 @@ def test_each_label_is_in_effect_or_reported(
     labels = Labels.of(merged, ()) if image_exists else Labels.without_image(merged, "its image is gone")
     container, endpoints = running(labels), list(map(endpoint_on, networks))
     policy, backend = policy_of(labels), desired_backend(container, endpoints, OPEN_PORTS)
-    site = desired_site(container, endpoints, lambda endpoint: ALLOW_ALL)
+    site = desired_http_backend(container, endpoints, lambda endpoint: ALLOW_ALL)
     general = check_labels(container, bool(endpoints))
     replicas = unintended_replicas(container, endpoints, lambda name, endpoint: set())
     for item in filter(None, [*general, *backend.unapplied, *replicas, site.invalid, site.unreachable]):
@@ -224,13 +224,13 @@ def test_the_origin_of_labels_is_stored_but_not_the_run_state() -> None:
 )
 def test_traefik_needs_a_rule_for_hosts(rules: str, reachable: bool) -> None:
     container = running(Labels.of({RULE: "Host(`shop`)"}, ()))
-    site = desired_site(container, [endpoint_on(SHARED)], lambda endpoint: parse_rules(rules))
+    site = desired_http_backend(container, [endpoint_on(SHARED)], lambda endpoint: parse_rules(rules))
     assert (site.unreachable is None) == reachable
 
 
 def test_a_container_in_the_network_of_another_is_not_told_to_connect() -> None:
     container = msgspec.structs.replace(running(Labels.of({RULE: "Host(`shop`)"}, ())), network_of="vpn")
-    reported = desired_site(container, [], lambda endpoint: None).unreachable
+    reported = desired_http_backend(container, [], lambda endpoint: None).unreachable
     assert reported is not None
     assert reported.remedy == "give the labels to that container, or to the pod"
 

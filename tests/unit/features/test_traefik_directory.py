@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
-from tulle.features.traefik.file_sites import NETWORK, desired_backend, why_unserved
+from tulle.features.traefik.file_backends import NETWORK, desired_backend, why_unserved
 from tulle.features.traefik.files import Files, encode
 from tulle.features.traefik.schema import Backend, Offer
 from tulle.features.traefik.servers import served_configuration

@@ -9,7 +9,7 @@ On disk (kind ``container``) are the containers with labels, an endpoint or a re
 services, without their run state. So which labels are a container's own is decided only once, although its
 image may be deleted later, and policy and DNS work while the runtime is unreachable.
 
-A *guest* is a container that uses another container's network namespace (``--network container:NAME``).
+A *sidecar* is a container that uses another container's network namespace (``--network container:NAME``).
 
 A container's ``id`` is its runtime's. Its ``attachment_id`` is the id under which tulle records the
 interfaces that it puts into the container: the same id for Docker, but the network namespace for Podman.
@@ -175,7 +175,7 @@ class Inventory:
         self._by_id: dict[str, ContainerInfo] = {}
         self._ids: dict[tuple[str, str], str] = {}
         """The container with a property, by its kind and value."""
-        self._guests: dict[str, set[str]] = {}
+        self._sidecars: dict[str, set[str]] = {}
         """The containers that use the network namespace of each container."""
         self._stored: dict[str, ContainerInfo] = {}
         self.listeners: list[Listener] = []
@@ -246,18 +246,18 @@ class Inventory:
         attached = self._endpoints.of(container.attachment_id)
         return [*by_docker, *sorted(attached, key=lambda endpoint: endpoint.network.name)]
 
-    def guests_of(self, container: ContainerInfo) -> list[ContainerInfo]:
-        """The containers that use this container's network namespace, even through another guest."""
+    def sidecars_of(self, container: ContainerInfo) -> list[ContainerInfo]:
+        """The containers that use this container's network namespace, even through another sidecar."""
         found = [container]
         for known in found:
-            found += [self._by_id[guest] for guest in self._guests.get(known.id, ())]
+            found += [self._by_id[sidecar] for sidecar in self._sidecars.get(known.id, ())]
         return found[1:]
 
     def is_unprivileged(self, endpoint: Endpoint) -> bool:
         """Whether it is known that no container in an endpoint's namespace can change its network setup."""
         container = self.of(endpoint)
         return container is not None and all(
-            member.has_default_capabilities for member in (container, *self.guests_of(container))
+            member.has_default_capabilities for member in (container, *self.sidecars_of(container))
         )
 
     def network_owner(self, container: ContainerInfo) -> ContainerInfo | None:
@@ -306,7 +306,7 @@ class Inventory:
         self._by_id[container.id] = container
         self._ids.update(dict.fromkeys(_keys(container), container.id))
         if container.network_of:
-            self._guests.setdefault(container.network_of, set()).add(container.id)
+            self._sidecars.setdefault(container.network_of, set()).add(container.id)
 
     def _unindex(self, container_id: str) -> ContainerInfo | None:
         before = self._by_id.pop(container_id, None)
@@ -314,9 +314,9 @@ class Inventory:
             if self._ids.get(key) == container_id:  # another container may have its address by now
                 del self._ids[key]
         if before is not None and before.network_of:
-            self._guests[before.network_of].remove(container_id)
-            if not self._guests[before.network_of]:
-                del self._guests[before.network_of]
+            self._sidecars[before.network_of].remove(container_id)
+            if not self._sidecars[before.network_of]:
+                del self._sidecars[before.network_of]
         return before
 
 

@@ -24,9 +24,9 @@ from tulle.names.hostname import wire_form
 from tulle.names.network_answers import NetworkAnswers
 from tulle.names.projects import Project
 from tulle.names.visible import View, VisibleNames, Zone
-from tulle.networks.address_owners import Overlaps
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
 from tulle.networks.network import Network
+from tulle.networks.overlaps import Overlaps
 from tulle.networks.ranking import Rank, ranked
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node

@@ -1,10 +1,10 @@
-"""Gives each address of overlapping networks one owner on this host, and reconciles the kernel with that.
+"""Gives each address of overlapping networks one winner on this host, and reconciles the kernel with that.
 
 Local containers come first, then containers whose egress gateway this host is, then backends of published
-ports. An address is blocked while it moves to another network, until nothing refers to its former owner.
+ports. An address is blocked while it moves to another network, until nothing refers to its former winner.
 
-A claim says that a network needs an address here; the first claim wins (``claimed``). An unclaimed address
-belongs to the *default* owner of its subnet (``defaults``): the first network for which this host is an
+An ``AddressUse`` says that a network needs an address here; the first use wins (``used``). An unused address
+belongs to the default winner of its subnet (``defaults``): the first network for which this host is an
 egress gateway or has VPN clients.
 """
 
@@ -24,9 +24,9 @@ from tulle.host.firewall import nft, overlaps
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
-from tulle.networks.address_owners import AddressOwners, Claim, Overlaps
 from tulle.networks.endpoints import Change
 from tulle.networks.network import Network
+from tulle.networks.overlaps import AddressUse, Overlaps, Winners
 from tulle.networks.zones import zone_of
 from tulle.problems import Code, Problem, limited
 
@@ -44,8 +44,8 @@ class OverlappingNetworks(Feature):
     def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways) -> None:
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node
         self._ports, self._gateways = ports, gateways
-        self._overlaps, self._owners = Overlaps(), AddressOwners()
-        self._connecting: list[Claim] = []
+        self._overlaps, self._winners = Overlaps(), Winners()
+        self._connecting: list[AddressUse] = []
         self._moving: set[IPv4Address] = set()
         self._table = OwnedTable(overlaps.TABLE)
         self._written: list[nft.Command] | None = None
@@ -83,10 +83,10 @@ class OverlappingNetworks(Feature):
         self, network: Network, addresses: Sequence[IPv4Address]
     ) -> AsyncIterator[None]:
         """Take these addresses from other networks before a local container gets them. Raises UserError."""
-        claims = [Claim(address, network) for address in addresses if address in self._overlaps]
-        self._connecting += claims
+        uses = [AddressUse(address, network) for address in addresses if address in self._overlaps]
+        self._connecting += uses
         try:
-            if claims and self._is_started and (reason := await self._catch_up()):
+            if uses and self._is_started and (reason := await self._catch_up()):
                 raise UserError(
                     f"the network {network.name} overlaps another network, and this host cannot keep them"
                     f" apart: {reason}; try again, or {remedies.OVERLAP}",
@@ -94,8 +94,8 @@ class OverlappingNetworks(Feature):
                 )
             yield
         finally:
-            for claim in claims:
-                self._connecting.remove(claim)
+            for use in uses:
+                self._connecting.remove(use)
 
     async def _catch_up(self) -> str:
         """Why the kernel is not up to date; "" if it is."""
@@ -107,18 +107,18 @@ class OverlappingNetworks(Feature):
 
     # -- desired state
 
-    def _local_claims(self) -> list[Claim]:
+    def _local_uses(self) -> list[AddressUse]:
         connected = [
-            Claim(address.ip, network)
+            AddressUse(address.ip, network)
             for network in self._overlaps.networks
             for endpoint in self._kernel.veths.endpoints.on(network)
             for address in endpoint.addresses
             if address.ip in self._overlaps
         ]
-        return [claim for claim in self._connecting if claim.network.isolated] + connected
+        return [use for use in self._connecting if use.network.isolated] + connected
 
-    def _named_on(self, network: Network) -> Iterator[Claim]:
-        """Claims for the network's containers on all hosts, from their DNS records.
+    def _named_on(self, network: Network) -> Iterator[AddressUse]:
+        """The addresses of the network's containers on all hosts, from their DNS records.
 
         Records have no network ID. So the zone must match, and records of ``foreign_hosts`` are skipped:
         these hosts have containers only on another network with the same subnet.
@@ -130,26 +130,26 @@ class OverlappingNetworks(Feature):
         for number in names.directory.named_addresses():
             keys = names.directory.at(number) if first <= number <= last else ()
             if any(key.hostname.lower().endswith(zone) and key.origin not in foreign_hosts for key in keys):
-                yield Claim(IPv4Address(number), network)
+                yield AddressUse(IPv4Address(number), network)
 
     def _egress(self) -> Routed:
         """Where an internal network overlaps a network with egress, only its own addresses are blocked."""
         networks = self._overlaps.networks
         routed = [network for network in networks if network.routed]
-        blocked = [claim.address for claim in self._local_claims() if not claim.network.routed]
+        blocked = [use.address for use in self._local_uses() if not use.network.routed]
         blocked += [ip for network in networks if not network.routed for ip in network.shared_addresses]
         subnets = (subnet for network in routed for subnet in self._overlaps.subnets_of(network))
         return Routed.of(subnets, map(IPv4Network, blocked))
 
     def _sources(self, network: Network) -> overlaps.Sources:
         """The source addresses that this network may, and may not, use towards the host."""
-        claimed, defaults = self._owners.claimed, self._owners.defaults
-        own = {address for address, owner in claimed.items() if owner == network}
-        foreign = {address for address in claimed.keys() - own if address in network.range}
+        used, defaults = self._winners.used, self._winners.defaults
+        own = {address for address, winner in used.items() if winner == network}
+        foreign = {address for address in used.keys() - own if address in network.range}
         subnets = []
         # The first matching default wins, so only the subnets before this network's own are foreign to it.
-        for subnet, owner in defaults.items():
-            if owner == network:
+        for subnet, winner in defaults.items():
+            if winner == network:
                 break
             if subnet.overlaps(network.range):
                 subnets.append(subnet)
@@ -160,15 +160,15 @@ class OverlappingNetworks(Feature):
     async def _reconcile(self) -> float | None:
         bridge, is_overlapping = self._kernel.bridge.name, bool(self._overlaps.networks)
         neighbours = await asyncio.to_thread(overlaps.neighbours, bridge) if is_overlapping else set()
-        # 1. Choose the owners, and block the addresses that move to another network.
-        has_remote_containers = self._choose_owners(neighbours)
+        # 1. Choose the winners, and block the addresses that move to another network.
+        has_remote_containers = self._choose_winners(neighbours)
         sources = list(map(self._sources, self._overlaps.networks)) if has_remote_containers else []
         await self._write(sources)
-        # 2. Let published ports and gateways follow the owners.
-        self._ports.planner.owners = self._gateways.owners = self._owners
+        # 2. Let published ports and gateways follow the winners.
+        self._ports.planner.winners = self._gateways.winners = self._winners
         self._ports.controller.changed()
         self._gateways.write_served()
-        # 3. Delete the former owners' conntrack and neighbour entries, and unblock the addresses.
+        # 3. Delete the former winners' conntrack and neighbour entries, and unblock the addresses.
         if self._moving and await self._ports.controller.catch_up():
             backends = self._kernel.published.neighbours
             await asyncio.to_thread(overlaps.forget_former, bridge, self._moving, backends)
@@ -180,25 +180,25 @@ class OverlappingNetworks(Feature):
         self._was_overlapping = is_overlapping
         return INTERVAL if is_overlapping or self._moving else None
 
-    def _choose_owners(self, neighbours: set[tuple[IPv4Address, int]]) -> bool:
+    def _choose_winners(self, neighbours: set[tuple[IPv4Address, int]]) -> bool:
         """Returns whether this host forwards for containers of other hosts on overlapping networks."""
-        is_overlapping, local = self._overlaps.rivals_of, self._local_claims()
+        is_overlapping, local = self._overlaps.rivals_of, self._local_uses()
         with_egress = list(filter(is_overlapping, self._gateways.gateways.own_networks()))
-        named = [claim for network in with_egress for claim in self._named_on(network)]
-        backends = self._ports.planner.claims()
-        claims = [claim for claim in (*local, *named, *backends) if claim.address in self._overlaps]
-        before = self._owners
-        owners = self._owners = AddressOwners(claims, filter(is_overlapping, self._gateways.served()))
-        for address in {*before.claimed, *owners.claimed}:
-            former, owner = before.of(address), owners.of(address)
-            if former is not None and owner not in (None, former):
+        named = [use for network in with_egress for use in self._named_on(network)]
+        backends = self._ports.planner.uses()
+        uses = [use for use in (*local, *named, *backends) if use.address in self._overlaps]
+        before = self._winners
+        winners = self._winners = Winners(uses, filter(is_overlapping, self._gateways.served()))
+        for address in {*before.used, *winners.used}:
+            former, winner = before.of(address), winners.of(address)
+            if former is not None and winner not in (None, former):
                 self._moving.add(address)
         # ``number`` identifies the network in the MAC address of a neighbour entry.
         for address, number in neighbours:  # also from before the overlap, and from a previous daemon
-            owner = owners.of(address) if address in self._overlaps else None
-            if owner is not None and self._core.networks.channel.number(owner) != number:
+            winner = winners.of(address) if address in self._overlaps else None
+            if winner is not None and self._core.networks.channel.number(winner) != number:
                 self._moving.add(address)
-        return bool(with_egress) or any(claim not in local for claim in backends)
+        return bool(with_egress) or any(use not in local for use in backends)
 
     async def _write(self, sources: Sequence[overlaps.Sources]) -> None:
         commands = overlaps.table(self._kernel.bridge.name, self._kernel.bridge.mac, sources, self._moving)
@@ -219,10 +219,10 @@ class OverlappingNetworks(Feature):
             Problem(
                 Code.NETWORKS_OVERLAP,
                 f"this host serves neither published ports nor an egress gateway for {address} on the network"
-                f" {network.name}, because a container on {self._owners.claimed[address].name} has that"
+                f" {network.name}, because a container on {self._winners.used[address].name} has that"
                 " address too",
                 remedies.OVERLAP,
             )
-            for address, network in self._owners.refused
+            for address, network in self._winners.refused
         )
         return limited(found, _MAX_SHOWN, "containers have an address of another network", remedies.OVERLAP)

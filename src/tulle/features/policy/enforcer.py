@@ -109,18 +109,18 @@ class PolicyEnforcer:
 
     # -- what is known ---------------------------------------------------------------------------------------
 
-    def owner(self, endpoint: Endpoint) -> str:
+    def id_of(self, endpoint: Endpoint) -> str:
         """The id under which the rules of an endpoint are stored; "" until Docker has named its container."""
         return self._inventory.id_of(endpoint)
 
     def decision(self, endpoint: Endpoint) -> Decision:
         """The rules that an endpoint should have."""
-        owner = self.owner(endpoint)
-        if not owner:
+        ident = self.id_of(endpoint)
+        if not ident:
             return UNDECIDED
-        container, records = self._inventory.get(owner), self._attachments.of(endpoint.container.id or owner)
+        container, records = self._inventory.get(ident), self._attachments.of(endpoint.container.id or ident)
         return decide(
-            self.stored.get(owner),
+            self.stored.get(ident),
             requested=next((record.allow for record in records if record.allow is not None), None),
             labels=container.labels if container is not None else Labels(),
             default_deny=endpoint.network.closed,
@@ -182,7 +182,7 @@ class PolicyEnforcer:
                 continue
             idents = {record.runtime_id}
             if not by_runtime:  # an endpoint that a user attached may lack the engine's id
-                idents.update(map(self.owner, self._endpoints.of(attachment_id)))
+                idents.update(map(self.id_of, self._endpoints.of(attachment_id)))
             text = format_rules(parse_rules(record.allow))
             for ident in sorted(idents):
                 stored = structs.replace(self.stored.get(ident), in_docker=record.kind.keeps_addresses)
@@ -201,7 +201,7 @@ class PolicyEnforcer:
         self._check_enforced()
         self._runner.node.raise_unsaved()
         there = self._endpoints.beside(endpoint.container) or [endpoint]
-        ident = in_docker or self.owner(endpoint)
+        ident = in_docker or self.id_of(endpoint)
         if not ident:
             raise UserError("Docker has not reported this container yet; try again", 503)
         self._seen.update(endpoint.veth for endpoint in there)
@@ -232,7 +232,7 @@ class PolicyEnforcer:
         OSError.
         """
         path = self._path()
-        if self.owner(endpoint):
+        if self.id_of(endpoint):
             may_get_rules = self.decision(endpoint) != OPEN
         else:
             may_get_rules = endpoint.network.closed or self.awaits_docker()
@@ -273,7 +273,7 @@ class PolicyEnforcer:
             self._disconnected(before)
 
     def _disconnected(self, endpoint: Endpoint) -> None:
-        ident = self.owner(endpoint)
+        ident = self.id_of(endpoint)
         self._note(endpoint.veth, ALLOW_ALL)
         self._seen.discard(endpoint.veth)
         self._again.pop(endpoint.veth, None)
@@ -290,7 +290,7 @@ class PolicyEnforcer:
         given = self.stored.get(ident)
         if given.in_docker:
             return
-        running = set(map(self.owner, self._endpoints))
+        running = set(map(self.id_of, self._endpoints))
         if ident in running:  # it was started again before its former interface was gone
             return
         if given.command is None or not is_engine_id(ident):
@@ -312,7 +312,7 @@ class PolicyEnforcer:
         expected = {
             ident for record in self._attachments for ident in (record.container.id, record.runtime_id)
         }
-        for ident in self.stored.all().keys() - {*expected, *map(self.owner, self._endpoints)}:
+        for ident in self.stored.all().keys() - {*expected, *map(self.id_of, self._endpoints)}:
             self._ended(ident)
 
     def names_changed(self) -> None:

@@ -22,8 +22,8 @@ from tulle.features.published_ports.port_status import (
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
-from tulle.networks.address_owners import AddressOwners, Claim, Overlaps
 from tulle.networks.network import Network
+from tulle.networks.overlaps import AddressUse, Overlaps, Winners
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node
 from tulle.node.versions import Capability
@@ -65,7 +65,7 @@ class PortPlanner:
         """The hosts whose containers can reply to the external clients of other hosts, even while they have
         no daemon.
         """
-        self.overlaps, self.owners = Overlaps(), AddressOwners()
+        self.overlaps, self.winners = Overlaps(), Winners()
         """Set by ``features/overlaps``."""
         self._names_generation = 0
         self._index: BackendIndex | None = None
@@ -78,14 +78,14 @@ class PortPlanner:
         index = self._current_index()
         return dict(index.services) if index is not None else {}
 
-    def claims(self) -> list[Claim]:
+    def uses(self) -> list[AddressUse]:
         """The backends whose address is in several networks, in the order of their ports."""
         index = self._current_index() if self.overlaps.networks else None
         if index is None:
             return []
         networks = self.isolated()
         return [
-            Claim(backend.address, network)
+            AddressUse(backend.address, network)
             for _, service in sorted(index.services.items())
             for backend in sorted(service.targets)
             if backend.address in self.overlaps
@@ -113,9 +113,9 @@ class PortPlanner:
             for namesakes in networks.values()
             for network in namesakes
         ]
-        owners = self.overlaps.subnets, self.owners.prefixes(), self.owners.refused
+        winners = self.overlaps.subnets, self.winners.prefixes(), self.winners.refused
         # If anything in this context has changed, all ports are planned again.
-        context = taken, rivals, numbering, is_starting, self._shares_gateways(), owners
+        context = taken, rivals, numbering, is_starting, self._shares_gateways(), winners
         if context != self._planned_for:
             self._planned_for, self._plans = context, {}
         closed = self.open_ports.closed()
@@ -235,15 +235,15 @@ class PortPlanner:
     def _owns(self, network: Network, address: IPv4Address) -> bool:
         """Whether this host serves the address on this network.
 
-        An address is unclaimed while the overlap is new, or its backend drains. It then stays on the network
-        for which the host has a neighbour entry, unless another network is its default owner.
+        An address is unused while the overlap is new, or its backend drains. It then stays on the network
+        for which the host has a neighbour entry, unless another network is its default winner.
         """
         if address not in self.overlaps:
             return True
-        if address in self.owners.claimed:
-            return self.owners.claimed[address] == network
+        if address in self.winners.used:
+            return self.winners.used[address] == network
         is_kept = self._published.neighbours.get(address) == self._networks.mac(network, address)
-        return is_kept and self.owners.of(address) in (None, network)
+        return is_kept and self.winners.of(address) in (None, network)
 
     def _networks_of(
         self, backend: Backend, name: str, networks: Mapping[str, list[Network]], directory: Directory

@@ -12,12 +12,12 @@ from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.core.core import Core
+from tulle.features.traefik.backend_labels import own_labels
 from tulle.features.traefik.exchange import PACE, Exchange
-from tulle.features.traefik.file_sites import addresses_of, desired_backend, docker_name
+from tulle.features.traefik.file_backends import addresses_of, desired_backend, docker_name
 from tulle.features.traefik.files import Files, encode
 from tulle.features.traefik.schema import Addresses, Backend, Offer
 from tulle.features.traefik.servers import records_at, served_configuration
-from tulle.features.traefik.sites import own_labels
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -180,7 +180,9 @@ class FileProvider:
         """Most changes of names do not concern Traefik, and must not cause all labels to be parsed again."""
         networks, catalog = self._directories[directory], names.catalog
         by_host = {host: list(_reachable(offer.backends, networks)) for host, offer in self._offers().items()}
-        records = [records_at(site.address, host, catalog) for host in by_host for site in by_host[host]]
+        records = [
+            records_at(backend.address, host, catalog) for host in by_host for backend in by_host[host]
+        ]
         inputs = by_host, records, self._node.failed, self._node.drained, names.is_learning
         if (last := self._encoded.get(directory)) and last.inputs == inputs:
             return last

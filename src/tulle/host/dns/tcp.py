@@ -100,7 +100,7 @@ class TcpPort:
             writer.transport.abort()
             task.cancel()  # a held query would not notice the closed connection
 
-        if self._limit.enter(writer, connection.fileno(), drop, owner=client[0]):
+        if self._limit.enter(writer, connection.fileno(), drop, source=client[0]):
             await self._serve(reader, writer, client)
         else:
             writer.transport.abort()

@@ -78,7 +78,7 @@ class NextHops:
         self._subnet = subnet
         self._witnesses: list[str] = []
         self._best_rank = False, False
-        """Of the best route so far: whether it was for IPv4, and whether it was a route to the site."""
+        """Of the best route so far: whether it was for IPv4, and whether it was no default route."""
 
     def problem(self, attached: dict[Subnet, int]) -> str:
         """Why the path does not work; "" if it may. Starts the probes for the next call. Blocking. Raises
@@ -95,8 +95,8 @@ class NextHops:
             if link is None or link["flags"] & _WORKING != _WORKING:
                 return "its link there is down"
             is_ipv4 = entry["family"] == socket.AF_INET
-            is_site_route = entry["dst_len"] > 0 and self._subnet != INTERNET
-            rank = is_ipv4, is_site_route
+            is_specific = entry["dst_len"] > 0 and self._subnet != INTERNET
+            rank = is_ipv4, is_specific
             if rank < self._best_rank:
                 return "it has lost its route there; if that is intended, restart its daemon"
             self._best_rank = rank

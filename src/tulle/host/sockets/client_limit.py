@@ -54,22 +54,22 @@ def in_reserve(descriptor: int) -> bool:
 class ClientLimit:
     """Admits at most ``limit`` clients to one listener. A further client displaces an existing one.
 
-    The caller groups clients by owner, such as their address. The owner with the most clients loses the one
-    that was idle longest. If all of its clients have a request, it loses one only to an owner with at least
-    two fewer. So no owner can keep out others.
+    The caller groups clients by source, such as their address. The source with the most clients loses the one
+    that was idle longest. If all of its clients have a request, it loses one only to a source with at least
+    two fewer. So no source can keep out others.
     """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._idle: dict[Hashable, Callable[[], object]] = {}
         self._busy: dict[Hashable, Callable[[], object]] = {}
-        self._owners: dict[Hashable, Hashable] = {}
+        self._sources: dict[Hashable, Hashable] = {}
 
     def __len__(self) -> int:
         return len(self._idle) + len(self._busy)
 
     def enter(
-        self, client: Hashable, descriptor: int, drop: Callable[[], object], owner: Hashable = None
+        self, client: Hashable, descriptor: int, drop: Callable[[], object], source: Hashable = None
     ) -> bool:
         """Add a new client, which is idle at first. Returns False if it must be closed, because no client can
         be displaced.
@@ -77,22 +77,22 @@ class ClientLimit:
         ``drop`` closes its connection; ``leave`` need not be called after that.
         """
         if len(self) >= min(self._limit, file_limit() // _SHARE) or in_reserve(descriptor):
-            dropped = self._excess(owner)
+            dropped = self._excess(source)
             if dropped is None:
                 return False
             close = self._idle.get(dropped) or self._busy[dropped]
             self.leave(dropped)
             close()
         self._idle[client] = drop
-        self._owners[client] = owner
+        self._sources[client] = source
         return True
 
-    def _excess(self, owner: Hashable) -> Hashable | None:
-        """The client to drop for one more of ``owner``; None if the new client must be dropped itself."""
-        sizes = Counter(self._owners.values())
+    def _excess(self, source: Hashable) -> Hashable | None:
+        """The client to drop for one more of ``source``; None if the new client must be dropped itself."""
+        sizes = Counter(self._sources.values())
         largest = max(sizes.values(), default=0)
-        busy = self._busy if sizes[owner] + 1 < largest else {}
-        return next((key for key in (*self._idle, *busy) if sizes[self._owners[key]] == largest), None)
+        busy = self._busy if sizes[source] + 1 < largest else {}
+        return next((key for key in (*self._idle, *busy) if sizes[self._sources[key]] == largest), None)
 
     def busy(self, client: Hashable) -> None:
         """A request of this client has started, so idle clients are dropped before it."""
@@ -108,7 +108,7 @@ class ClientLimit:
         """The client's connection is closed."""
         self._idle.pop(client, None)
         self._busy.pop(client, None)
-        self._owners.pop(client, None)
+        self._sources.pop(client, None)
 
 
 def file_limit() -> int:

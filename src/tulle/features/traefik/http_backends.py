@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
-from tulle.features.traefik.sites import (
+from tulle.features.traefik.backend_labels import (
     RulesAt,
     blocked_port,
     ignored_labels,
@@ -24,7 +24,7 @@ from tulle.resources.traefik import (
 from tulle.resources.unapplied import Unapplied
 
 
-class Site(NamedTuple):
+class HttpBackend(NamedTuple):
     """A container as Traefik's HTTP provider gets it.
 
     ``labelled``: its labels and address; None if Traefik gets nothing. ``invalid``: what is wrong with the
@@ -36,7 +36,9 @@ class Site(NamedTuple):
     unreachable: Unapplied | None = None
 
 
-def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_at: RulesAt) -> Site:
+def desired_http_backend(
+    container: ContainerInfo, endpoints: Sequence[Endpoint], rules_at: RulesAt
+) -> HttpBackend:
     """What Traefik gets for a container. ``rules_at`` returns an endpoint's allow rules.
 
     This Traefik runs in a host's network namespace, from which it reaches other hosts' containers only on the
@@ -44,27 +46,27 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
     """
     own, name = own_labels(container), container.shown
     if container.labels.one_off:
-        return Site()
+        return HttpBackend()
     if not own:
-        return Site(unreachable=inherited_labels(container))
+        return HttpBackend(unreachable=inherited_labels(container))
     on_shared_network = [
         endpoint for endpoint in endpoints if not (endpoint.network.isolated or endpoint.lacks_network)
     ]
     try:
         if not parse_labels(own):
-            return Site()
+            return HttpBackend()
     except UserError as error:
         if on_shared_network:
-            return Site(invalid=rejected_labels(container, error))
+            return HttpBackend(invalid=rejected_labels(container, error))
     if not on_shared_network and container.network_of:
         reason = f"gets none of the labels of {name}, which uses the network of another container"
         remedy = "give the labels to that container, or to the pod"
-        return Site(unreachable=Unapplied("Traefik", reason, remedy))
+        return HttpBackend(unreachable=Unapplied("Traefik", reason, remedy))
     if not on_shared_network:
         networks = ", ".join(endpoint.network.name for endpoint in endpoints)
         where = f"only on the isolated network {networks}" if networks else "on no tulle network"
         reason = f"cannot reach {name}, which is {where}"
-        return Site(unreachable=Unapplied("Traefik", reason, "connect it to the shared network tulle"))
+        return HttpBackend(unreachable=Unapplied("Traefik", reason, "connect it to the shared network tulle"))
     labelled, invalid = (
         labelled_at(container, str(on_shared_network[0].addresses[0].ip)),
         ignored_labels(container),
@@ -72,5 +74,5 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
     # Traefik connects as a host, so rules that allow a container name do not admit it.
     if port := blocked_port(labelled, rules_at(on_shared_network[0]), lambda rule: not rule.name):
         reason = f"cannot reach {name}, whose policy does not allow hosts at port {port}"
-        return Site(labelled, invalid, Unapplied("Traefik", reason, f"allow outside:{port}"))
-    return Site(labelled, invalid)
+        return HttpBackend(labelled, invalid, Unapplied("Traefik", reason, f"allow outside:{port}"))
+    return HttpBackend(labelled, invalid)

@@ -7,8 +7,7 @@ from ipaddress import IPv4Address
 
 from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.errors import UserError
-from tulle.features.traefik.schema import Addresses, Backend
-from tulle.features.traefik.sites import (
+from tulle.features.traefik.backend_labels import (
     RulesAt,
     blocked_port,
     ignored_labels,
@@ -17,6 +16,7 @@ from tulle.features.traefik.sites import (
     own_labels,
     rejected_labels,
 )
+from tulle.features.traefik.schema import Addresses, Backend
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint

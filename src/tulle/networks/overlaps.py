@@ -1,7 +1,7 @@
 """Decides which network an address means on one host, where the subnets of isolated networks overlap.
 
 Isolated networks may share addresses, but the host's IP stack, which handles egress and published ports, can
-route an address to only one of them: its *owner*.
+route an address to only one of them: its *winner*.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,7 +12,7 @@ from tulle.networks.network import Network
 from tulle.networks.subnets import rivals
 
 
-class Claim(NamedTuple):
+class AddressUse(NamedTuple):
     """Asks for an address on behalf of a network, for a container whose packets pass this host's IP stack."""
 
     address: IPv4Address
@@ -42,22 +42,22 @@ class Overlaps:
         return any(address in subnet for subnet in self.subnets)
 
 
-class AddressOwners:
-    """The owner of each ambiguous address. The first claim wins, and other networks' claims are ``refused``.
+class Winners:
+    """The winner of each ambiguous address. The first use wins, and other networks' uses are ``refused``.
 
     ``served`` are the networks for which this host is an egress gateway. It does not know their remote
-    containers that have no DNS name, so an unclaimed address belongs to the first of them that contains it.
+    containers that have no DNS name, so an unused address belongs to the first of them that contains it.
     """
 
-    def __init__(self, claims: Iterable[Claim] = (), served: Iterable[Network] = ()) -> None:
-        self.claimed: dict[IPv4Address, Network] = {}
-        self.refused: list[Claim] = []
-        for claim in claims:
-            owner = self.claimed.setdefault(claim.address, claim.network)
-            if owner != claim.network and claim not in self.refused:
-                self.refused.append(claim)
+    def __init__(self, uses: Iterable[AddressUse] = (), served: Iterable[Network] = ()) -> None:
+        self.used: dict[IPv4Address, Network] = {}
+        self.refused: list[AddressUse] = []
+        for use in uses:
+            winner = self.used.setdefault(use.address, use.network)
+            if winner != use.network and use not in self.refused:
+                self.refused.append(use)
         self.defaults: dict[IPv4Network, Network] = {}
-        """The owners of unclaimed addresses. No subnet is inside an earlier subnet, so the first match is
+        """The winners of unused addresses. No subnet is inside an earlier subnet, so the first match is
         also the longest."""
         for network in served:
             if not any(map(network.range.subnet_of, self.defaults)):
@@ -65,8 +65,8 @@ class AddressOwners:
 
     def of(self, address: IPv4Address) -> Network | None:
         defaults = (network for subnet, network in self.defaults.items() if address in subnet)
-        return self.claimed.get(address) or next(defaults, None)
+        return self.used.get(address) or next(defaults, None)
 
     def prefixes(self) -> dict[IPv4Network, Network]:
-        """All owners as a table in which the longest prefix wins."""
-        return self.defaults | {IPv4Network(address): network for address, network in self.claimed.items()}
+        """All winners as a table in which the longest prefix wins."""
+        return self.defaults | {IPv4Network(address): network for address, network in self.used.items()}
