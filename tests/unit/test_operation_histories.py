@@ -1,7 +1,10 @@
 """The text form of ``make test-operations``' histories, and their shrinking."""
 
+from pathlib import Path
+
 import pytest
 
+from stress.operations.furnished.differences import ACCEPTED, Difference
 from stress.operations.history import History, shrink
 
 
@@ -29,3 +32,9 @@ def test_shrinking_leaves_only_the_cause(position: int) -> None:
     *_, smallest = shrink(History(("kernel-path", "live-restore"), (*steps, "h3 engine crash")), fails)
     assert smallest == History(("live-restore",), ("h2 daemon kill", "h3 engine crash"))
     assert len(replays) < 40
+
+
+@pytest.mark.parametrize("difference", ACCEPTED, ids=lambda difference: difference.quote)
+def test_the_manual_describes_each_difference_from_the_twin(difference: Difference) -> None:
+    page = (Path(__file__).parents[2] / "docs" / difference.page).read_text()
+    assert difference.quote in " ".join(page.split())

@@ -5,7 +5,7 @@ import shlex
 import signal
 import subprocess
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
@@ -65,18 +65,30 @@ class Cluster:
                 Wire(host, WAN._replace(round_trip_ms=WAN.round_trip_ms / 2))
 
     def _start(self) -> None:
-        for engine in self.engines.values():
+        self._start_engines(self.engines.values(), meanwhile=self._launch_daemons)
+        self._wait_for_daemons()
+
+    def _start_engines(
+        self, engines: Collection[Engine], meanwhile: Callable[[], None] = lambda: None
+    ) -> None:
+        for engine in engines:
             self._add_routes(engine)
             engine.begin_start()
+        meanwhile()
+        archive = build_image(self.lab.directory)
+        for engine in engines:
+            engine.wait_ready()
+            engine.docker("import", "--change", 'CMD ["/server"]', archive, IMAGE)
+
+    def _launch_daemons(self) -> None:
         first, *others = self.lab.hosts
         first.launch()
         for host in others:
             _tulle, _join, *arguments = shlex.split(first.tulle("host", "invite"))
             host.begin_launch(*arguments)
-        archive = build_image(self.lab.directory)
+
+    def _wait_for_daemons(self) -> None:
         for engine in self.engines.values():
-            engine.wait_ready()
-            engine.docker("import", "--change", 'CMD ["/server"]', archive, IMAGE)
             engine.host.wait_ready()
             engine.wait_network()
         self.lab.wait_connected(self.lab.hosts)

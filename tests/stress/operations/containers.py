@@ -38,6 +38,7 @@ class Container:
     health: str
     restart_error: str
     """Why its restart policy has not started it."""
+    labels: frozenset[str]
     project: str
     service: str
     network_revision: str
@@ -106,6 +107,7 @@ def parse_container(host: str, inspection: Any, is_podman: bool) -> Container:
         is_restarting=state["Restarting"],
         health=health,
         restart_error=state["Error"] if has_restart_policy and has_failed else "",
+        labels=frozenset(labels),
         project=labels.get("com.docker.compose.project", ""),
         service=labels.get("com.docker.compose.service", ""),
         network_revision=variables.get("VERSION", "").partition(".")[0],

@@ -8,7 +8,7 @@ from stress.operations.containers import Container, split_networks
 from stress.operations.model import Checks, Model
 from stress.operations.workloads import CONTAINER_PORTS, HOSTS, PROJECTS, SHARED_NETWORK
 
-_BUSY_MACHINE = {"host-overloaded", "packet-loss"}
+BUSY_MACHINE = {"host-overloaded", "packet-loss"}
 """True reports about the machine that runs the lab, whose load no history controls."""
 _NO_DAEMON = ("tulle is not running on this", "tulle stopped before it answered")
 
@@ -83,7 +83,7 @@ async def _check_networks(model: Model, host: str) -> str:
 
 async def _check_status(model: Model, host: str) -> str:
     problems = await asyncio.to_thread(model.cluster.problems, host)
-    texts = {code: text for code, text in problems.items() if code not in _BUSY_MACHINE}
+    texts = {code: text for code, text in problems.items() if code not in BUSY_MACHINE}
     if model.cluster.has_fault:
         notes = {"host-drained", "policy-bypassed", "setting-ignored"}
         return "" if texts.keys() - notes else "reports no problem during a fault"

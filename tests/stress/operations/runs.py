@@ -10,8 +10,11 @@ from pathlib import Path
 
 from lab import Lab
 from stress.operations.cluster import Cluster
+from stress.operations.furnished.cluster import FurnishedCluster
+from stress.operations.furnished.generator import FurnishedGenerator
+from stress.operations.furnished.player import FurnishedPlayer
 from stress.operations.generator import Generator
-from stress.operations.history import INSTALLED, KEPT_HISTORIES, Finding, History, shrink
+from stress.operations.history import FURNISHED, INSTALLED, KEPT_HISTORIES, Finding, History, shrink
 from stress.operations.installed.cluster import InstalledCluster
 from stress.operations.installed.generator import InstalledGenerator
 from stress.operations.installed.model import InstalledModel
@@ -26,7 +29,8 @@ def play_random(
     seed: int, length: int, deadline: float, variants: Collection[str]
 ) -> tuple[History, Finding | None]:
     """``variants`` apply in addition to the seed's."""
-    generator = InstalledGenerator if INSTALLED in variants else Generator
+    generators = {INSTALLED: InstalledGenerator, FURNISHED: FurnishedGenerator}
+    generator = next((generators[variant] for variant in variants if variant in generators), Generator)
 
     def steps(model: Model) -> Iterable[str]:
         generated = itertools.islice(generator(model, seed).steps(), length)
@@ -42,6 +46,8 @@ def replay(name: str, history: History) -> Finding | None:
 def create_player(lab: Lab, variants: Collection[str]) -> Player:
     if INSTALLED in variants:
         return InstalledPlayer(InstalledModel(InstalledCluster(lab, variants)))
+    if FURNISHED in variants:
+        return FurnishedPlayer(Model(FurnishedCluster(lab, variants)))
     return Player(Model(Cluster(lab, variants)))
 
 
@@ -93,6 +99,6 @@ def keep_shrunk(name: str, history: History, finding: Finding, minutes: float) -
         found = replay(f"{name}-shrinking", candidate) if time.monotonic() < deadline else None
         return found is not None and found.kind == finding.kind
 
-    directory = KEPT_HISTORIES / INSTALLED if INSTALLED in history.variants else KEPT_HISTORIES
+    directory = KEPT_HISTORIES.joinpath(*{INSTALLED, FURNISHED}.intersection(history.variants))
     for smaller in itertools.chain([history], shrink(history, fails)):
         keep(directory / f"{name}.txt", smaller, finding)

@@ -1,0 +1,63 @@
+"""Compares the surveys of the tulle host and its twin. Only what the manual says may differ."""
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+
+class Difference(NamedTuple):
+    """An accepted difference, which the manual's ``page`` describes with the words ``quote``.
+
+    ``pattern`` matches a line "TITLE: ON THE TULLE HOST / ON THE TWIN". ``cause`` is a line without which it
+    is not accepted. ``outlasts_tulle``: it may remain after tulle's removal.
+    """
+
+    pattern: str
+    page: str
+    quote: str
+    cause: str = ""
+    outlasts_tulle: bool = False
+
+
+_ON_TULLE = r"\S+@(tulle|lounge)"
+_NO_BRIDGE_FILTER = "sysctl bridge/bridge-nf-call-iptables: 0 / 1"
+ACCEPTED = (
+    Difference(
+        rf"{_ON_TULLE} to outside at vxlan/4: nothing / .*",
+        "reference/security.md",
+        "from tulle networks only | no | no",
+    ),
+    Difference(
+        r"host to \S+@lounge at lounge/6: nothing / .*",
+        "reference/docker.md",
+        "DNS, allow rules and the host use only the tulle address",
+    ),
+    Difference(
+        rf"{_NO_BRIDGE_FILTER}|(bridged-vm to outside|outside to bridged-vm) at .* / nothing",
+        "reference/docker.md",
+        "for which Docker would filter all bridges",
+        cause=_NO_BRIDGE_FILTER,
+        outlasts_tulle=True,
+    ),
+    Difference(r"sysctl ipv6/conf/all/forwarding: 1 / 0", "host.md", "`net.ipv6.conf.all.forwarding`"),
+    Difference(
+        r"sysctl ipv6/conf/(?!all/)\w+/forwarding: 0 / 1",
+        "host.md",
+        "The host still accepts router advertisements",
+        outlasts_tulle=True,
+    ),
+)
+
+
+def unexplained(own: Mapping[str, str], twin: Mapping[str, str], has_tulle: bool) -> list[str]:
+    lines = [
+        f"{title}: {own.get(title, 'absent')} / {twin.get(title, 'absent')}"
+        for title in sorted({*own, *twin})
+        if own.get(title) != twin.get(title)
+    ]
+    patterns = [
+        known.pattern
+        for known in ACCEPTED
+        if (has_tulle or known.outlasts_tulle) and known.cause in ("", *lines)
+    ]
+    return [line for line in lines if not any(re.fullmatch(pattern, line) for pattern in patterns)]
