@@ -193,7 +193,7 @@ test-firewalls: ## which ports respond with and without tulle, under each firewa
 	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/test_firewall_comparison.py \
 	  tests/docker/test_hardened_firewalls.py
 
-test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
+test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed|furnished; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
 	@scripts/setup systems
 	@scripts/docker-compose >/dev/null
 	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m \
@@ -215,9 +215,9 @@ test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch 
 	@scripts/setup test
 	@PYTHONPATH=tests $(VENV_PYTHON) -m stress.histories.mutants $(BUGS)
 
-test-isolation: ## each kind of client against each address and port of Docker and Podman hosts (as root)
+test-isolation: ## each kind of client against each address and port of Docker and Podman hosts; RELEASE=previous compares with a release (as root)
 	@scripts/setup test
-	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -s tests/stress/isolation
+	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -s tests/stress/isolation/test_$(if $(RELEASE),previous,whole)_matrix.py
 
 test-dns-soak: ## DNS lookups in Docker and Podman containers while daemons restart, LOOKUPS=1000000 DURATION=seconds (as root)
 	@scripts/setup test

@@ -5,81 +5,16 @@
 
 import pytest
 
-from lab import Host, Lab, Mode, wait_until
-from lab.engines import Engine
-from lab.podman import NewPodmanHost
-from testlib.isolation.promises import API, INTERNET, METRICS, SERVICE, Kind
-from testlib.isolation.site import LISTENERS, Path, Site
+from testlib.isolation.whole import whole_site
 
 pytestmark = [pytest.mark.long, pytest.mark.netns, pytest.mark.timeout(1800)]
 
-WITHOUT_DAEMONS: list[Path] = [
-    *((client, "web", SERVICE) for client in ("lan", "guest", "db", "worker", "hermit", "legacy", "h1")),
-    *((client, "lan", SERVICE) for client in ("web", "worker", "guest", "mixed", "podman-bridged")),
-    ("web", "db", SERVICE),
-    ("inner", "podman-inner", SERVICE),
-    ("guest", "loner", SERVICE),
-    ("lan", "worker", SERVICE),
-]
-WITH_DAEMONS: list[Path] = [
-    *WITHOUT_DAEMONS,
-    *((client, "h1", 6753) for client in ("web", "inner", "hermit", "legacy", "mixed")),
-    *((client, "h2", 6753) for client in ("db", "worker", "podman-inner", "podman-bridged")),
-    ("mixed", "h1", METRICS),
-    ("podman-bridged", "h2", METRICS),
-    ("lan", "h1", API),
-]
-
-
-def populate(site: Site, docker: Engine, podman: NewPodmanHost, gateway: Host) -> None:
-    near = docker.host
-    docker.docker("network", "create", "-d", "tulle", "--ipv6", "shop")
-    docker.docker("network", "create", "-d", "tulle", "--internal", "quiet")
-    docker.docker("network", "create", "local")
-    for network in ("shop", "quiet"):
-        wait_until(lambda network=network: podman.podman("network", "exists", network))
-    near.tulle("gateway", "add", f"{INTERNET}/32", gateway.short, "--network", "shop")
-    on_shop = [
-        site.run(docker, "web", Kind.CONTAINER, "shop", published=8080),
-        site.run(podman, "db", Kind.CONTAINER, "shop", allowed={"web"}),
-        site.run(podman, "worker", Kind.CONTAINER, "shop", published=8100),
-    ]
-    for container in on_shop:
-        container.egress_gateway = site.places[gateway.short]
-    site.run(docker, "guest", Kind.CONTAINER, "tulle", published=8090)
-    site.run(docker, "inner", Kind.INTERNAL, "quiet")
-    site.run(podman, "podman-inner", Kind.INTERNAL, "quiet")
-    site.run(docker, "legacy", Kind.BRIDGED, "bridge")
-    site.run(podman, "podman-bridged", Kind.BRIDGED, "podman")
-    site.run(docker, "mixed", Kind.BRIDGED, "local").networks.add("shop")
-    docker.docker("network", "connect", "shop", "mixed")
-    site.attach(near, "hermit", "shop")
-    site.attach(gateway, "loner", "tulle")
-
 
 def test_no_address_breaks_a_promise() -> None:
-    with Lab(families="46", mode=Mode.VXLAN | Mode.ALWAYS_IPV6) as lab:
-        docker = Engine(lab)
-        hosts = near, podman, gateway = docker.host, lab.host(kind=NewPodmanHost), lab.host()
-        site = Site(lab, hosts)
-        docker.start()
-        lab.form_cluster(hosts, *LISTENERS)
-        docker.wait_network()
-        populate(site, docker, podman, gateway)
-
-        def probe(stage: str, working: list[Path]) -> list[str]:
-            site.route_lan_through(near)
-            with site.matrix() as matrix:
-                found = matrix.violations(working)
-                site.route_lan_through(podman)
-                found += matrix.violations([], clients=["lan"])
-            return [f"{stage}: {violation}" for violation in found]
-
-        violations = probe("at first", WITH_DAEMONS)
-        for host in hosts:
-            site.expose(host)
-        violations += probe("exposed", [*WITH_DAEMONS, ("loner", "h3", SERVICE)])
-        for host in hosts:
-            host.stop()
-        violations += probe("without daemons", WITHOUT_DAEMONS)
+    with whole_site() as stages:
+        violations = [
+            f"{stage.name}: {violation}"
+            for stage in stages
+            for violation in stage.matrix.violations(stage.working, stage.clients)
+        ]
     assert not violations, "\n".join(violations)

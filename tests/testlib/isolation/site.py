@@ -7,15 +7,19 @@ from contextlib import contextmanager
 
 from lab import Host, Lab, wait_until
 from lab.engines import Engine
+from lab.namespace import Namespace
 from lab.podman import PodmanHost
-from lab.reachability import TCP, UDP, Arrival, Observer, ProcessNamespace, probes_from, targets_of
+from lab.reachability import TCP, UDP, Arrival, Observer, Probe, ProcessNamespace, probes_from, targets_of
+from testlib.isolation.connections import Connection, Roles
 from testlib.isolation.promises import (
     API,
     DNS_PORTS,
     INTERNET,
     LOCAL_SERVICE,
+    MESH,
     METRICS,
     SERVICE,
+    VXLAN,
     Kind,
     Place,
     broken_promise,
@@ -26,6 +30,7 @@ LISTENERS = "--metrics-addr", f"0.0.0.0:{METRICS}", "--http-addr", f"0.0.0.0:{AP
 Path = tuple[str, str, int]
 """The names of a client and a server, and the server's port."""
 _CONTAINER_MACS = "76:6e", "76:6f"
+_REPETITIONS = 3
 
 
 class Site:
@@ -80,9 +85,35 @@ class Site:
         host.attach(namespace, *(("--network", network) if network != "tulle" else ()))
         return self._add(Place(name, Kind.ATTACHED, namespace, self.places[host.short], {network}))
 
+    def add_guest(self, host: Host, name: str, prefix: str, bridge: str = "") -> None:
+        """A machine in a /24 that the host masquerades: a VM on a bridge, or a client of a VPN."""
+        guest, interface = self._lab.container(name), bridge or "tun0"
+        host.ip(f"link add {'vnet0' if bridge else interface} up type veth peer eth0 netns {guest.name}")
+        if bridge:
+            host.ip(f"link add {bridge} up type bridge", f"link set vnet0 master {bridge}")
+        host.ip(f"address add {prefix}.1/24 dev {interface}")
+        guest.ip(
+            "link set eth0 up", f"address add {prefix}.2/24 dev eth0", f"route add default via {prefix}.1"
+        )
+        for rule in (
+            f"-I FORWARD -i {interface} -o eth0 -j ACCEPT",
+            f"-I FORWARD -o {interface} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
+            f"-t nat -I POSTROUTING -s {prefix}.0/24 -o eth0 -j MASQUERADE",
+        ):
+            host.run("iptables", *rule.split())
+        self._add(Place(name, Kind.MACHINE, guest))
+
     def expose(self, host: Host) -> None:
-        host.tulle("daemon", "expose")
+        """The host also becomes the router of its attached containers on the shared network."""
+        address = host.tulle("daemon", "expose").split()[0].partition("/")[0]
         self.places[host.short].is_exposed = True
+        for place in self.places.values():
+            if (
+                place.kind is Kind.ATTACHED
+                and place.host is self.places[host.short]
+                and "tulle" in place.networks
+            ):
+                place.namespace.ip(f"route replace default via {address}")
 
     def _fill_neighbour_tables(self) -> None:
         """Tell each host the MAC address of each container on a tulle network.
@@ -113,6 +144,8 @@ class Site:
                 observer.listen(place.namespace, SERVICE)
                 if place.published is not None:
                     observer.listen(place.namespace, LOCAL_SERVICE)
+            for port in (MESH, VXLAN):  # of another cluster, or of other software
+                observer.listen(self._lan, port)
             yield Matrix(list(self.places.values()), observer, self._host_ports)
 
 
@@ -126,18 +159,51 @@ class Matrix:
 
         ``working``: paths that must be open, so that silence means something. Their clients retry.
         """
+        return list(self._violations(self._arrivals(working, self._probes(clients))))
+
+    def connections(self, working: Iterable[Path], clients: Iterable[str] = ()) -> set[Connection]:
+        """Probe like ``violations``, and return what has arrived."""
+        probes = self._probes(clients)
+        return self._described(Roles(self._places.values()), self._arrivals(working, probes))
+
+    def missing(
+        self, expected: set[Connection], working: Iterable[Path], clients: Iterable[str] = ()
+    ) -> set[Connection]:
+        """The connections that fail, even if they are repeated without the load of all other probes."""
+        probes, roles = self._probes(clients), Roles(self._places.values())
+        missing = expected - self._described(roles, self._arrivals(working, probes))
+        for _ in range(_REPETITIONS):
+            wanted = {(one.client, one.binding, one.target) for one in missing}
+            for namespace, own in probes.items():
+                name = self._places[namespace].name
+                if again := [probe for probe in own if (name, *roles.of(probe)) in wanted]:
+                    missing -= self._described(roles, self._observer.probe(namespace, again, seconds=1.5))
+        return missing
+
+    def _described(self, roles: Roles, arrivals: Iterable[Arrival]) -> set[Connection]:
+        return {
+            Connection(client, *roles.of(arrival.probe), server, port)
+            for arrival in arrivals
+            for client, server, port in [self._path(arrival)]
+            if client != server
+        }
+
+    def _probes(self, clients: Iterable[str]) -> dict[Namespace, list[Probe]]:
         targets = {
             target
             for namespace, place in self._places.items()
             for target in targets_of(namespace, self._host_ports if place.kind is Kind.HOST else ())
         }
-        arrivals: set[Arrival] = set()
-        missing, pending = set(working), set(clients) or {place.name for place in self._places.values()}
-        probes = {
+        names = set(clients)
+        return {
             namespace: probes_from(namespace, targets)
             for namespace, place in self._places.items()
-            if place.name in pending
+            if not names or place.name in names
         }
+
+    def _arrivals(self, working: Iterable[Path], probes: dict[Namespace, list[Probe]]) -> set[Arrival]:
+        arrivals: set[Arrival] = set()
+        missing, pending = set(working), {self._places[namespace].name for namespace in probes}
 
         def probe() -> bool:
             for namespace, place in self._places.items():
@@ -154,7 +220,7 @@ class Matrix:
         print(
             f"{sum(map(len, probes.values()))} probes, {len(remote)} arrivals, {link_local} of them at fe80::"
         )
-        return list(self._violations(arrivals))
+        return arrivals
 
     def _path(self, arrival: Arrival) -> Path:
         return self._places[arrival.client].name, self._places[arrival.server].name, arrival.port
