@@ -14,6 +14,7 @@ from lab.namespace import CommandFailed
 from lab.podman import NewPodmanHost
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
 from testlib.advice import followed
+from testlib.health import assert_healthy
 from tulle.problems import Code
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "network-policy.md"
@@ -101,6 +102,8 @@ def test_a_proxy_two_sites_and_a_database(lab: Lab) -> None:
     wait_until(lambda: ["proxy:8080", "blog:8080"] in rules(plain, "shop"), what="its rules stay")
     failed = podman.podman(*start, "--label", f"{LABEL}=web:http", IMAGE, "true", check=False)
     assert "'web:http' names no port" in failed.stderr
+    podman.podman("rm", "--force", "--time", "0", "shop")  # `status` warns that it is outside the project
+    assert_healthy(docker.host, podman, plain)
 
 
 def test_labels_of_images_and_wrong_ones_open_nothing(engine: Engine) -> None:

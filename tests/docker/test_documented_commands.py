@@ -7,13 +7,16 @@ import socket
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from string import Template
 
 import pytest
 
 from lab import Host, Lab, wait_until
-from lab.engine_image import image_archive
+from lab.engine_image import DNSMASQ, image_archive
 from lab.engines import Engine, EngineHost, engines
 from lab.host import tulle_program
+from testlib.health import CHECK
+from tulle import __version__
 
 ROOT = Path(__file__).parents[2]
 OWN = (
@@ -28,12 +31,11 @@ OWN = (
     "/usr/local/bin",
 )
 """Folders that the commands write to; each host gets empty ones."""
-ELSEWHERE = re.compile(r"# on another|# on the second host")
 STAND_INS = {
-    "apt install": "true",
+    "apt install": "ls",
     "scp": "true",
 }
-"""What begins with these needs a whole system, or SSH."""
+"""What begins with these needs a whole system, or SSH. `ls` fails if the package is not there."""
 IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}
 """With the port on which the stand-in listens."""
 REFUSED = "tulle trace web db:22"
@@ -42,10 +44,10 @@ OWN_SERVICES = "services:\n  db: {image: 'postgres:17'}\n  web: {image: adminer,
 
 
 def commands(page: str) -> Iterator[tuple[int, str]]:
-    """Each with the index of its host, which a comment or the prompt gives."""
+    """Each with the index of its host, which is the first unless a prompt says otherwise."""
     text = (ROOT / page).read_text()
     for block in re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
-        yield from ((1 if ELSEWHERE.search(line) else 0, line) for line in block.splitlines() if line)
+        yield from ((0, line) for line in block.splitlines() if line)
     for number, line in re.findall(r"^root@h(\d)# (.*)", text, re.MULTILINE):
         yield int(number) - 1, line
 
@@ -57,6 +59,20 @@ def write_project(page: str, folder: Path) -> None:
     for text in found:
         project = text if "services:" in text else OWN_SERVICES + text
         folder.joinpath("docker-compose.yaml").write_text(project.removeprefix(f"name: {folder.name}\n"))
+
+
+def make_deb(checkout: Path) -> None:
+    """Create an empty file where `make deb` writes the package."""
+    (path,) = re.findall(r"^file=(.*)", (ROOT / "scripts/build-deb").read_text(), re.MULTILINE)
+    package = checkout / Template(path).substitute(version=__version__, architecture="amd64")
+    package.parent.mkdir()
+    package.touch()
+
+
+def normalized(trace: str) -> list[list[str]]:
+    """Without what differs between runs and kernels."""
+    varying = r"\d+(\.\d+){3}|(wireguard|sleeve), .*(?=, no loss)"
+    return [re.sub(varying, "", line).split() for line in trace.strip().splitlines()]
 
 
 def add(hosts: Sequence[EngineHost]) -> None:
@@ -111,7 +127,10 @@ def test_every_command_works_as_typed(
     monkeypatch.setattr(EngineHost, "shadowed", ("/etc", "/opt", "/var/lib"))
     made = engines(lab, 2)
     hosts = [engine.host for engine in made]
+    external = lab.host()
+    external.start(*DNSMASQ, "--local=/#/")  # otherwise `trace` reports the hosts' DNS server
     for number, host in enumerate(hosts, 1):
+        host.resolv_conf.write_text(f"nameserver {external.address}\n")
         prepare(host, number)
         write_project(page, host.directory / "shop")
     for engine in made:
@@ -125,6 +144,8 @@ def test_every_command_works_as_typed(
             add(hosts)
         elif command.startswith("make "):
             assert command.split()[1] in targets
+            if command.split()[1] == "deb":
+                make_deb(hosts[number].directory / "shop")
         else:
             if "--network tulle" in command:
                 made[number].wait_network()
@@ -137,10 +158,14 @@ def test_every_command_works_as_typed(
         query = "wget", "-qO-", "http://db:5432/hostname"
         db_name = made[0].inspect("shop_db_1")["Config"]["Hostname"]
         assert wait_until(lambda: made[1].inside("shop_web_1", *query)) == db_name
+        ((trace, shown),) = re.findall(r"# (tulle trace .*?)\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+        printed = hosts[1].run("sh", "-c", trace, env=named(hosts[1])).stdout
+        assert normalized(printed) == normalized(shown), printed
     else:
-        external = lab.host()
         for host in hosts:
             wait_until(partial(accepts, host, "127.0.0.1"), what="the console is open on the loopback")
             assert not accepts(external, str(host.address))
+    for host in hosts:
+        wait_until(partial(host.run, "sh", "-c", CHECK, env=named(host)), 60, CHECK, interval=1)
     for host in hosts:
         run(host, "tulle stop || true", tmp_path)

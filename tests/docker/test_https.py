@@ -6,6 +6,7 @@ from pathlib import Path
 
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
+from testlib.health import assert_healthy
 
 ROOT = Path(__file__).resolve().parents[2]
 SITE = "shop.example.org"
@@ -55,3 +56,4 @@ def test_sites_follow_their_containers() -> None:
         serve(one, "moved")
         for host in lab.hosts:
             wait_until(lambda host=host: read(two.host, host) == "moved", 60, f"the site at {host}")
+        assert_healthy(*lab.hosts)

@@ -11,6 +11,7 @@ import pytest
 from e2e.test_connection_tracking import backend, outside_client, publish
 from lab import Host, Lab, Mode, wait_until
 from lab.echo import serve
+from testlib.health import assert_healthy
 
 DOCS = Path(__file__).parents[2] / "docs"
 FLOATING = {socket.AF_INET: "10.99.0.60", socket.AF_INET6: "fd99::60"}
@@ -108,6 +109,7 @@ def test_connections_continue_wherever_the_address_moves(lab: Lab) -> None:
         lab.switch.rules()
         wait_until(lambda: not holds(two), PATIENCE, "one holder remains")
         requests_continue_through(one)
+        assert_healthy(*hosts)
 
         lab.switch.unplug(one.switch_port)
         one.kill()

@@ -8,6 +8,7 @@ from e2e.test_clients import closed_network
 from lab import Host, Lab, wait_until
 from lab.saved_firewall import assert_loads_at_boot
 from lab.vpn_client import GatewayHost
+from testlib.health import assert_healthy
 
 OWN_FIREWALL = """table inet tulle-admin {
     chain input {
@@ -66,6 +67,7 @@ def test_the_manuals_recipe_saves_and_reloads_only_the_administrators_table(lab:
     host.run("nft", "-f", saved)
     assert tables(host) >= {"filter", "docker", "tulle"}
     assert host.run("nft", "list", "table", "inet", "filter").stdout.count('iif "lo" accept') == 1
+    assert_healthy(host)
 
     booted = lab.host()
     booted.run("nft", "-f", saved)

@@ -9,6 +9,7 @@ from lab.engine_image import image_archive
 from lab.engines import Engine, EngineHost
 from lab.wait import SLOWNESS
 from testlib import quick_start
+from testlib.health import assert_healthy
 
 ROOT = Path(__file__).parents[3]
 PORTS = {"postgres:17": 5432, "adminer": 8080}
@@ -83,3 +84,4 @@ def test_the_readmes_project_runs_on_two_hosts(lab: Lab) -> None:
     expected = "wireguard" if machine.has_link_kind("wireguard") else "sleeve"
     wait_until(lambda: f" {expected} " in first.host.view("connections"), what=f"{expected} is used")
     assert second.inside("shop-web-1", *fetch("db:5432")) == db_name
+    assert_healthy(*lab.hosts)

@@ -12,8 +12,10 @@ import yaml
 
 from lab import Host, Lab, run, wait_until
 from lab.debian import REPOSITORY
-from lab.engine_image import HOST_LIBRARIES
+from lab.engine_image import HOST_LIBRARIES, image_archive
 from lab.engines import CLIENT, IMAGE, Engine, joined_engines
+from systems.stack import guide
+from testlib.health import assert_healthy
 
 SERVER = {"image": IMAGE, "command": "httpd -f -p 8080 -h /etc", "stop_signal": "SIGKILL"}
 """It serves its container's host name."""
@@ -29,6 +31,12 @@ def own_lab() -> Iterator[Lab]:
 @pytest.fixture(scope="module")
 def cluster(own_lab: Lab) -> list[Engine]:
     return joined_engines(own_lab, 2)
+
+
+@pytest.fixture(autouse=True)
+def ends_healthy(cluster: list[Engine]) -> Iterator[None]:
+    yield
+    assert_healthy(*(engine.host for engine in cluster))
 
 
 def block(page: str, heading: str) -> str:
@@ -129,6 +137,32 @@ def test_nginx_follows_a_container_to_another_host(cluster: list[Engine]) -> Non
         engine.run("web", *SERVER["command"].split(), options=["--network=site", "--hostname", name])
         reaches(first, "nginx", "127.0.0.1", name)
         engine.docker("rm", "--force", "web")
+
+
+def test_a_static_address_is_reachable_from_another_host(cluster: list[Engine]) -> None:
+    project = yaml.safe_load(block("docker.md", "Static IP addresses"))
+    ((name, service),) = project["services"].items()
+    service |= SERVER | {"hostname": name}
+    directory = write_project(cluster[0], "static", project, f"{name.upper()}_REPLICAS=1")
+    type_command(cluster[0], directory, "docker compose up -d")
+    network = f"{project['name']}_default"
+    cluster[1].wait_network(network)
+    cluster[1].run("static-client", options=["--network", network])
+    reaches(cluster[1], "static-client", service["networks"]["default"]["ipv4_address"], name)
+
+
+def test_a_second_traefik_is_no_problem(cluster: list[Engine]) -> None:
+    """`make test-stack` follows the whole guide, with a real Traefik."""
+    cluster[0].docker("network", "create", "-d", "tulle", "proxy")
+    idle = 'ENTRYPOINT ["sh", "-c", "sleep 1d", "-"]'
+    for engine in cluster:
+        engine.docker("import", "--change", idle, image_archive(), "traefik:v3.7")
+        engine.wait_network("proxy")
+        text = guide.WITH_TWO_PROXIES["proxy"].replace("/var/lib/tulle", str(engine.host.state))
+        directory = write_project(engine, "proxy", yaml.safe_load(text))
+        type_command(engine, directory, "touch dns.env; docker compose up -d")
+    for host in (engine.host for engine in cluster):
+        wait_until(lambda host=host: host.tulle("container", "ls", "--all-hosts").count("traefik:v3.7") == 2)
 
 
 def test_kamals_commands(cluster: list[Engine]) -> None:

@@ -8,6 +8,7 @@ import yaml
 from lab import Lab, run, wait_until
 from lab.debian import REPOSITORY
 from lab.engines import IMAGE, Engine, joined_engines
+from testlib.health import assert_healthy
 
 PAGE = (REPOSITORY / "docs" / "docker.md").read_text().partition("### Connect two projects")[2]
 SERVICE = {"image": IMAGE, "command": "nc -ll -p 5432 -e echo hello", "stop_signal": "SIGKILL"}
@@ -58,6 +59,9 @@ def test_the_guide_and_a_service_name_that_both_projects_have(lab: Lab) -> None:
     up(second, reports)
     wait_until(lambda: not rule_problems(first) and not reaches_db(second, "dashboard"))
     assert reaches_db(second, "prod-web-02")
+    # The guide has no such name, which `status` on another host takes for a service of a project "prod".
+    second.docker("rm", "--force", "prod-web-02")
+    assert_healthy(*lab.hosts)
 
 
 def test_containers_whose_names_are_too_long_for_dns_are_in_their_project(lab: Lab) -> None:

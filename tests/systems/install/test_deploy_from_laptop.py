@@ -16,6 +16,7 @@ from lab.engine_image import image_archive
 from systems.install.test_image import IN_THE_LAB
 from systems.install.test_second_server import PACKAGES
 from systems.install.two_hosts import can_log_in
+from testlib.health import assert_healthy
 
 PAGE = (REPOSITORY / "docs" / "deploy.md").read_text()
 COMPOSE_FILE, SET_UP, SCRIPT, DEPLOY, GO_BACK = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.M | re.S)
@@ -97,3 +98,4 @@ def test_the_guide(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     assert laptop.served_versions() == {"1"}
     assert "host-drained" not in first.sh("tulle status").stdout
     assert first.sh("docker exec shop-db-1 hostname").stdout == database
+    assert_healthy(*hosts)

@@ -19,6 +19,7 @@ from lab.debian import REPOSITORY, RebootableDebian
 from systems.install.test_image import ENGINES, IN_THE_LAB
 from systems.install.two_hosts import SSH, can_log_in
 from systems.stack import guide, images, name_server
+from testlib.health import assert_healthy
 
 PACKAGES = (*SSH, *ENGINES["docker"], "docker-cli", "docker-compose", "systemd-sysv", "dbus")
 ADDRESSES = {"h1": "192.0.2.1", "h2": "192.0.2.7"}
@@ -179,6 +180,7 @@ def test_the_guide(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     internet.expect_replicas(2)
     assert servers.second.sh(run_sql("select item from orders")).stdout.strip() == ROW
     servers.second.sh("cd ~/shop; docker compose up -d --wait")
+    assert_healthy(*servers.machines.values())
     refused = first.sh("runuser -u nobody cat /var/lib/tulle/traefik/tulle.yml", check=False)
     assert "Permission denied" in refused.stderr
 
@@ -209,8 +211,10 @@ def test_the_guide(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
         for host in ADDRESSES:
             internet.expect_replicas(2, host)
     assert servers.databases() == ["h1"]
+    assert_healthy(*servers.machines.values())
 
     internet.dns.point_site_at(ADDRESSES["h1"])
     follow("Go back")
     internet.expect_replicas(1)
     assert (servers.databases(), first.sh(certificates).stdout, sections) == (["h1"], issued, {})
+    assert_healthy(*servers.machines.values())
