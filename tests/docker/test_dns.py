@@ -238,6 +238,9 @@ def test_links_and_own_services_on_a_bridge_come_before_other_containers(
     own = address(one, "notes-far", "plain")
     wait_until(lambda: finds(one, "notes-ui", "far") == own, what="the project's own service")
     assert not finds(one, "notes-ui", "tasks.far.")
+    assert finds(one, "notes-ui", "Nearest.far.") == own
+    dig = "nsenter", f"--net=/proc/{one.pid('notes-ui')}/ns/net", "dig", "+tcp", "+short", "@127.0.0.11"
+    assert one.host.run(*dig, "nearest.far").stdout.split() == own
     assert finds(one, "notes-ui", "far.tulle.internal") == [str(far)]
     one.docker("rm", "--force", "notes-far")
     wait_until(lambda: finds(one, "notes-ui", "far") == [str(far)], what="the other container")

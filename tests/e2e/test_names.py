@@ -40,6 +40,7 @@ def test_equal_names_share_the_load(pair: list[Host]) -> None:
         for number, host in enumerate((one, two, two))
     }
     wait_until(lambda: one.knows("web") == addresses, what="all three are known")
+    assert one.knows("tasks.web") == addresses
     resolver = client.resolver()
     assert resolver
     firsts = {

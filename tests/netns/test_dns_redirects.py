@@ -476,6 +476,32 @@ def test_once_the_daemon_is_dead_queries_wait_and_then_go_to_the_other_server(
         serve(work)
 
 
+@pytest.mark.parametrize("server", [ENGINES, OVER_IPV6])
+def test_no_other_server_gets_a_nearest_name(
+    serve: Serve, container: Space, asks: Callable[[str], None], server: str
+) -> None:
+    def resolved() -> list[str]:
+        names = "nearest.app", "NeaRest.io", "nearest.travelersinsurance", "nearest.app.example", "near.app"
+        dig = "dig", "+short", "+tries=1", "+time=2", f"@{server}"
+        return [name for name in names if str(OWN) in container.run(*dig, name, check=False).stdout]
+
+    async def work(veths: Veths, queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        await eventually(lambda: resolved() == external, "with a daemon")
+        (endpoint,) = queries.redirects.endpoints()
+        assert await queries.redirects.suspend(endpoint, True)
+        await eventually(lambda: resolved() == external, "while a firewall blocks the daemon")
+        assert await queries.redirects.suspend(endpoint, False)
+
+    external = ["nearest.app.example", "near.app"]
+    asks(server)
+    container.ip(f"address add {OVER_IPV6} dev lo nodad")
+    with other_server(container, server, OWN):
+        serve(work)
+        end_grace_period(container)
+        wait_until(lambda: resolved() == external, what="without a daemon")
+
+
 @pytest.mark.parametrize("command", ["nft flush ruleset", "sysctl -w net.ipv4.conf.all.route_localnet=0"])
 def test_rules_that_another_program_removed_are_restored(
     serve: Serve, container: Space, asks: Callable[[str], None], command: str

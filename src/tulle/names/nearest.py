@@ -2,6 +2,7 @@
 
 It narrows the answer for the plain name, so readiness, draining and isolation have already been applied.
 DNS and ``tulle dns lookup`` share it. A container that is really called ``nearest.NAME`` takes precedence.
+Many service names are top-level domains, so no other DNS server may get ``nearest.app``.
 """
 
 from collections.abc import Iterable
@@ -9,8 +10,10 @@ from ipaddress import IPv4Address
 
 from tulle.mesh.peername import PeerName
 from tulle.names.entry import Key
+from tulle.names.hostname import wire_form
 
 NEAREST = "nearest"
+NEAREST_LABEL = wire_form(NEAREST)
 
 
 def without_nearest(name: str) -> str:

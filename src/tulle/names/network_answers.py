@@ -11,6 +11,8 @@ from weakref import WeakValueDictionary
 
 from tulle.names.hostname import wire_form
 from tulle.names.nameserver import Nameserver
+from tulle.names.nearest import NEAREST_LABEL
+from tulle.names.question import HEADER
 from tulle.names.resolver import Resolver, Searched, Verdict
 from tulle.names.visible import View, VisibleNames
 
@@ -70,18 +72,20 @@ class NetworkAnswers:
 
     def answer_udp(self, query: bytes, client: bytes) -> bytes | Verdict:
         result = self._by_client.get(client, self._default).answer_udp(query)
-        return self._forwarded(client) if result is Verdict.FORWARD else result
+        is_unknown = result is Verdict.FORWARD or query.startswith(NEAREST_LABEL, HEADER)
+        return Verdict.WAIT if is_unknown and self._lacks_view(client) else result
 
     def answer_tcp(self, query: bytes, client: bytes) -> bytes | Verdict:
         result = self._by_client.get(client, self._default).answer_tcp(query)
-        return self._forwarded(client) if result is Verdict.FORWARD else result
+        is_unknown = result is Verdict.FORWARD or query.startswith(NEAREST_LABEL, HEADER)
+        return Verdict.WAIT if is_unknown and self._lacks_view(client) else result
 
-    def _forwarded(self, client: bytes) -> Verdict:
-        """The verdict for a query that is not ours: FORWARD, or WAIT if the client is on an isolated network
-        and its view is not known yet. Its networks may be internal, so that its queries must not leave.
+    def _lacks_view(self, client: bytes) -> bool:
+        """Whether the client is on an isolated network, and its view is not known yet. Its queries are then
+        not forwarded, as its networks may be internal, and ``nearest.`` names are not denied.
         """
         is_new = client not in self._by_client and len(client) == _IPV4_SIZE
-        return Verdict.WAIT if is_new and self._names.is_isolated(int.from_bytes(client)) else Verdict.FORWARD
+        return is_new and self._names.is_isolated(int.from_bytes(client))
 
     def answer_relative(self, query: bytes, client: bytes, tcp: bool) -> bytes | None:
         return self._by_client.get(client, self._default).answer_relative(query, tcp=tcp)
@@ -94,14 +98,14 @@ class NetworkAnswers:
 
     def may_wait(self, query: bytes, client: bytes) -> bool:
         resolver = self._by_client.get(client, self._default)
-        return resolver.may_wait(query) or self._forwarded(client) is Verdict.WAIT
+        return resolver.may_wait(query) or self._lacks_view(client)
 
     def may_learn(self, query: bytes, client: bytes) -> bool:
         return self._by_client.get(client, self._default).may_learn(query)
 
     def is_external(self, query: bytes, client: bytes) -> bool:
         resolver = self._by_client.get(client, self._default)
-        return resolver.is_external(query) and self._forwarded(client) is Verdict.FORWARD
+        return resolver.is_external(query) and not self._lacks_view(client)
 
     def balanced(self) -> set[bytes]:
         """The registered names, in wire form, for which clients have got several addresses."""

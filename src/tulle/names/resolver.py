@@ -1,7 +1,8 @@
 """Answers DNS queries from the records that this peer has.
 
 Names under the domain or ``dns.podman``, single labels, names with dots on isolated networks, and reverse
-lookups of addresses with such names are answered here. All other queries are forwarded.
+lookups of addresses with such names are answered here, and so is ``nearest.LABEL``. All other queries are
+forwarded.
 
 With ``first``, a container's queries are redirected here, and those that are forwarded go to its own DNS
 server, such as Docker's resolver. A *bridged* name is one that Docker's resolver answers for that container,
@@ -24,6 +25,7 @@ import dns.rcode
 from tulle.names.hostname import is_inside, parents, reverse_address, wire_form
 from tulle.names.learning import Learning
 from tulle.names.nameserver import Nameserver
+from tulle.names.nearest import NEAREST_LABEL
 from tulle.names.negative_answers import NegativeAnswers
 from tulle.names.question import (
     AAAA,
@@ -62,6 +64,8 @@ class Verdict(enum.Enum):
     """What to do with a query that is not answered here."""
 
     FORWARD = enum.auto()
+    FORWARD_PLAIN = enum.auto()
+    """Forward it without its prefix ``nearest.``: the name is bridged, so all its replicas are local."""
     DROP = enum.auto()
     WAIT = enum.auto()
     """Ask again soon: this host has just started, and does not know all names and containers yet."""
@@ -307,14 +311,17 @@ class Resolver:
         is_podman_name = _is_podman_name(name)
         full = name.removesuffix(_PODMAN_DOMAIN if is_podman_name else b"\0") + self._domain
         if self.names is not None and self._is_bridged(full):
-            return Verdict.WAIT if self.names.view.undecided else Verdict.FORWARD
+            forward = Verdict.FORWARD if self.names.is_docker_alias(full) else Verdict.FORWARD_PLAIN
+            return Verdict.WAIT if self.names.view.undecided else forward
         if self.names is not None and self.names.is_reserved(full) and not self.names.addresses(full):
             # Docker's resolver would answer with the other project's container.
-            return Verdict.WAIT if self._nameserver.is_learning else self._replies.nxdomain(question, False)
+            return self._deny(question)
         if question.rtype in (A, AAAA, MX) and self._is_awaited(full):
             return Verdict.WAIT  # other servers would deny it, or answer with a namesake
         if len(name) == name[0] + 2 or is_podman_name:  # a single label, or NAME.dns.podman
             return self._find_own(question, full, limit) or self._find_unknown_label(question)
+        if _is_nearest_label(name) and not (self._first and self.names and self.names.is_docker_alias(full)):
+            return self._find_own(question, full, limit) or self._deny(question)
         if question.rtype in (A, AAAA, MX) and self.names is not None and self.names.precedes_others(full):
             return self._find_own(question, full, limit) or Verdict.FORWARD
         return self._find_address(question)
@@ -355,6 +362,10 @@ class Resolver:
         """A single label can only be a host of ours; only queries for types that hosts lack are forwarded."""
         if self._first or question.rtype not in _HOST_TYPES:
             return Verdict.FORWARD
+        return self._deny(question)
+
+    def _deny(self, question: Question) -> bytes | Verdict:
+        """NXDOMAIN for a name without the domain, as soon as no other host may have it."""
         return Verdict.WAIT if self._nameserver.is_learning else self._replies.nxdomain(question, False)
 
     def _find_address(self, question: Question) -> bytes | Verdict:
@@ -376,6 +387,11 @@ class Resolver:
             )
             known = self._addresses[name, ipv6] = Addresses(shown, self._ttl, self._rng)
         return known
+
+
+def _is_nearest_label(name: bytes) -> bool:
+    plain = name.removeprefix(NEAREST_LABEL)
+    return plain != name and len(plain) == plain[0] + 2
 
 
 def _is_podman_name(name: bytes) -> bool:

@@ -32,7 +32,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Key
 from tulle.names.hostname import UNHEALTHY, is_hostname, is_inside, is_internal, is_short_id, wire_form
-from tulle.names.nearest import NEAREST, prefer_host
+from tulle.names.nearest import NEAREST_LABEL, prefer_host
 from tulle.names.projects import Project
 
 
@@ -90,7 +90,6 @@ _NOTHING = Found(b"", ())
 _UNHEALTHY = wire_form(UNHEALTHY)
 _TASKS = wire_form("tasks")
 """As in a swarm, ``tasks.web`` has the addresses of all containers called ``web``, ready or not."""
-_NEAREST = wire_form(NEAREST)
 _SHARED = "tulle"
 """What engines call the shared network. They append it to a network name that is taken on their host."""
 _NUMBERED = re.compile(r"[^.]+[-_]\d+\.")
@@ -167,10 +166,10 @@ class VisibleNames:
 
     def _without_nearest(self, name: bytes) -> bytes:
         """``cache`` for ``nearest.cache``, unless a container or link has that whole name."""
-        if not name.startswith(_NEAREST) or self._has_one_label(name):
+        if not name.startswith(NEAREST_LABEL) or self._has_one_label(name):
             return name
-        is_taken = name in self._bridged or name in self._links or self._find_registered(name).addresses
-        return name if is_taken else name.removeprefix(_NEAREST)
+        is_taken = self.is_docker_alias(name) or self._find_registered(name).addresses
+        return name if is_taken else name.removeprefix(NEAREST_LABEL)
 
     def _service(self, name: bytes) -> bytes:
         """A name without the prefix that chooses among its replicas."""
@@ -207,6 +206,10 @@ class VisibleNames:
     def is_bridged(self, name: bytes) -> bool:
         """Whether Docker's resolver answers this name for the client: see ``View``."""
         return self._without_nearest(name) in self._bridged
+
+    def is_docker_alias(self, name: bytes) -> bool:
+        """Whether the client has exactly this name on a bridge or as a link, so Docker's resolver has it."""
+        return name in self._bridged or name in self._links
 
     def is_reserved(self, name: bytes) -> bool:
         """Whether the client's project has defined this name, and so hides other containers that have it."""
@@ -278,7 +281,7 @@ class VisibleNames:
     def could_exist(self, name: bytes) -> bool:
         """Whether a name with dots, to which the domain was added, looks like a name of a container."""
         domains = (*self._zone_domains, *self._other_domains)
-        has_prefix = name.startswith((_TASKS, _NEAREST))
+        has_prefix = name.startswith((_TASKS, NEAREST_LABEL))
         return has_prefix or name in self._links or any(is_inside(name, domain) for domain in domains)
 
     def is_awaited(self, name: bytes, expected: Set[bytes]) -> bool:

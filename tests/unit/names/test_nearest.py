@@ -4,6 +4,7 @@ from ipaddress import IPv4Address
 from random import Random
 
 import dns.message
+import dns.rcode
 import pytest
 
 from names.builders import OTHER, entry
@@ -104,13 +105,26 @@ def test_a_link_with_that_alias_keeps_its_container() -> None:
     assert ask(answers, IN_SHOP, "nearest.cache") == {"10.1.0.101"}
 
 
+@pytest.mark.parametrize("first", [True, False])
+@pytest.mark.parametrize("kind", ["A", "AAAA", "HTTPS", "TXT"])
+@pytest.mark.parametrize("client", [IN_SHOP, ANYBODY])
+def test_the_name_of_a_stopped_service_is_not_forwarded(first: bool, kind: str, client: IPv4Address) -> None:
+    answers = NetworkAnswers(with_names(View())[0], 1, Random(1), first=first)
+    answers.set_views([SHOP], {IN_SHOP: View(ON_SHOP)})
+    query = dns.message.make_query("Nearest.app", kind).to_wire()
+    for reply in (answers.answer_udp(query, client.packed), answers.answer_tcp(query, client.packed)):
+        assert isinstance(reply, bytes)
+        assert dns.message.from_wire(reply).rcode() == dns.rcode.NXDOMAIN
+
+
 def test_external_names_and_services_on_a_bridge_are_forwarded() -> None:
     server, _ = with_names(View(), "example.org 10.32.0.1", "db.shop 10.1.0.1")
     answers = NetworkAnswers(server, 1, Random(1), first=True)
     answers.set_views([SHOP], {IN_SHOP: View(ON_SHOP, bridged=frozenset({"db"}))})
-    for name in ("nearest.org", "nearest.example.org", "nearest.db"):
+    verdicts = dict.fromkeys(("tasks.org", "nearest.example.org", "db"), Verdict.FORWARD)
+    for name, verdict in (verdicts | {"nearest.db": Verdict.FORWARD_PLAIN}).items():
         query = dns.message.make_query(name, "A").to_wire()
-        assert answers.answer_udp(query, IN_SHOP.packed) is Verdict.FORWARD, name
+        assert answers.answer_udp(query, IN_SHOP.packed) is verdict, name
 
 
 @pytest.mark.parametrize("local", [(), ("db.blog 10.2.0.1",)])
@@ -133,3 +147,9 @@ def test_an_alias_that_only_docker_knows_is_left_to_docker(view: View) -> None:
     answers.set_views([SHOP], {IN_SHOP: view})
     query = dns.message.make_query("nearest.cache", "A").to_wire()
     assert answers.answer_udp(query, IN_SHOP.packed) is Verdict.FORWARD
+
+
+def test_a_client_whose_networks_are_not_known_yet_waits() -> None:
+    answers = NetworkAnswers(with_names(View(), "cache.shop 10.1.0.1")[0], 1, Random(1), first=True)
+    answers.set_views([SHOP], {})
+    assert waits(answers, "nearest.cache")

@@ -5,7 +5,7 @@ Callers use plain names. While a container is not ready, ``web`` is stored and g
 of a published port (``names.catalog``). A *holder* is the container id under which a name is registered.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address
 
 from tulle.core.node.runner import NodeRunner, now
@@ -157,6 +157,9 @@ class Names:
     def lookup(self, name: str) -> list[IPv4Address]:
         """The addresses of a name on any network, for `tulle dns lookup`."""
         found = self._registered(name)
+        prefix, _, service = name.partition(".")
+        if not found and service and prefix.lower() == "tasks":
+            return sorted(set().union(*self._ready_and_not(service)))
         if found or not (plain := without_nearest(name)):
             return found
         found, directory = self._registered(plain), self.nameserver.directory
@@ -164,9 +167,11 @@ class Names:
         return list(prefer_host(found, records, self.nameserver.peer))
 
     def _registered(self, name: str) -> list[IPv4Address]:
-        found = self.nameserver.lookup(name)
-        full = name if "." in name else f"{name}.{self.nameserver.domain}"
-        return list(found or self.nameserver.lookup(when_not_ready(full)))
+        return list(next(filter(None, self._ready_and_not(name)), ()))
+
+    def _ready_and_not(self, name: str) -> Iterator[Sequence[IPv4Address]]:
+        yield self.nameserver.lookup(name)
+        yield self.nameserver.lookup(when_not_ready(of_container(name, self.domain)))
 
     def last_holder(self, address: IPv4Address, zone: str = "") -> tuple[str, str] | None:
         """The container that has an address or had it last, as text, with its host; None if unknown.

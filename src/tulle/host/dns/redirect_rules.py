@@ -15,7 +15,8 @@ starts and stops two timers, which are nftables sets with one expiring element:
 - ``grace`` replaces it when the daemon stops, or when the host refuses a query because the daemon has died.
   Queries are still redirected, and the refusals are dropped, so clients retry until the next daemon answers.
   The original server would deny the names of other hosts.
-- When neither runs, queries go to the original server.
+- When neither runs, queries go to the original server. The chain ``nearest`` drops those for
+  ``nearest.LABEL``, which that server would resolve as a public domain.
 
 The daemon exempts queries from step 2 by filling three chains:
 
@@ -49,7 +50,9 @@ from tulle.host.firewall.expressions import (
     LOOPBACK,
     RETURN,
     Expression,
+    bits,
     field,
+    jump,
     match,
     meta,
     prefix,
@@ -62,6 +65,7 @@ from tulle.host.firewall.nft import Chain, Rule
 from tulle.host.firewall.resolver_port import FOR_HOST, GRACE_PERIOD
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.names.nearest import NEAREST, NEAREST_LABEL
 
 TABLE = "tulle-dns"
 
@@ -103,7 +107,9 @@ _ELEMENT = "ip"
 """The only element of a timer. Its value has no meaning."""
 _OWN_ZONE, _REDIRECTED_ZONE = 6783, 6784
 _SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED = "scope", "resolvers", "suspended", "verified"
-_PASSTHROUGH, _REPLIES = "passthrough", "replies"
+_PASSTHROUGH, _REPLIES, _NEAREST = "passthrough", "replies", "nearest"
+_LONGEST_TLD = 24
+"""Characters of the longest top-level domain in IANA's root zone. Each costs a rule in every container."""
 _ANSWERING = nft.Set(
     "answering", "ipv4_addr", (), {"flags": ["timeout", "dynamic"], "timeout": 24 * 3600, "size": 64}
 )
@@ -112,7 +118,7 @@ _ZONES = Chain("zones", "output", "filter", -300)  # before connection tracking
 _CHAINS = (
     Chain("lease", "prerouting", "filter", -301),  # before connection tracking
     Chain("refused"),
-    *map(Chain, (_SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED, _PASSTHROUGH, _REPLIES)),
+    *map(Chain, (_SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED, _PASSTHROUGH, _REPLIES, _NEAREST)),
     Chain("redirect", "output", "nat", -101),  # Docker's own redirection has -100
     Chain("source", "postrouting", "nat", 99),
 )
@@ -120,6 +126,14 @@ _CHAINS = (
 _OVER_UDP = (match(field("udp", "dport"), _DNS), match(transport(80, 8), 1))
 """Only queries that ask for recursion: resolvers that query authoritative servers are not redirected."""
 _PROBES = (match(field("udp", "dport"), _DNS), match(transport(64, 32), int.from_bytes(PROBE[:4])))
+_NAME = 160
+"""The offset of the queried name."""
+_ANY_CASE = int.from_bytes(b"\xff" + b"\xdf" * len(NEAREST))
+_IF_NEAREST = (
+    *_OVER_UDP,
+    match(bits(transport(_NAME, 8 * len(NEAREST_LABEL)), _ANY_CASE), int.from_bytes(NEAREST_LABEL.upper())),
+    jump(_NEAREST),
+)
 _REFUSES_TCP = (
     match(field("tcp", "sport"), REDIRECTED_DNS),
     match(field("tcp", "sequence"), 0),  # the answer to the first packet
@@ -236,11 +250,11 @@ class _Protocol:
 
     def refuses_udp(self, port: int) -> Sequence[Expression]:
         """ICMP errors for a packet to a closed port of the server. They quote that packet."""
-        quoted, bits = 8, self.server.max_prefixlen
+        quoted, length = 8, self.server.max_prefixlen
         return (
             match(field(self.icmp, "type"), "destination-unreachable"),
             match(field(self.icmp, "code"), "port-unreachable"),
-            match(transport(8 * (quoted + self.destination), bits), int(self.server)),
+            match(transport(8 * (quoted + self.destination), length), int(self.server)),
             match(transport(8 * (quoted + self.length + 2), 16), port),
         )
 
@@ -263,14 +277,14 @@ def rules(resolver: IPv4Address, link_local: IPv6Address | None = None, zones: b
 def scope(servers: Scope) -> list[Message]:
     """The change that limits the redirection. Before it, all queries are redirected, and none is verified."""
     if servers.resolvers is None:
-        return _replace({_SCOPE: [], _RESOLVERS: [[_jump(_VERIFIED)]]})
+        return _replace({_SCOPE: [], _RESOLVERS: [[jump(_VERIFIED)]]})
     # In the chain ``scope``, RETURN goes on to the redirection, and ACCEPT exempts the query.
     exempt, verified = [], []
     for server in sorted(servers.resolvers, key=str):
         exempt.append([_is_for(server), RETURN])
         asked = match(tracked_destination(_name(server), "original"), str(server))
         no_forwarder = [] if server.is_loopback else [_SERVING.is_stopped]
-        verified.append([asked, *no_forwarder, _jump(_VERIFIED)])
+        verified.append([asked, *no_forwarder, jump(_VERIFIED)])
     exempt += [[_is_for(server), ACCEPT] for server in sorted(servers.foreign, key=str)]
     # A TCP connection to an unknown server may not be DNS, and resolvers try UDP first.
     exempt.append([ACCEPT] if servers.is_full else [match(meta("l4proto"), "tcp"), ACCEPT])
@@ -301,7 +315,7 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
 
 def suspension(is_suspended: bool) -> list[Message]:
     """The change after which only probes are redirected, or its reversal."""
-    return _replace({_SUSPENDED: [[ACCEPT]] if is_suspended else []})
+    return _replace({_SUSPENDED: [[*_IF_NEAREST], [ACCEPT]] if is_suspended else []})
 
 
 def _replace(chains: dict[str, list[list[Expression]]]) -> list[Message]:
@@ -317,10 +331,6 @@ def _name(server: IPv4Address | IPv6Address) -> str:
 
 def _is_for(server: IPv4Address | IPv6Address) -> Expression:
     return match(field(_name(server), "daddr"), str(server))
-
-
-def _jump(chain: str) -> Expression:
-    return {"jump": {"target": chain}}
 
 
 @lru_cache(maxsize=8)
@@ -357,8 +367,8 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     for protocol in protocols:
         refusals += [(protocol, protocol.refuses_udp(REDIRECTED_DNS)), (protocol, _REFUSES_TCP)]
     for protocol, refusal in refusals:
-        yield "lease", "", [protocol.is_("saddr"), *refusal, _jump("refused")]
-    yield "lease", "", [_jump(_REPLIES)]
+        yield "lease", "", [protocol.is_("saddr"), *refusal, jump("refused")]
+    yield "lease", "", [jump(_REPLIES)]
     yield "refused", "", [_ALIVE.runs, *end]
     yield "refused", "", [_GRACE.runs, DROP]
 
@@ -367,13 +377,17 @@ def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     yield "redirect", "", [match(meta("mark"), MARK), RETURN]
     over_tcp = [match(field("tcp", "dport"), _DNS)]
     yield from _select("redirect", protocols, [_OVER_UDP, over_tcp], _Protocol.to_server)
+    second = _NAME + 8 * len(NEAREST_LABEL)
+    for length in range(1, _LONGEST_TLD + 1):  # offsets are constants in nftables
+        is_last = match(transport(second + 8 * (1 + length), 8), 0)
+        yield _NEAREST, "", [match(transport(second, 8), length), is_last, DROP]
 
 
 def _zones(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """Replies stay in the default zone. So do redirected TCP connections, which a change would break."""
     yield _ZONES.name, "", [match(field("th", "dport"), _DNS, "!="), RETURN]  # early, for speed
     yield _ZONES.name, "", [match(meta("mark"), MARK), put(_ZONE, _OWN_ZONE), RETURN]
-    yield _ZONES.name, "", [_jump(_PASSTHROUGH)]
+    yield _ZONES.name, "", [jump(_PASSTHROUGH)]
     yield from _select(_ZONES.name, protocols, [_OVER_UDP], lambda _: put(_ZONE, _REDIRECTED_ZONE))
 
 
@@ -391,12 +405,13 @@ def _select(
 
     for protocol in protocols:
         yield from while_leased(protocol, _PROBES)
-    yield chain, "", [_jump(_SUSPENDED)]
-    yield chain, "", [_jump(_SCOPE)]
+    yield chain, "", [jump(_SCOPE)]
+    yield chain, "", [jump(_SUSPENDED)]
     for protocol in protocols:
         yield chain, "", [protocol.is_("daddr"), RETURN]
         for query in queries:
             yield from while_leased(protocol, query)
+    yield chain, "", [_ALIVE.is_stopped, _GRACE.is_stopped, *_IF_NEAREST]
 
 
 def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
@@ -405,10 +420,10 @@ def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     for protocol in protocols:
         to_server = protocol.is_("daddr")
         is_direct = match(tracked_destination(protocol.name, "original"), str(protocol.server))
-        yield "source", "", [to_server, is_direct, _jump(_VERIFIED)]
-        yield "source", "", [to_server, _jump(_RESOLVERS)]
+        yield "source", "", [to_server, is_direct, jump(_VERIFIED)]
+        yield "source", "", [to_server, jump(_RESOLVERS)]
         for transport_name in ("udp", "tcp"):
             is_redirected = match(field(transport_name, "dport"), REDIRECTED_DNS)
             yield "source", "", [to_server, is_redirected, protocol.from_container(unverified)]
-        yield "source", "", [to_server, _jump(_VERIFIED)]
+        yield "source", "", [to_server, jump(_VERIFIED)]
         yield _VERIFIED, "", [protocol.matches(), protocol.from_container({})]

@@ -24,7 +24,7 @@ A UDP query that has no immediate answer takes these steps; TCP takes the same f
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, closing
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -46,7 +46,8 @@ from tulle.host.dns.tcp import TcpPort, framed, receive
 from tulle.host.dns.udp import Address, Send, UdpPort, address_of
 from tulle.host.dns.upstream import Upstream
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
-from tulle.names.question import A, Refused, answer_to, bare_error, is_single_label, question_type
+from tulle.names.nearest import NEAREST_LABEL
+from tulle.names.question import HEADER, A, Refused, answer_to, bare_error, is_single_label, question_type
 from tulle.names.resolver import AnswersBeforeOthers, Searched, Verdict
 from tulle.networks.endpoints import Endpoint
 
@@ -162,11 +163,13 @@ class RedirectedQueries:
         reply = await when_known(self._answers.answer_udp, query, client)
         if reply is Verdict.DROP:
             return
-        if not isinstance(reply, bytes):
-            try:
+        try:
+            if reply is Verdict.FORWARD_PLAIN:
+                reply = await _ask_plain(query, partial(self._ask_server, client=client))
+            elif not isinstance(reply, bytes):
                 reply = await self._ask_others_first(query, client)
-            except TimeoutError:
-                return
+        except TimeoutError:
+            return
         send(reply)
 
     async def _is_foreign(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
@@ -259,10 +262,12 @@ class RedirectedQueries:
                 yield message
             return
         known = await when_known(self._answers.answer_tcp, query, client)
+        ask = partial(self._first_reply_over_tcp, client=client)
+        if known is Verdict.FORWARD_PLAIN:
+            known = await _ask_plain(query, ask)
         if isinstance(known, bytes):
             yield known
             return
-        ask = partial(self._first_reply_over_tcp, client=client)
         if searched := await self._search.answer(self._answers, query, client, True, ask):
             yield searched
             return
@@ -441,6 +446,12 @@ class _AnswersOverIpv6:
     def _ipv4_address(self, client: bytes) -> bytes:
         member = self._locate(IPv6Address(client))
         return member.addresses[0].ip.packed if member is not None and member.addresses else b""
+
+
+async def _ask_plain(query: bytes, ask: Callable[[bytes], Awaitable[bytes]]) -> bytes:
+    """Answer a query for ``nearest.NAME`` with another server's reply for ``NAME``."""
+    reply = await ask(query[:HEADER] + query[HEADER + len(NEAREST_LABEL) :])
+    return service_names.with_replicas(query, reply) or bare_error(query, reply[3] & 15)
 
 
 async def _exchange(server: socket.socket, query: bytes) -> bytes:

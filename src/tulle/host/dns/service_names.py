@@ -31,16 +31,16 @@ def tasks_query(query: bytes, reply: bytes) -> bytes | None:
 
 
 def with_replicas(query: bytes, replicas: bytes) -> bytes | None:
-    """The answer to ``query`` with the addresses in ``replicas``; None if that has none."""
+    """The answer to ``query`` with the records in ``replicas``, the reply for another name; None if that has
+    none."""
     try:
         asked, found = dns.message.from_wire(query), dns.message.from_wire(replicas)
-        addresses = [
-            str(record) for records in found.answer for record in records if record.rdtype == dns.rdatatype.A
-        ]
+        name, kind = asked.question[0].name, asked.question[0].rdtype
+        addresses = [record for records in found.answer for record in records if record.rdtype == kind]
         if not addresses:
             return None
         answer = dns.message.make_response(asked, recursion_available=True)
-        answer.answer.append(dns.rrset.from_text(asked.question[0].name, TTL, "IN", "A", *addresses))
+        answer.answer.append(dns.rrset.from_rdata_list(name, TTL, addresses))
         return answer.to_wire()
     except dns.exception.DNSException:
         return None
