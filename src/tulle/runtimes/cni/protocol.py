@@ -5,8 +5,9 @@ A call is the environment and the standard input of the plugin; the response is 
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,6 +17,7 @@ from tulle.core.requests import ConnectRequest
 from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import CNI, COPY, Endpoint
+from tulle.resources.labels import resembles_allow
 from tulle.runtimes.cni.files import VERSIONS
 from tulle.runtimes.cni.nomad import allocation_of
 from tulle.runtimes.connecting import Connecting
@@ -35,6 +37,7 @@ _PINNED = "/run/netns/tulle-{}"
 _CONTAINER_ID = re.compile(r"[^/]{1,200}\Z")
 
 _VALID = "cni.dev/valid-attachments"
+_NETWORK_KEYS = "network", "tulle.network"
 _EVERYTHING = {4: "0.0.0.0/0", 6: "::/0"}
 _NAMELESS = re.compile(r"(.*-)?[0-9a-f]{12,64}\Z")
 """Ids of containers that are not names."""
@@ -63,7 +66,7 @@ class Attachment(msgspec.Struct):
 
 class Configuration(msgspec.Struct):
     """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared
-    network. ``allow``: the network policy of its containers.
+    network. ``allow``: the network policy of its containers. ``keys``: all keys in the file, from ``parse``.
     """
 
     version: str = msgspec.field(name="cniVersion", default="1.0.0")
@@ -73,6 +76,7 @@ class Configuration(msgspec.Struct):
     runtime: RuntimeConfig = msgspec.field(name="runtimeConfig", default_factory=RuntimeConfig)
     previous: dict[str, Any] | None = msgspec.field(name="prevResult", default=None)
     valid: list[Attachment] | None = msgspec.field(name=_VALID, default=None)
+    keys: list[str] = msgspec.field(name="tulle.keys", default_factory=list)
 
 
 class CniError(Exception):
@@ -176,8 +180,9 @@ def visible_namespace(environment: Mapping[str, str]) -> str:
 
 
 def connect_request(environment: Mapping[str, str], asked: Configuration) -> ConnectRequest:
-    """The container that ADD describes."""
+    """The container that ADD describes. Raises CniError."""
     pairs = [argument.partition("=") for argument in environment.get("CNI_ARGS", "").split(";")]
+    _refuse_near_misses(asked.keys, [key for key, _, _ in pairs])
     # Empty rules, as from an unset variable, deny everything.
     given = {key: value for key, _, value in pairs if value or key == "TULLE_ALLOW"}
     ident = environment.get("CNI_CONTAINERID", "")
@@ -204,6 +209,16 @@ def connect_request(environment: Mapping[str, str], asked: Configuration) -> Con
         publishes=bool(asked.runtime.port_mappings),
         allow=given.get("TULLE_ALLOW", asked.allow),
     )
+
+
+def _refuse_near_misses(keys: Sequence[str], arguments: Sequence[str]) -> None:
+    """CNI plugins ignore unknown keys, but a typo in these would leave the container open."""
+    meant = {key: "network" for key in keys if get_close_matches(key.lower(), _NETWORK_KEYS, cutoff=0.85)}
+    meant |= {key: "allow" for key in keys if resembles_allow(key) or resembles_allow(f"tulle.{key}")}
+    meant |= {key: "TULLE_ALLOW" for key in arguments if resembles_allow(key)}
+    for key, known in meant.items():
+        if key != known:
+            raise CniError(WRONG_CONFIGURATION, f"there is no setting {key[:60]!r}; did you mean {known!r}?")
 
 
 def result(
@@ -250,6 +265,9 @@ def parse(text: bytes) -> Configuration:
         _VALID in fields
     ):  # null is an empty list: no attachment is valid. Without the field, GC removes nothing
         configuration.valid = configuration.valid or []
+    configuration.keys = list(fields)
+    if "allow" in fields:  # null denies everything, like a label without a value
+        configuration.allow = configuration.allow or ""
     configuration.network = configuration.network or None  # an empty name, as some templates write it
     if configuration.version not in VERSIONS:
         supported = ", ".join(VERSIONS)

@@ -11,6 +11,7 @@ from tulle.networks import options
 from tulle.networks.address_arguments import parse_ip, parse_subnet
 from tulle.networks.network import Network
 from tulle.networks.options import MTU
+from tulle.resources.labels import is_for_tulle
 
 _MTU = "mtu"
 """Podman's name of the option."""
@@ -95,6 +96,8 @@ def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
         yield "--dns", "set DNS servers with `podman run --dns`"
     if asked.network_interface:
         yield "--interface-name", "all networks share one bridge"
+    for label in filter(is_for_tulle, asked.labels or {}):
+        yield f"--label {label[:80]!r}", "set network options with --opt, and labels on containers"
     if asked.routes:
         yield "--route", "leave it out"
 

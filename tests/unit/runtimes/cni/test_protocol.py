@@ -2,7 +2,7 @@ import msgspec
 import pytest
 
 from tulle.names.hostname import is_hostname
-from tulle.runtimes.cni.protocol import Configuration, connect_request, parse
+from tulle.runtimes.cni.protocol import CniError, Configuration, connect_request, parse
 
 PLACE = {"CNI_NETNS": "/run/netns/a", "CNI_IFNAME": "eth0"}
 LONG = "0123456789ab" + "c" * 52
@@ -62,3 +62,28 @@ def test_what_the_runtime_passes() -> None:
 @pytest.mark.parametrize(("arguments", "rules"), [("TULLE_ALLOW=;IP=", ""), ("IP=", None)])
 def test_empty_rules_deny_everything_like_an_empty_label(arguments: str, rules: str | None) -> None:
     assert connect_request({**PLACE, "CNI_ARGS": arguments}, Configuration()).allow == rules
+
+
+def test_null_rules_deny_everything() -> None:
+    assert connect_request(PLACE, parse(b'{"allow": null}')).allow == ""
+
+
+@pytest.mark.parametrize(
+    ("key", "arguments", "meant"),
+    [
+        *((key, "", "allow") for key in ("Allow", "alow", "allow ", "allowed", "tulle.allow", "tulle_alow")),
+        *((key, "", "network") for key in ("Network", "netwrok", "networks", "tulle.network")),
+        *(("type", f"IP=;{key}=web", "TULLE_ALLOW") for key in ("TULLE_ALOW", "tulle_allow", "tulle.allow")),
+    ],
+)
+def test_a_misspelt_setting_connects_no_container(key: str, arguments: str, meant: str) -> None:
+    asked = parse(msgspec.json.encode({key: "web"}))  # DEL must still work
+    with pytest.raises(CniError, match=f"did you mean '{meant}'"):
+        connect_request({**PLACE, "CNI_ARGS": arguments}, asked)
+
+
+def test_the_keys_of_runtimes_and_other_plugins_are_ignored() -> None:
+    keys = "type cniVersions capabilities args ipam dns ipMasq mtu vlan logLevel log_file kubeconfig delegate"
+    asked = parse(msgspec.json.encode(dict.fromkeys(keys.split(), "") | {"allow": "a", "network": "b"}))
+    made = connect_request({**PLACE, "CNI_ARGS": "IgnoreUnknown=1;NOMAD_ALLOC_ID=7;TULLE_ALLOW=c"}, asked)
+    assert (made.allow, made.network) == ("c", "b")
