@@ -53,8 +53,8 @@ class ContainerRef:
 
 
 def abbreviates(text: str, container_id: str) -> bool:
-    """Whether a user means this id of an engine. Shorter texts are names: one id in 256 begins with "db"."""
-    return is_engine_id(container_id) and len(text) >= 4 and container_id.startswith(text)
+    """Whether this is a prefix of an engine's id. Names take precedence: one id in 256 begins with "db"."""
+    return is_engine_id(container_id) and text != "" and container_id.startswith(text)
 
 
 def is_engine_id(container_id: str) -> bool:

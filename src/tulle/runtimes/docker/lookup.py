@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
 from tulle.names.hostname import complete, is_under, of_container
-from tulle.networks.container_reference import ContainerRef, abbreviates
+from tulle.networks.container_reference import ContainerRef
 from tulle.networks.endpoints import Container
 from tulle.runtimes.docker.client import DockerClient, EngineUnreachable, Inspected
 
@@ -28,6 +28,14 @@ class Finder:
             return await self._engine.find(text) is not None
         except EngineUnreachable:
             return False
+
+    async def has_name(self, text: str) -> bool:
+        """Whether Docker responds, and has a container with this name, as opposed to an id prefix."""
+        try:
+            found = await self._engine.find(text)
+        except UserError:  # also for a prefix of several ids
+            return False
+        return found is not None and found.name == f"/{text}"
 
     async def identify(self, text: str) -> str:
         """The full id, from the engine or from ``known``. Raises UserError."""
@@ -58,9 +66,6 @@ class Finder:
         try:
             found = await self._engine.find(text)
             if found is None:
-                return None
-            # Docker takes any beginning of an id, but a service of another host may have that name.
-            if found.name.removeprefix("/") != text.removeprefix("/") and not abbreviates(text, found.id):
                 return None
             owner = found.host_config.network_of
             return await self.network_of(owner) if owner else self.reference(found, text).id
