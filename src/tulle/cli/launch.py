@@ -12,8 +12,8 @@ import os
 import re
 import shlex
 from collections import Counter
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -27,6 +27,9 @@ from tulle.cli.program_name import WEAVE, Personality
 from tulle.cli.session import Session, inform, note, option_words, say_result, text_output
 from tulle.cli.settings_file import SETTINGS
 from tulle.cli.weave_flags import note_unused_variables, unsupported_options, with_current_names
+
+if TYPE_CHECKING:
+    from tulle.config.options import FlagError
 
 _NOT_ABOUT_CLUSTER = {"docker_api", "resolv_conf", "settings_problems"}
 _TURNED_OFF = "tulle.turned_off"
@@ -49,7 +52,14 @@ class Launch(click.Command):
             once = isinstance(param, click.Option) and not (param.multiple or param.is_flag)
             if once and sum(given[name] for name in param.opts) > 1:
                 note(f"note: {param.opts[0]} is given more than once, and only the last value applies")
-        return super().parse_args(ctx, words)
+        try:
+            return super().parse_args(ctx, words)
+        except click.UsageError as error:
+            if not (settings := os.environ.get("TULLE_SETTINGS")):
+                raise
+            text = error.format_message()  # click names the variable of an option, but knows no TULLE_OPTIONS
+            variable = "TULLE_OPTIONS: " if os.environ.get("TULLE_OPTIONS") and "TULLE_" not in text else ""
+            raise click.UsageError(f"{settings}: {variable}{text}", ctx) from None
 
     def topics(self, fields: Iterable[str | None]) -> dict[str, str]:
         """The options that the help explains, by title."""
@@ -159,7 +169,11 @@ def _guarded(personality: Personality) -> Callable[..., None]:
         try:
             options = parse_options(flags)
         except FlagError as error:
-            raise click.UsageError(f"{_origin(ctx, error.flag, personality)}: {error.text}", ctx) from None
+            origin = _origin(ctx, error.flag, personality)
+            is_typed = variables is not None and given.get(error.flag) not in (None, ())
+            if settings and not is_typed and (variable := _variable(error, variables or os.environ)):
+                origin = f"{settings}: {variable}"
+            raise click.UsageError(f"{origin}: {error.text}", ctx) from None
         if isinstance(options.http_addr, TcpAddress) and not options.http_addr.local_only:
             note(
                 f"note: anyone who can reach {options.http_addr} controls this daemon; keep others away"
@@ -226,3 +240,14 @@ def _origin(ctx: click.Context, flag: str, personality: Personality) -> str:
     if ctx.get_parameter_source(flag) is click.core.ParameterSource.ENVIRONMENT:
         return f"{personality.environment}_{flag.upper()}"
     return "ADDRESS" if flag == "peers" else "--" + flag.replace("_", "-")
+
+
+def _variable(error: "FlagError", variables: Mapping[str, str]) -> str:
+    """Where the service's variables have an invalid value; "" if they do not have that option."""
+    flag, own = "--" + error.flag.replace("_", "-"), f"TULLE_{error.flag.upper()}"
+    words = variables.get("TULLE_OPTIONS", "").split()
+    if any(word.partition("=")[0] == flag for word in words):
+        return f"{flag} in TULLE_OPTIONS"
+    if any(repr(word) in error.text for word in words):
+        return "TULLE_OPTIONS"
+    return own if own in variables else ""

@@ -41,7 +41,8 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
             raise click.UsageError(
                 "give the password once: as a file, or by --password or the environment", ctx
             )
-        flags["password"] = _read(ctx, file, foreground)
+        origin = f"{settings}: {variable}_FILE: " if settings and f"{variable}_FILE" in os.environ else ""
+        flags["password"] = _read(ctx, file, foreground, origin)
     elif "password" not in flags:
         for name in (variable, f"{variable}_FILE"):  # click ignores empty variables
             if name in os.environ:
@@ -93,10 +94,11 @@ def _content(path: str | Path) -> bytes:
         return b""
 
 
-def _read(ctx: click.Context, path: str, foreground: bool) -> str:
+def _read(ctx: click.Context, path: str, foreground: bool, origin: str) -> str:
     try:
         return read_password(path)
     except UserError as error:
         if foreground and path != "-" and not os.path.exists(path):
-            raise  # its disk may be mounted later, so a supervisor should try again
-        raise click.UsageError(f"--password-file: {error}", ctx) from None
+            # Its disk may be mounted later, so a supervisor should try again.
+            raise UserError(f"{origin}{error}") from None
+        raise click.UsageError(f"{origin or '--password-file: '}{error}", ctx) from None

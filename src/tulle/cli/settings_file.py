@@ -117,7 +117,8 @@ def read_settings(data: bytes) -> Settings:
             settings.problems.append(Problem(line, problem))
             continue
         ignored = _why_ignored(key)
-        problem = ignored or value.problem or _unexpected(key, text)
+        variable = f"{key}: " if value.problem and key in KNOWN else ""
+        problem = ignored or variable + value.problem or _unexpected(key, text)
         if not problem and settings.variables.get(key, "") not in ("", text):
             problem = f"{key} is set a second time, and only this one applies; remove one of them"
         if problem:

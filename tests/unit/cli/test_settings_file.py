@@ -159,3 +159,29 @@ def test_a_password_in_the_variable_of_the_other_program_is_not_ignored(
 def test_no_bypass_is_not_taken_for_a_password(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TULLE_NO_BYPASS", "1")
     assert "--port" in tulle("launch", "--port", "0").err
+
+
+@pytest.mark.parametrize(
+    ("content", "named"),
+    [
+        ("TULLE_MTU=1400 # for the VPN", "TULLE_MTU: '1400 # for the VPN'"),
+        ("TULLE_MTU=1400\nTULLE_OPTIONS=--mtu=large", "--mtu in TULLE_OPTIONS: 'large'"),
+        ("TULLE_PEERS=192.0.2.1 # h1\nTULLE_OPTIONS=--no-dns", "TULLE_PEERS: '#'"),
+        ("TULLE_PEERS=192.0.2.1\nTULLE_OPTIONS=--no-dns # x", "TULLE_OPTIONS: '#'"),
+        ("TULLE_OPTIONS=--mut 1400", "TULLE_OPTIONS: No such option"),
+        ("TULLE_NO_DNS=true # x", "Invalid value for '--no-dns' (env var: 'TULLE_NO_DNS')"),
+        ("TULLE_PASSWORD_FILE=/nowhere # x", "TULLE_PASSWORD_FILE: cannot read"),
+    ],
+)
+def test_an_invalid_value_is_reported_with_its_file_and_variable(
+    tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: str, named: str
+) -> None:
+    (file := tmp_path / "settings").write_text(content)
+    variables = read_settings(content.encode()).variables
+    for name, value in {**variables, "TULLE_SETTINGS": str(file)}.items():
+        monkeypatch.setenv(name, value)
+    got = tulle(
+        "launch", *variables.get("TULLE_OPTIONS", "").split(), *variables.get("TULLE_PEERS", "").split()
+    )
+    assert got.status != 0
+    assert f"{file}: {named}" in got.err.splitlines()[-1]
