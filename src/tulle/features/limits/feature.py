@@ -2,15 +2,18 @@
 whenever the status is read.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sized
 from typing import NamedTuple
 
 from tulle.core.core import Core
 from tulle.core.feature import Feature
+from tulle.core.node.runner import now
 from tulle.datapath.multicast.record import MAX_GROUPS
 from tulle.features.gateways.egress import MAX_GATEWAYS
 from tulle.features.gateways.vpn import MAX_CLIENTS
+from tulle.features.published_ports.port_status import MAX_PORTS
 from tulle.host.firewall.source_routing import MAX_ADDRESSES
+from tulle.host_keys.open_invitations import MAX_NUMBER as MAX_TOKENS
 from tulle.host_keys.revocations import MAX_TOGETHER
 from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.names.nameserver import MAX_ENTRIES
@@ -39,8 +42,9 @@ class Usage(NamedTuple):
 
 
 class Limits(Feature):
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, core: Core, ports: Callable[[], Sized]) -> None:
+        """``ports`` returns the published ports."""
+        self._core, self._ports = core, ports
 
     def problems(self) -> list[Problem]:
         return [
@@ -50,14 +54,15 @@ class Limits(Feature):
                 f" so {usage.effect}",
                 usage.remedy,
             )
-            for usage in (*_of_cluster(self._core.runner.node), *_of_host(self._core))
+            for usage in (*_of_cluster(self._core.runner.node, self._ports()), *_of_host(self._core))
             if usage.used >= usage.limit
         ]
 
 
-def _of_cluster(node: Node) -> Iterator[Usage]:
+def _of_cluster(node: Node, ports: Sized) -> Iterator[Usage]:
     yield Usage("hosts", len(node.mesh.peers()), MAX_PEERS, "further hosts are unreachable")
     yield Usage("ports, gateways, VPN clients and drains", len(node.settings.all()), MAX_SETTINGS)
+    yield Usage("published ports", len(ports), MAX_PORTS)
     yield Usage("subnets with gateways", len(node.settings.of_kind(Gateway)), MAX_GATEWAYS)
     yield Usage("VPN clients", len(node.settings.of_kind(Client)), MAX_CLIENTS)
     if node.networks is not None:
@@ -81,6 +86,11 @@ def _of_host(core: Core) -> Iterator[Usage]:
     if node.networks is not None:
         effect = "other hosts ignore further ones"
         yield Usage("advertised address blocks", node.networks.hosts.own_count, MAX_NOTES, effect, _MOVE)
+    if node.members is not None:
+        tokens = [
+            token for token in node.members.join_tokens(now()) if token.creator == node.members.own.public
+        ]
+        yield Usage("open join tokens", len(tokens), MAX_TOKENS, remedy="cancel some with `tulle token rm`")
     if limit := core.options.conn_limit:
         links = len(node.mesh.peers()[node.mesh.self_name].connections)
         if links < len(node.mesh.peers()) - 1:
