@@ -83,8 +83,7 @@ FLAGS = (
     Flag(
         "dns_listen_address",
         "IP[:PORT]",
-        "Where the DNS server listens, for anybody who reaches that address.",
-        "169.254.53.53, on the bridge",
+        "Also serve DNS at this address, to anybody who reaches it.",
     ),
     Flag("dns_ttl", "SECONDS", "Time to live of DNS answers.", "1"),
     Flag("dns_fallback_timeout", "TIME", "Timeout for other DNS servers.", "5s"),

@@ -118,17 +118,12 @@ def dns_args(
     Give it the options of your `docker run`: what these already set is left out.
     """
     try:
-        address, _, port = session.client.get("dns-address-port").rpartition(":")
+        address = session.client.get("dns-address")
     except Refused as error:
         if error.status != 404 or session.personality is not WEAVE:
             raise
         note(f"note: no options are needed: {error}")  # `docker run $(weave dns-args) ...` works as before
         return
-    if port != "53":
-        raise UserError(
-            f"the DNS server listens on port {port} of {address}, but containers can only use port 53; start"
-            " the daemon with --dns-listen-address ADDRESS:53, or without this flag"
-        )
     domain = session.client.get("domain")
     options = [f"--dns={address}"]
     if name and hostname is None:

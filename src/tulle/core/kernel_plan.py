@@ -44,7 +44,7 @@ def kernel_plan(
                 for address in (options.http_addr, options.status_addr, options.metrics_addr)
             ),
             api_port=api.port if isinstance(api, TcpAddress) and not api.local_only else None,
-            has_public_dns=options.dns_listen_address is not None,
+            has_public_dns=str(options.dns_listen_address) in ("0.0.0.0:53", f"{resolver}:53"),
         ),
         veth=VethConfig(
             bridge=options.bridge,

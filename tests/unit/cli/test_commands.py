@@ -23,7 +23,6 @@ from tulle.cli.weave_commands import REMOVED
 from tulle.core.requests import (
     AttachRequest,
     DetachRequest,
-    DnsService,
     ExposeRequest,
     LockTerms,
     NameRequest,
@@ -296,16 +295,6 @@ def test_resolver_options(tulle: Run, daemon: FakeDaemon) -> None:
     assert tulle("dns-args", "-ti", "--name", "web", "--cap-add", "NET_ADMIN").out == named
     assert tulle("dns-args", "--name=web", "-h", "db", "--dns-search=x").out == "--dns=10.99.0.2\n"
     assert tulle("dns-args", f"--name={'x' * 60}").out == "--dns=10.99.0.2 --dns-search=weave.local.\n"
-
-
-def test_resolver_options_cannot_name_a_port(
-    tulle: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(daemon, "dns", DnsService("weave.local.", IPv4Address("10.99.0.2"), 5353))
-    got = tulle("dns-args")
-    assert (got.status, got.out) == (1, "")
-    assert "port 5353" in got.err
-    assert "--dns-listen-address" in got.err
 
 
 def test_status_and_its_views(tulle: Run, daemon: FakeDaemon) -> None:

@@ -7,12 +7,11 @@ import pytest
 from tulle.host.dns import resolved
 
 
-@pytest.mark.parametrize(("port", "server"), [(53, "169.254.53.53"), (5354, "169.254.53.53:5354")])
-async def test_the_usual_port_is_left_out(monkeypatch: pytest.MonkeyPatch, port: int, server: str) -> None:
+async def test_the_server_is_set_last(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[tuple[str, ...]] = []
     monkeypatch.setattr(resolved, "_resolvectl", lambda *words: told.append(words))
-    await resolved.Resolved("nowhere", IPv4Address("169.254.53.53"), port, "tulle.internal").tell()
-    assert told[-1] == ("dns", "nowhere", server)
+    await resolved.Resolved("nowhere", IPv4Address("169.254.53.53"), "tulle.internal").tell()
+    assert told[-1] == ("dns", "nowhere", "169.254.53.53")
 
 
 @pytest.mark.parametrize(
@@ -35,7 +34,7 @@ async def test_fallback_servers_stay_in_use(
     }
     monkeypatch.setattr(resolved, "is_running", lambda: True)
     monkeypatch.setattr(resolved, "_resolvectl", lambda *words: printed.get(words, ""))
-    settings = resolved.Resolved("tulle", IPv4Address("169.254.53.53"), 53, "tulle.internal")
+    settings = resolved.Resolved("tulle", IPv4Address("169.254.53.53"), "tulle.internal")
     (difference,) = await settings.differences(True)
     await difference.restore()
     assert (settings.needs_fallback, settings.is_told) == (relies, not relies)

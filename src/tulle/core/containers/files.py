@@ -59,7 +59,7 @@ class ContainerFiles:
         if name is None or not resolv_conf.is_ours(name):
             return
         try:
-            if self._dns is None or self._dns.port != 53:
+            if self._dns is None:
                 resolv_conf.remove_for_namespace(name)
             else:
                 self._write_resolv_conf(name, self._dns)
@@ -103,9 +103,6 @@ class ContainerFiles:
         return f"{full} {full[: -len(domain) - 1]}"
 
     def _write_resolv_conf(self, name: str, dns: DnsService) -> None:
-        if dns.port != 53:
-            log.warning("%s gets no resolv.conf: such files cannot name port %s", name, dns.port)
-            return
         text = resolv_conf.for_container(str(dns.address), dns.domain, self._host_conf.current())
         if not resolv_conf.write_for_namespace(name, text):
             log.warning("/etc/netns/%s/resolv.conf was not written by tulle; it stays as it is", name)

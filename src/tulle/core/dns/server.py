@@ -11,7 +11,6 @@ restart, so queries wait in them.
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
-from ipaddress import IPv4Address
 from pathlib import Path
 from random import Random
 
@@ -37,7 +36,7 @@ from tulle.host.dns.tcp import TcpPort
 from tulle.host.dns.udp import UdpPort
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
-from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
+from tulle.host.netlink.own_interfaces import RESOLVER_6
 from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.networks.endpoints import Endpoint
@@ -50,14 +49,8 @@ _STOP_PAUSE = 0.01
 
 def dns_service(options: LaunchOptions) -> DnsService | None:
     """The address of the DNS server for containers; None with ``--no-dns``."""
-    if options.no_dns:
-        return None
-    listen = options.dns_listen_address
-    if listen is not None:
-        return DnsService(options.dns_domain, IPv4Address(str(listen.host)), listen.port)
     resolver = own_resolver(options)
-    assert resolver is not None
-    return DnsService(options.dns_domain, resolver, 53)
+    return None if resolver is None else DnsService(options.dns_domain, resolver, 53)
 
 
 def missing_servers(options: LaunchOptions) -> list[str]:
@@ -92,8 +85,8 @@ async def start_dns(
     options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel, redirects: Redirects | None
 ) -> DnsServer | None:
     """Start the DNS server for containers; None if it is off."""
-    dns = dns_service(options)
-    if dns is None or options.dns_listen_address is not None:
+    dns, extra = dns_service(options), options.dns_listen_address
+    if dns is None:
         kept_sockets.release_all()  # of a previous daemon with other options, like the table
         await ResolverPort().remove()
     if dns is None or node.names is None:
@@ -103,20 +96,18 @@ async def start_dns(
     rng = Random(secrets.randbits(64))
     server = DnsServer(
         views.answering(NetworkAnswers(node.names, options.dns_ttl, rng)),
-        (str(dns.address), dns.port),
+        (str(dns.address), dns.port) if extra is None else (str(extra.host), extra.port),
         Path(options.resolv_conf),
         options.dns_fallback_timeout,
         redirects=redirects,
         name_of=views.name_of,
     )
-    if options.dns_listen_address is None:
-        await server.start_shared(str(dns.address))
-        _hold_until_views_start(server.ports, views)
-        kernel.reconciler.add(server.resolver_port)
-    else:
+    if extra is not None:
         await server.start()
-    address = DEFAULT_RESOLVER if dns.address.is_unspecified else dns.address
-    kernel.client_tunnels.dns = str(address), dns.port
+    await server.start_shared(str(dns.address))
+    _hold_until_views_start(server.ports, views)
+    kernel.reconciler.add(server.resolver_port)
+    kernel.client_tunnels.dns = str(dns.address), dns.port
     return server
 
 
@@ -160,8 +151,7 @@ async def redirect_dns(
     tasks = Tasks()
     cleanup.push_async_callback(tasks.stop)
     probed = [port for port in (*server.ports, *(pair.udp for pair in ports)) if isinstance(port, UdpPort)]
-    domain = node.names.domain if options.dns_listen_address is None else None
-    probes = ContainerProbes(redirects, probed, views.name_of, domain, is_unprivileged)
+    probes = ContainerProbes(redirects, probed, views.name_of, node.names.domain, is_unprivileged)
     kernel.veths.events.changed.subscribe(Subscriber.DNS_PROBES, probes.changed)
     server.probes = probes
     tasks.spawn(probes.run())

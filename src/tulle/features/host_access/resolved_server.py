@@ -10,6 +10,7 @@ from functools import partial
 from ipaddress import IPv4Address
 
 from tulle.host.dns import resolved
+from tulle.host.dns.upstream import PORT
 from tulle.host.firewall.blocked_traffic import Obstacles
 from tulle.host.firewall.other_firewalls import OtherFirewalls
 from tulle.host.firewall.resolver_port import FOR_HOST
@@ -26,11 +27,9 @@ class ResolvedServer:
     ``has_loopback``: the DNS server also has its loopback address.
     """
 
-    def __init__(
-        self, settings: resolved.Resolved, firewalls: OtherFirewalls, port: int, has_loopback: bool
-    ) -> None:
+    def __init__(self, settings: resolved.Resolved, firewalls: OtherFirewalls, has_loopback: bool) -> None:
         self._settings, self._firewalls = settings, firewalls
-        self._port, self._has_loopback = port, has_loopback
+        self._has_loopback = has_loopback
         self._evaluated: Obstacles | None = None
         self._wanted: IPv4Address | None = DEFAULT_RESOLVER
         self._blocking_rule = ""
@@ -53,10 +52,10 @@ class ResolvedServer:
 
     def _choose(self, obstacles: Obstacles) -> tuple[IPv4Address | None, str]:
         """The first permitted address; or None, and the firewall rule that blocks the bridge's address."""
-        rule = obstacles.to_local_server(DEFAULT_RESOLVER, self._port)
+        rule = obstacles.to_local_server(DEFAULT_RESOLVER, PORT)
         if not rule:
             return DEFAULT_RESOLVER, ""
-        has_alternative = self._has_loopback and not obstacles.to_local_server(_LOOPBACK, self._port)
+        has_alternative = self._has_loopback and not obstacles.to_local_server(_LOOPBACK, PORT)
         if has_alternative and resolved.can_ask_loopback():
             return _LOOPBACK, ""
         return None, rule

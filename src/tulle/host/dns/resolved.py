@@ -47,7 +47,7 @@ def is_running() -> bool:
 class Resolved:
     """The reconciler polls ``differences``, and runs the repairs that it returns."""
 
-    def __init__(self, bridge: str, server: IPv4Address, port: int, domain: str) -> None:
+    def __init__(self, bridge: str, server: IPv4Address, domain: str) -> None:
         self._bridge = bridge
         self._settings = {
             "domain": f"~{domain.rstrip('.')}",
@@ -56,7 +56,6 @@ class Resolved:
             "dnsovertls": "no",
         }
         self.server: IPv4Address | None = server
-        self._port = port
         self._reconciled: _State | None = None
         """The result of ``_state`` after the last change."""
         self.needs_fallback = False
@@ -88,9 +87,8 @@ class Resolved:
 
     async def tell(self) -> None:
         """Set the domain and the server for the bridge. Raises UserError and OSError."""
-        server = str(self.server) if self._port == 53 else f"{self.server}:{self._port}"  # needs systemd 246
         # The server is the last one, so that it never gets other queries.
-        for name, value in (*self._settings.items(), ("dns", server if self.server else "")):
+        for name, value in (*self._settings.items(), ("dns", str(self.server or ""))):
             await asyncio.to_thread(_resolvectl, name, self._bridge, value)
         self._reconciled = self._state()
 

@@ -2,8 +2,9 @@
 
 ``tulle.names.resolver`` decides what to answer. This module has the sockets: UDP and TCP on one port.
 
-``start`` binds the address in ``listen``. ``start_shared`` serves port 53 of one of tulle's own addresses:
-the bridge's address for containers, or ``FOR_HOST`` (127.0.53.53) for the host's processes.
+``start_shared`` serves port 53 of one of tulle's own addresses: the bridge's address for containers, or
+``FOR_HOST`` (127.0.53.53) for the host's processes. ``start`` also binds ``listen``, an address of the user's
+choice.
 
 A query without an immediate answer is queued. It goes to ``upstream.held`` if it may have to wait until a new
 daemon has learned the cluster's names, and otherwise to ``upstream.queue``, from which it is forwarded.
@@ -29,7 +30,9 @@ from tulle.host.dns.search_domains import SearchDomains
 from tulle.host.dns.tcp import TcpPort
 from tulle.host.dns.udp import Address, Send, UdpPort, address_of
 from tulle.host.dns.upstream import PORT, Upstream
+from tulle.host.firewall import marks
 from tulle.host.firewall.resolver_port import FOR_HOST, PRIVATE_PORTS, ResolverPort
+from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.sockets.socket_addresses import allow_missing_address, is_own_address
 from tulle.names.question import bare_error
 from tulle.names.resolver import Answers, Verdict
@@ -74,6 +77,7 @@ class DnsServer:
         self.probes: ContainerProbes | None = None
         """Checks that containers' redirected DNS queries arrive; None if they do not use this server."""
         self._ports: list[tuple[UdpPort, TcpPort]] = []
+        self._addresses: set[Address] = set()
 
     async def start(self) -> None:
         """Open the port. Raises UserError if that fails."""
@@ -92,12 +96,15 @@ class DnsServer:
         # should ask their next server instead, so their socket is not kept.
         bound = _bind_private(address, bind if address == FOR_HOST else bind_kept)
         private_port = bound[0].getsockname()[1]
+        # Unlike a UDP reply, a TCP reply cannot choose its interface. The mark lets it find other bridges.
+        bound[1].setsockopt(socket.SOL_SOCKET, socket.SO_MARK, marks.FOR_HOST)
         self._serve(bound)
         try:
             await self.resolver_port.forward(address, private_port)
         except PermissionError:  # recent kernels let nftables rewrite no headers in a user namespace
             await self.resolver_port.remove()
-            self._serve(bind(address, PORT))
+            if not {(address, PORT), ("0.0.0.0", PORT)} & self._addresses:
+                self._serve(bind(address, PORT))
         except OSError as problem:
             raise _explain(address, PORT, problem) from problem
 
@@ -105,6 +112,7 @@ class DnsServer:
         udp = UdpPort(bound[0], self._resolver, self._forward)
         tcp = TcpPort(bound[1], self._resolver, self._forward_over_tcp)
         self._ports.append((udp, tcp))
+        self._addresses.add(bound[0].getsockname())
         tcp.start()
         udp.start()
 
@@ -191,8 +199,8 @@ class DnsServer:
     def _is_self(self, address: str) -> bool:
         """Whether this server has ``address``."""
         host, port = self.listen
-        if address == FOR_HOST or port != self.upstream.port:
-            return address == FOR_HOST
+        if (is_shared := address in (FOR_HOST, str(DEFAULT_RESOLVER))) or port != self.upstream.port:
+            return is_shared
         return is_own_address(address) if ip_address(host).is_unspecified else address == host
 
 

@@ -53,12 +53,11 @@ def test_a_resolver_is_written_renewed_and_removed(etc: Etc) -> None:
     assert not (etc.root / "box").exists()
 
 
-@pytest.mark.parametrize("dns", [None, DnsService("a.b.", IPv4Address("10.0.0.1"), 5353)])
-def test_a_resolver_that_is_off_or_cannot_be_named_is_taken_out(etc: Etc, dns: DnsService | None) -> None:
+def test_a_resolver_that_is_off_is_taken_out(etc: Etc) -> None:
     etc.write()
-    etc.files(dns).update("netns:box")
+    etc.files(None).update("netns:box")
     assert not (etc.root / "box").exists()
-    etc.write(dns)
+    etc.write(None)
     assert not (etc.root / "box").exists()
 
 

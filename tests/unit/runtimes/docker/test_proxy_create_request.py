@@ -107,10 +107,7 @@ def test_containers_with_own_users_get_no_domain_name() -> None:
     assert (got["Hostname"], got.get("Domainname")) == ("web", None)
 
 
-ELSEWHERE = DnsService("tulle.internal.", IPv4Address("10.0.0.1"), 5353)
-
-
-@pytest.mark.parametrize("how", [joining(None), joining(without_dns=True), joining(ELSEWHERE)])
+@pytest.mark.parametrize("how", [joining(None), joining(without_dns=True)])
 def test_without_a_resolver_of_ours_names_are_left_alone(how: JoinOptions) -> None:
     got = rewritten({"Cmd": ["a"]}, {}, "web", how)
     assert got == {"Cmd": ["a"], "Entrypoint": [HELPER], "HostConfig": {"Binds": [BIND]}}

@@ -42,7 +42,7 @@ class JoinOptions:
     @property
     def resolver(self) -> DnsService | None:
         """The DNS server for containers; None: theirs is not changed."""
-        return None if self.dns is None or self.dns.port != 53 or self.options.without_dns else self.dns
+        return None if self.dns is None or self.options.without_dns else self.dns
 
 
 def addresses_wanted(
