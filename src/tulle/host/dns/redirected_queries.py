@@ -64,10 +64,7 @@ _TRANSFERS = (251, 252)
 
 
 class RedirectedQueries:
-    """The DNS server for the queries that containers sent to another server, and that tulle's rules have
-    redirected.
-
-    It serves ``answers`` at ``resolver``, an address of the bridge, on a port of its own.
+    """Serves ``answers`` at ``resolver``, an address of the bridge, on a port of its own.
 
     ``upstream`` are the host's servers, for containers that ask ours, or whose own server does not exist: see
     ``_replace_server``. ``swarm``: names of services are answered with their replicas. ``has_chosen_dns``:
