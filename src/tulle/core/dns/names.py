@@ -1,8 +1,8 @@
 """Registers and removes the DNS names of containers.
 
 Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
-*Internal* records encode other facts as names in the same way, such as ``_443-8443._tcp.web`` for a backend
-of a published port (``names.catalog``). A *holder* is the container id under which a name is registered.
+Internal records encode other facts as names in the same way, such as ``_443-8443._tcp.web`` for a backend of
+a published port (``names.catalog``).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -59,10 +59,7 @@ def start_sync_timeout(runner: NodeRunner) -> None:
 
 
 class Names:
-    """Adds, renames and removes this host's DNS records, for the HTTP API and for attached containers.
-
-    It wraps the node's nameserver. With ``--no-dns``, most calls do nothing.
-    """
+    """It wraps the node's nameserver. With ``--no-dns``, most calls do nothing."""
 
     def __init__(
         self, runner: NodeRunner, is_ready: Callable[[str, IPv4Address], bool] = lambda holder, address: True

@@ -1,11 +1,6 @@
 """Starts the DNS server for containers, and redirects their queries to it.
 
 This is only wiring: the sockets and the nftables rules inside containers are in ``host/dns``.
-
-Containers keep their resolv.conf: nftables rules in their namespaces redirect their queries to the daemon.
-The *passthrough* exempts queries for external names, and *probes* check from inside each container that the
-redirection works. A container's *view* decides which names it resolves. systemd *keeps* the sockets across a
-restart, so queries wait in them.
 """
 
 import secrets
