@@ -23,7 +23,7 @@ The daemon exempts queries from step 2 by filling three chains:
 - ``scope``: queries to *foreign* servers, which the container has asked but its resolv.conf does not list.
 - ``passthrough``: UDP queries for external names, which go straight to a server that works.
 - ``suspended``: all queries, while something in the container, such as a VPN client's firewall, blocks the
-  redirected ones. The daemon's test queries (*probes*) are still redirected, to notice when that ends.
+  redirected ones. The daemon's test queries (probes) are still redirected, to notice when that ends.
 
 The first query to a foreign server is redirected, too. So step 3 *verifies* that a query was meant for a
 resolver (the chain ``resolvers``). Any other query gets a source port in ``UNVERIFIED_PORTS``, which tells

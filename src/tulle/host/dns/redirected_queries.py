@@ -3,9 +3,9 @@
 What this host does not know is forwarded from inside the container to the original server: Docker's resolver,
 or one in the container's resolv.conf.
 
-nftables rules in each container do the redirection. If they cannot tell that a query was meant for one of the
-container's own resolvers, they give it a source port in ``UNVERIFIED_PORTS``. Then its original destination
-is looked up, and a *foreign* query, such as `dig @SERVER`, is only relayed.
+If the container's rules cannot tell that a query was meant for one of its own resolvers, they give it a
+source port in ``UNVERIFIED_PORTS``. Then its original destination is looked up, and a foreign query, such as
+`dig @SERVER`, is only relayed.
 
 A ``member`` is the endpoint of the container that asks. ``engine.moves_interface`` means that it is on a
 Docker network; ``engine.routed``, that Podman or a CNI runtime has connected it.

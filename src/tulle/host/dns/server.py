@@ -133,7 +133,6 @@ class DnsServer:
 
     @property
     def is_open(self) -> bool:
-        """Whether the port is open."""
         return bool(self._ports)
 
     def problems(self) -> list[Problem]:
