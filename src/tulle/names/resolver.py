@@ -6,7 +6,7 @@ forwarded.
 
 With ``first``, a container's queries are redirected here, and those that are forwarded go to its own DNS
 server, such as Docker's resolver. A *bridged* name is one that Docker's resolver answers for that container,
-so it is left to it. While a new daemon is *learning* the other hosts' names, a query waits if its answer may
+so it is left to it. While a new daemon is learning the other hosts' names, a query waits if its answer may
 still arrive. Names are in DNS wire form, and ``query[2:]`` is a query without its id.
 
 ``answer_udp`` tries the caches, and then ``_find`` decides. Some names with dots may also belong to another
@@ -122,8 +122,7 @@ class AnswersBeforeOthers(Answers, Protocol):
 
 
 class Resolver:
-    """Turns a DNS query into its answer, or into the verdict to forward it or to wait. It treats all clients
-    alike.
+    """Treats all clients alike.
 
     ``ttl`` is in seconds; ``rng`` shuffles addresses.
 

@@ -9,8 +9,8 @@ A container on several networks gets each name from one of them, as on Docker's 
 the name. The networks of its own Compose project come first, then the others, each in Docker's order
 (``networks.ranking``), then the shared network.
 
-A *link* is Docker's ``--link``: an alias that only this container, the *client*, sees. A *short id* is the
-name made of the first 12 digits of a container's ID. Names are in DNS wire form, and end with the domain.
+A link here is Docker's ``--link``: an alias that only this container, the client, sees. A container's short
+id is the name made of the first 12 digits of its ID. Names are in DNS wire form, and end with the domain.
 
 Two prefixes choose other replicas of a name: ``tasks.`` all of them, and ``nearest.`` the local ones.
 
@@ -96,10 +96,6 @@ _NUMBERED = re.compile(r"[^.]+[-_]\d+\.")
 
 
 class VisibleNames:
-    """Resolves names as one container sees them: filters the directory by the container's ``View``, and
-    applies the precedence of its networks, project and Docker ``links``.
-    """
-
     def __init__(
         self,
         directory: Directory,
