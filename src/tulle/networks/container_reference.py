@@ -43,7 +43,6 @@ class ContainerRef:
 
     @property
     def of_engine(self) -> bool:
-        """Whether it is a container of an engine."""
         return not self.netns_path
 
     @property
