@@ -80,18 +80,13 @@ class Configuration(msgspec.Struct):
 
 
 class CniError(Exception):
-    """An error with its code in CNI."""
-
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
         self.code = code
 
 
 class Cni:
-    """Carries out the CNI commands (such as ADD, DEL and CHECK) that the plugin passes to the daemon.
-
-    ``shared`` is the name of the shared network in CNI.
-    """
+    """``shared`` is the name of the shared network in CNI."""
 
     def __init__(self, connecting: Connecting, shared: str) -> None:
         self._connecting = connecting

@@ -11,11 +11,7 @@ from tulle.runtimes.docker.client import DockerClient, EngineUnreachable, Inspec
 
 
 class Finder:
-    """Resolves a user's container name or id through the Docker engine, and checks that the container can be
-    attached.
-
-    ``known`` returns the ids that the daemon knows, even while the engine is down.
-    """
+    """``known`` returns the ids that the daemon knows, even while the engine is down."""
 
     def __init__(self, engine: DockerClient, domain: str, known: Callable[[], Iterable[str]]) -> None:
         self._known = known
