@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from tulle.errors import UserError
 from tulle.features.published_ports.backend_flows import BackendFlows
-from tulle.features.published_ports.local_servers import HostListeners, UdpBackends
+from tulle.features.published_ports.local_servers import HostListeners, LocalBackends
 from tulle.features.published_ports.planner import Plan, PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause, Obstacle, PortStatus
 from tulle.host.concurrency.checks import Check
@@ -36,7 +36,7 @@ class PublishedPortsController:
         self, node: Node, planner: PortPlanner, published: PublishedPortsTable, veths: Veths
     ) -> None:
         self._node, self._planner, self._published = node, planner, published
-        self._listeners, self._udp_backends = HostListeners(), UdpBackends(veths)
+        self._listeners, self._local_backends = HostListeners(), LocalBackends(veths)
         self._flows = BackendFlows()
         self._check = Check("the list of published ports", self._reconcile, debounce=PAUSE)
         self.status: Sequence[PortStatus] = ()
@@ -86,7 +86,7 @@ class PublishedPortsController:
     async def update(self) -> None:
         """Plan all published ports, and write them to the kernel. Raises OSError and UserError."""
         found = self._planner.services()
-        await self._udp_backends.prepare(found)
+        await self._local_backends.prepare(found)
         taken = await asyncio.to_thread(self._listeners.taken, found) if found else {}
         await self._publish(self._planner.plans(taken, self._is_starting()))
 

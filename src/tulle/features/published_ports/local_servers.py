@@ -1,11 +1,11 @@
 """Finds the local servers that published ports must take into account: host processes that already use a
-port, and UDP backends whose replies must be routed through tulle.
+port, and backends whose replies must be routed through tulle.
 """
 
 from collections.abc import Collection, Mapping
 
 from tulle.host.containers.bridge_endpoints import Veths
-from tulle.host.containers.reply_routing import delete_replies_of_server, replies_of_server
+from tulle.host.containers.reply_routing import delete_replies_of_server, replies_of_backend
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.system.processes import socket_owners
 from tulle.resources.published_ports import Port, Service
@@ -38,37 +38,35 @@ class HostListeners:
         }
 
 
-class UdpBackends:
-    """Routes the replies of this host's UDP backends through tulle."""
+class LocalBackends:
+    """Routes the replies of this host's backends through tulle."""
 
     def __init__(self, veths: Veths) -> None:
         self._veths = veths
-        self._prepared: set[tuple[int, str, int, int]] = set()
-        """The local UDP servers with rules: host-side ifindex, container, first port, number of ports."""
+        self._prepared: set[tuple[int, str, int, int, str]] = set()
+        """The servers with rules: host-side ifindex, container, first port, number of ports, protocol."""
 
     async def prepare(self, found: Mapping[Port, Service]) -> None:
-        """Add routing rules in the local UDP backends, so that their replies leave through tulle.
+        """Add routing rules in the local backends, so that their replies leave through tulle.
 
         Many UDP servers let the kernel choose the source of a reply. The rules are needed even if the port is
         not open here, because clients also come through other hosts.
         """
-        targets = {
-            (target, port.size) for port in found if port.protocol == "udp" for target in found[port].targets
-        }
-        here = {ip: endpoint for endpoint in self._veths.endpoints for ip in endpoint.ips} if targets else {}
+        here = {ip: endpoint for endpoint in self._veths.endpoints for ip in endpoint.ips} if found else {}
         servers = {
-            (endpoint.index, endpoint.container.reference, target.port, size): endpoint
-            for target, size in targets
+            (endpoint.index, endpoint.container.reference, target.port, port.size, port.protocol): endpoint
+            for port, service in found.items()
+            for target in service.targets
             if (endpoint := here.get(target.address)) is not None
         }
         for server in servers.keys() - self._prepared:
-            await self._veths.send_inside(servers[server], *replies_of_server(*server[2:]))
-        # The oldest rule for a port wins, so remove the rules of the container's other interfaces.
+            await self._veths.send_inside(servers[server], *replies_of_backend(*server[2:]))
+        # The oldest rule for a UDP port wins, so remove the rules of the container's other interfaces.
         # A container that is no backend any more keeps its rules, for the flows that are draining.
-        changed = {server[1:] for server in servers.keys() ^ self._prepared}
-        for reference, port, size in changed & {server[1:] for server in servers}:
+        changed = {server[1:] for server in servers.keys() ^ self._prepared if server[-1] == "udp"}
+        for reference, port, size, protocol in changed & {server[1:] for server in servers}:
             for endpoint in self._veths.endpoints:
-                is_backend = (endpoint.index, reference, port, size) in servers
+                is_backend = (endpoint.index, reference, port, size, protocol) in servers
                 if endpoint.container.reference == reference and not is_backend:
                     await self._veths.send_inside(endpoint, *delete_replies_of_server(port, size))
         self._prepared = set(servers)

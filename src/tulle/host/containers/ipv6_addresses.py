@@ -111,6 +111,12 @@ def _gateway(index: int, mac: str) -> list[Request]:
     ]
 
 
+def has_gateway(inside: Rtnl, index: int) -> bool:
+    """Whether a link has the permanent neighbour entry of its gateway. Raises OSError."""
+    found = inside.get(netlink.find_neighbour(index, RESOLVER_6))
+    return bool(found and netlink.same_neighbour(found))
+
+
 def has_external_route() -> bool:
     """Whether the calling thread's container reaches other networks over IPv4. Sends no packet."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:

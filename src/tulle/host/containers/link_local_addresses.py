@@ -9,8 +9,6 @@ becomes a /32, and a route keeps its neighbours reachable.
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 
-from tulle.host.containers import reply_routing
-from tulle.host.firewall.default_gateway import HOST_SOURCES
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.networks.endpoints import Endpoint
@@ -32,6 +30,4 @@ def narrow(rtnl: Rtnl, index: int, endpoint: Endpoint, gateway: IPv4Address) -> 
         *(netlink.add_address(index, IPv4Interface(address.ip)) for address in wide),
         replace(route, attributes=[*route.attributes, ("RTA_PREFSRC", str(wide[0].ip))]),
         *(netlink.delete_subnet_address(index, address) for address in reversed(wide)),
-        # Hosts connect from link-local addresses too, and their replies must still use the gateway.
-        reply_routing.reply_route(index, gateway, HOST_SOURCES),
     ]

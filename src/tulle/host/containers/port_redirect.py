@@ -30,7 +30,7 @@ from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.loader import BpfObject, MapShape, maps_of_programs
 from tulle.host.bpf.map import Layout, Map, fields, number
 from tulle.host.concurrency import failures
-from tulle.host.containers import gwbridge_guard, netns_lookup
+from tulle.host.containers import gwbridge_guard, netns_lookup, reply_routing
 from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_link
 from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
@@ -277,6 +277,8 @@ class _Sandbox:
         self._guard(wanted, guard)
         if guard:
             gwbridge_guard.restrict_ipv6_route(self._inside, wanted.gwbridge_if, ports)
+        # IPv6 clients arrive through tulle's bridge, so no eBPF program takes their replies back.
+        self._inside.send([reply_routing.exempt_replies(6, published) for published in ports])
         self._hide_or_report(self._gwbridge, endpoint, hide, is_filtered)
         if is_first or former != wanted or not _has_rules():
             _translate(wanted, self._gwbridge.address.network, endpoint, ports)

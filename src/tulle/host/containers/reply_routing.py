@@ -3,19 +3,25 @@
 Otherwise a container with several interfaces would send all replies to its one default route. Each interface
 has a routing table, ``_REPLY_TABLE`` plus its index, which rules select by the source address or port.
 
-Most rules come in pairs. The first looks up the main table but ignores its default route
-(``FRA_SUPPRESS_PREFIXLEN`` 0), so that specific routes still apply. The second selects the interface's table.
-Exceptions have the priority before these. Functions only build netlink requests; ``index`` is the interface.
+The rules, by priority. ``index`` is the interface.
+
+- 6781: packets to hosts use the interface's table (``reach_host_through``).
+- 6782: packets from published ports skip the next priority (``exempt_replies``).
+- 6783: other packets follow the container's own default route (``follow_own_routes``).
+- 6784: the main table without its default route, so that specific routes still apply (``reply_through``).
+- 6785: the interface's table.
 """
 
 import errno
 import socket
+import threading
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Any
 
+from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6
 from tulle.host.netlink.requests import (
     CREATE,
     DELRULE,
@@ -29,12 +35,14 @@ from tulle.host.netlink.requests import (
     TABLE_IN_ATTRIBUTE,
     UNICAST,
     Request,
+    Rtnl,
+    list_links,
     on_link_route,
     set_link,
 )
-from tulle.networks.port_ranges import PortRanges
+from tulle.networks.port_ranges import PortRange, PortRanges
 
-_ON_LINK = 4
+_ON_LINK, _GOTO = 4, 2
 _NO_IPV6 = frozenset({errno.EAFNOSUPPORT})
 _MAX_RULE_PORT = 65534
 """The kernel refuses a routing rule for port 65535 (``fib_rule_port_range_valid`` in Linux 6.12), so that
@@ -42,10 +50,13 @@ port's replies follow the default route."""
 _EPHEMERAL_PORTS = "32768:60999"
 _REPLY_TABLE = 6784
 """The first routing table in a container for replies, and the priority of the rules."""
+_GROUP = 6784
+_CHOOSING_FIRST_LINK = threading.Lock()
+"""A container's links are configured concurrently."""
 
 
 def reply_route(
-    index: int, gateway: IPv4Address | IPv6Address, destination: IPv4Network | None = None
+    index: int, gateway: IPv4Address | IPv6Address, destination: IPv4Network | IPv6Network | None = None
 ) -> Request:
     """Add a route for packets from the addresses of this link; without ``destination``, the default route."""
     route = [("RTA_OIF", index), ("RTA_GATEWAY", str(gateway)), ("RTA_TABLE", _REPLY_TABLE + index)]
@@ -74,7 +85,8 @@ def reply_through(
         [("FRA_TABLE", MAIN_TABLE), ("FRA_SUPPRESS_PREFIXLEN", 0)],
     )
     family = FAMILY[gateway.version]
-    requests = [reply_route(index, gateway)]
+    hosts = HOST_SOURCES if gateway.version == 4 else HOST_SOURCES_6
+    requests = [reply_route(index, gateway), reply_route(index, gateway, hosts)]
     servers = ((socket.IPPROTO_TCP, "1:65534"), (socket.IPPROTO_UDP, "1:32767"))
     only: list[list[tuple[str, Any]]] = [[]]
     if gateway.version == 6:
@@ -116,25 +128,54 @@ def reach_host_through(
     requests = [on_link_route(index, destination, table=table)]
     without_default_route = [("FRA_TABLE", table), ("FRA_SUPPRESS_PREFIXLEN", 0)]
     for address in sources:
-        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 1), *without_default_route]
+        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 3), *without_default_route]
         fields = {"family": FAMILY[host.version], "src_len": address.max_prefixlen, "action": 1}
         requests.append(Request(NEWRULE, CREATE | EXCL, fields, rule, frozenset({errno.EEXIST})))
     return requests
 
 
-def follow_own_default_route(index: int, sources: Iterable[IPv4Address]) -> list[Request]:
-    """Exempt outbound connections from ``reply_through`` if the default route uses this link, as one through
-    another host's exposed address does.
+def follow_own_routes(inside: Rtnl, index: int, sources: Iterable[IPv4Address | IPv6Address]) -> None:
+    """Exempt packets from ``reply_through`` if the main table routes them through this link anyway, such as
+    to a VPN container. Raises OSError.
 
-    A rule cannot ask for the link of a route, only skip the links of a group. So this link leaves group 0.
+    A rule cannot ask for the link of a route, only skip the links of one group. So the container's first
+    link gets its own group, and skips all others. Further links can skip only the first. Their rule is
+    limited to ephemeral ports, because it would misroute replies if a third link has the default route.
     """
-    requests = [set_link(index, [("IFLA_GROUP", _REPLY_TABLE)])]
-    clients = [("FRA_SPORT_RANGE", _EPHEMERAL_PORTS), ("FRA_TABLE", MAIN_TABLE), ("FRA_SUPPRESS_IFGROUP", 0)]
+    with _CHOOSING_FIRST_LINK:
+        grouped = {
+            link["index"] for link in inside.dump(list_links()) if link.get_attr("IFLA_GROUP") == _GROUP
+        }
+        if is_first := grouped <= {index}:
+            inside.send([set_link(index, [("IFLA_GROUP", _GROUP)])])
+    first = [("FRA_SUPPRESS_IFGROUP", 0)]
+    further = [("FRA_SUPPRESS_IFGROUP", _GROUP), ("FRA_SPORT_RANGE", _EPHEMERAL_PORTS)]
+    wanted, stale = (first, further) if is_first else (further, first)
     for address in sources:
-        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 1), *clients]
-        fields = {"family": socket.AF_INET, "src_len": address.max_prefixlen, "action": 1}
-        requests.append(Request(NEWRULE, CREATE | EXCL, fields, rule, frozenset({errno.EEXIST})))
-    return requests
+        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 1), ("FRA_TABLE", MAIN_TABLE)]
+        fields = {"family": FAMILY[address.version], "src_len": address.max_prefixlen, "action": 1}
+        addition = Request(NEWRULE, CREATE | EXCL, fields, [*rule, *wanted], frozenset({errno.EEXIST}))
+        # Rules outlive their link, and a later link may get the same address.
+        inside.send([Request(DELRULE, 0, fields, [*rule, *stale], frozenset({errno.ENOENT})), addition])
+
+
+def exempt_replies(version: int, ports: PortRange) -> Request:
+    """Let packets from these published ports skip ``follow_own_routes``, so they return through the host."""
+    sources = f"{min(ports.first, _MAX_RULE_PORT)}:{min(ports.last, _MAX_RULE_PORT)}"
+    server = [
+        ("FRA_IP_PROTO", getattr(socket, f"IPPROTO_{ports.protocol.upper()}")),
+        ("FRA_SPORT_RANGE", sources),
+    ]
+    rule = [*server, ("FRA_PRIORITY", _REPLY_TABLE - 2), ("FRA_GOTO", _REPLY_TABLE)]
+    fields = {"family": FAMILY[version], "action": _GOTO}
+    return Request(NEWRULE, CREATE | EXCL, fields, rule, _NO_IPV6 | {errno.EEXIST})
+
+
+def replies_of_backend(port: int, count: int, protocol: str) -> list[Callable[[int], Request]]:
+    """The rules in a backend of published ports. Each request is made with the index of the link."""
+    ports = PortRange(protocol, port, port + count - 1)
+    exemptions = [lambda _: exempt_replies(4, ports), lambda _: exempt_replies(6, ports)]
+    return [*exemptions, *(replies_of_server(port, count) if protocol == "udp" else ())]
 
 
 def replies_of_server(port: int, count: int = 1) -> list[Callable[[int], Request]]:

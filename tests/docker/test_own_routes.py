@@ -1,0 +1,171 @@
+"""A container that routes through a VPN container: its packets follow that route, but replies return."""
+
+import socket
+from collections.abc import Generator
+from contextlib import ExitStack
+from ipaddress import IPv4Address
+
+import pytest
+
+from lab import Lab, Mode, wait_until
+from lab.engines import Engine, joined_engines
+from lab.namespace import Namespace
+from lab.reachability import ProcessNamespace
+from lab.released import released_source
+from tulle.networks.ipv6 import with_prefix
+
+VERSION_0_14 = "08eeefd6"
+TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
+OUTSIDE = "10.99.0.53", "2001:db8:7::53"
+HOST_6 = "2001:db8:7::1"
+SERVER_PORT = 50051
+"""In the ephemeral range, like the source ports of outbound connections."""
+MASQUERADE = """table inet vpn {
+  chain out { type nat hook postrouting priority 100; masquerade; }
+  chain kill_switch { type filter hook forward priority 0; }
+}"""
+
+
+class Site:
+    """A host with the networks ``front`` and ``back``, and its router, which is also the external client."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.outside = lab.container("outside")
+        lab.switch.plug(self.outside, "eth0", "poutside")
+        self.outside.ip(
+            f"address add {OUTSIDE[0]}/24 dev eth0", f"address add {OUTSIDE[1]}/64 dev eth0 nodad"
+        )
+        (self.engine,) = joined_engines(lab, 1)
+        self.engine.host.ip(f"address add {HOST_6}/64 dev eth0 nodad")
+        self.engine.host.ip(*(f"route add default via {router}" for router in OUTSIDE))
+        for network in ("front", "back"):
+            self.engine.docker("network", "create", "--driver", "tulle", network)
+
+    def start(self, name: str, network: str, *options: str) -> Namespace:
+        self.engine.run(name, options=["--network", network, "--stop-timeout", "0", *options])
+        container = ProcessNamespace(name, self.engine.pid(name))
+        wait_until(lambda: len(self.egress(container)) == 4, what=f"{name} has egress")
+        return container
+
+    def egress(self, container: Namespace, port: int = 0) -> set[tuple[str, int]]:
+        """The external addresses and protocols that the container reaches from this source port."""
+        ways = ((address, kind) for address in OUTSIDE for kind in (TCP, UDP))
+        return {(at, kind) for at, kind in ways if responds(container, at, self.outside, 8000, kind, port)}
+
+    def route_through_vpn(self, container: Namespace, network: str) -> Namespace:
+        vpn = self.start("vpn", network)
+        vpn.nft(MASQUERADE)
+        vpn.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+        vpn.run("sysctl", "-qw", *(f"net.ipv4.conf.{link}.send_redirects=0" for link in ("all", "eth0")))
+        address = address_of(self.engine, "vpn", network)
+        for version, router in (("-4", address), ("-6", with_prefix(address))):
+            container.run("ip", version, "route", "flush", "default")
+            container.run("ip", version, "route", "add", "default", "via", str(router))
+        return vpn
+
+
+def address_of(engine: Engine, name: str, network: str) -> IPv4Address:
+    return IPv4Address(engine.inspect(name)["NetworkSettings"]["Networks"][network]["IPAddress"])
+
+
+def responds(
+    client: Namespace, address: str, server: Namespace, port: int, kind: int, source_port: int = 0
+) -> bool:
+    """Whether a request to this address reaches a socket in ``server``, and its reply returns."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with ExitStack() as stack:
+        near, far = (
+            stack.enter_context(end.inside(lambda: socket.socket(family, kind))) for end in (client, server)
+        )
+        for end, bound in ((far, port), (near, source_port)):
+            end.settimeout(1)
+            end.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if bound:
+                end.bind(("", bound))
+        if kind == TCP:
+            far.listen()
+        try:
+            near.connect((address, port))
+            if kind == TCP:
+                stack.enter_context(far.accept()[0]).send(b"reply")
+            else:
+                near.send(b"request")
+                far.sendto(b"reply", far.recvfrom(16)[1])
+            return near.recv(16) == b"reply"
+        except OSError:
+            return False
+
+
+def close_kill_switch(vpn: Namespace) -> None:
+    vpn.nft("add rule inet vpn kill_switch drop")
+
+
+@pytest.fixture(scope="module")
+def shared_site() -> Generator[Site]:
+    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
+        yield Site(lab)
+
+
+@pytest.fixture
+def site(shared_site: Site) -> Generator[Site]:
+    yield shared_site
+    shared_site.engine.docker("rm", "--force", "app", "vpn", check=False)
+
+
+@pytest.mark.parametrize("network", ["front", "tulle"])
+@pytest.mark.parametrize("publishing", ["--publish={}", "--label=tulle.publish={}"])
+def test_the_kill_switch_stops_all_but_replies(site: Site, network: str, publishing: str) -> None:
+    ports = [f"{SERVER_PORT}:{SERVER_PORT}/{protocol}" for protocol in ("tcp", "udp")]
+    app = site.start(
+        "app", network, *map(publishing.format, [",".join(ports)] if "label" in publishing else ports)
+    )
+    vpn = site.route_through_vpn(app, network)
+    wait_until(lambda: len(site.egress(app)) == 4, what="the VPN container forwards")
+    close_kill_switch(vpn)
+    assert not site.egress(app)
+    assert not site.egress(app, port=6881), "as a torrent client does"
+    for address in (str(site.engine.host.address), HOST_6):
+        for kind in (TCP, UDP):
+            wait_until(
+                lambda at=address, kind=kind: responds(site.outside, at, app, SERVER_PORT, kind),
+                what=f"replies over {kind!r} return through {address}",
+            )
+
+
+@pytest.mark.parametrize("network", ["front", "back"])
+def test_either_of_two_networks_can_have_the_vpn_container(site: Site, network: str) -> None:
+    app = site.start("app", "front")
+    site.engine.docker("network", "connect", "back", "app")
+    back = with_prefix(address_of(site.engine, "app", "back"))
+    wait_until(lambda: f"from {back} " in app.run("ip", "-6", "rule").stdout, what="the link is complete")
+    for own in (address_of(site.engine, "app", name) for name in ("front", "back")):
+        for port in ("80", str(SERVER_PORT)):
+            route = app.run(
+                "ip", "route", "get", OUTSIDE[0], "from", str(own), "ipproto", "tcp", "sport", port
+            )
+            assert (
+                f"inet {own}/"
+                in app.run("ip", "address", "show", route.stdout.partition(" dev ")[2].split()[0]).stdout
+            )
+    vpn = site.route_through_vpn(app, network)
+    wait_until(lambda: len(site.egress(app)) == 4, what="the VPN container forwards")
+    close_kill_switch(vpn)
+    assert not site.egress(app)
+
+
+def test_an_upgrade_ends_the_leak_of_a_running_container(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
+        site = Site(lab)
+        host = site.engine.host
+        released = host.environment() | {"PYTHONPATH": str(released_source(VERSION_0_14))}
+        host.stop()
+        with monkeypatch.context() as before:
+            before.setattr(host, "environment", lambda: released)
+            host.relaunch()
+            app = site.start("app", "front")
+            close_kill_switch(site.route_through_vpn(app, "front"))
+            app.run("ip", "-6", "route", "flush", "default")
+            assert site.egress(app) == {(OUTSIDE[0], TCP), (OUTSIDE[0], UDP)}
+            host.stop()
+        host.relaunch()
+        wait_until(lambda: not site.egress(app), what="nothing bypasses the VPN container")
