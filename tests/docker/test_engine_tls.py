@@ -10,6 +10,8 @@ from pathlib import Path
 from lab import Host, Lab, wait_until
 from lab.certificates import make_certificates
 from lab.engines import Engine
+from testlib.problem_codes import provoked
+from tulle.problems import Code
 
 ENGINE_PORT, PROXY_PORT = 2376, 12375
 
@@ -69,3 +71,44 @@ def test_the_proxy_admits_the_clients_of_the_engine(lab: Lab) -> None:
         wait_until(lambda: admitted(host, PROXY_PORT, files), what="the proxy listens")
         assert admitted(host, PROXY_PORT, files) == clients, option
         engine.stop()
+
+
+def test_a_proxy_that_has_verified_clients_opens_only_on_request(lab: Lab) -> None:
+    engine = Engine(lab)
+    host, files = engine.host, engine.host.directory
+    make_certificates(files, host.address)
+    listen = "-H", f"tcp://127.0.0.1:{PROXY_PORT}"
+
+    def codes() -> set[str]:
+        return {problem["Code"] for problem in host.report()["Problems"]}
+
+    def restart_engine(*options: str) -> None:
+        engine.stop()
+        engine.options = list(options)
+        engine.start()
+
+    engine.start()
+    host.launch(*listen)
+    wait_until(lambda: admitted(host, PROXY_PORT, files) == {"plaintext"})
+    assert "--tlsverify" in provoked(Code.PROXY_OPEN, host.report())
+
+    certificates = (
+        f"--tlscacert={files}/ca.pem",
+        f"--tlscert={files}/server.pem",
+        f"--tlskey={files}/server-key.pem",
+    )
+    restart_engine(f"--host=tcp://127.0.0.1:{ENGINE_PORT}", "--tlsverify", *certificates)
+    wait_until(lambda: admitted(host, PROXY_PORT, files) == {"certificate"})
+    assert str(Code.PROXY_OPEN) not in codes()
+
+    restart_engine()
+    wait_until(lambda: admitted(host, PROXY_PORT, files) == {"certificate"})
+    host.stop()
+    host.relaunch()
+    wait_until(lambda: str(Code.DOCKER_SERVICE_FAILED) in codes() or admitted(host, PROXY_PORT, files))
+    assert not admitted(host, PROXY_PORT, files)
+    assert "less strict" in provoked(Code.DOCKER_SERVICE_FAILED, host.report())
+
+    host.stop()
+    host.launch(*listen, "--no-detect-tls")
+    wait_until(lambda: admitted(host, PROXY_PORT, files) == {"plaintext"})

@@ -166,7 +166,7 @@ FLAGS = (
     Flag("without_dns", None, "Proxy: set neither the DNS server nor the host name of containers."),
     Flag("tls", None, "Proxy: use TLS on TCP."),
     Flag("tlsverify", None, "Proxy: use TLS, and require client certificates signed by the CA."),
-    Flag("tlscacert", "FILE", "Proxy: certificate of the CA."),
+    Flag("tlscacert", "FILE", "Proxy: require client certificates signed by this CA."),
     Flag("tlscert", "FILE", "Proxy: certificate of the proxy."),
     Flag("tlskey", "FILE", "Proxy: private key of the proxy."),
     Flag("no_detect_tls", None, "Proxy: do not copy the TLS options of the Docker engine."),

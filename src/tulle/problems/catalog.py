@@ -405,6 +405,11 @@ class Code(Enum):
         "tulle's network driver or API proxy for Docker has failed.",
         "Remove the cause in the message. `tulle logs` has the details.",
     )
+    PROXY_OPEN = (
+        Severity.WARNING,
+        "The Docker API proxy listens on TCP and verifies no certificates, so every client is root.",
+        "Set `--tlsverify` and its certificates. To accept the risk, set `--no-detect-tls`.",
+    )
     DOCKER_NETWORK_REFUSED = (
         Severity.WARNING,
         "Docker refuses a change to one of the cluster's networks, so containers here may fail to join it.",

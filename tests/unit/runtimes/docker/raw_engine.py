@@ -17,6 +17,7 @@ from tulle.config.proxy_options import ProxyOptions
 from tulle.core.requests import DnsService
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.proxy.create_request import JoinOptions
+from tulle.runtimes.docker.proxy.memory import ProxyMemory
 from tulle.runtimes.docker.proxy.proxy import Proxy
 
 ID = "ab" * 32
@@ -132,7 +133,7 @@ async def proxied(directory: Path, **options: Any) -> AsyncIterator[Proxied]:
     server = await asyncio.start_unix_server(engine.serve, directory / "engine.sock")
     client = DockerClient(str(directory / "engine.sock"))
     addresses = chosen.proxy_listen or (UnixAddress(str(directory / "proxy.sock")),)
-    proxy = Proxy(daemon, client, joining, addresses)
+    proxy = Proxy(daemon, client, joining, addresses, ProxyMemory((), lambda record: None))
     await proxy.start()
     try:
         yield Proxied(directory / "proxy.sock", engine, daemon, proxy)

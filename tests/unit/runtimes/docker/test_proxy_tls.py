@@ -40,17 +40,19 @@ def client_context(certificates: Path, shown: str | None) -> ssl.SSLContext:
     return context
 
 
-@pytest.fixture
-async def proxy(tmp_path: Path, certificates: Path) -> AsyncGenerator[tuple[Proxied, int]]:
+@pytest.fixture(params=["tlsverify", "tls"])
+async def proxy(
+    request: pytest.FixtureRequest, tmp_path: Path, certificates: Path
+) -> AsyncGenerator[tuple[Proxied, int]]:
     """A proxy that takes only clients with a certificate, and its port."""
     port = free_port()
     async with proxied(
         tmp_path,
         proxy_listen=(TcpAddress(LOCAL, port),),
-        tlsverify=True,
         tlscacert=str(certificates / "ca.pem"),
         tlscert=str(certificates / "server.pem"),
         tlskey=str(certificates / "server-key.pem"),
+        **{request.param: True},
     ) as made:
         yield made, port
 
@@ -99,6 +101,7 @@ async def test_a_client_without_a_certificate_is_refused(
     async def try_it() -> None:
         stream = await dialled(port, client_context(certificates, None))
         try:
+            await stream.send(b"GET /info HTTP/1.1\r\nHost: docker\r\n\r\n")
             await everything(stream)  # in TLS 1.3 the client learns of it when it reads
         finally:
             stream.close()
@@ -215,7 +218,7 @@ async def test_tls_of_an_engine_that_starts_after_the_proxy(
             await made.proxy._reconcile_tcp(made.proxy._tls)
             with socket.socket() as probe:
                 is_listening = not probe.connect_ex(("127.0.0.1", port))
-            assert ("--no-detect-tls" not in str(failures.problems())) == is_listening
+            assert ("does not listen" not in str(failures.problems())) == is_listening
             return is_listening
 
         with pytest.raises(ConnectionRefusedError):

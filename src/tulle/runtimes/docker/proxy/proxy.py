@@ -29,16 +29,13 @@ from tulle.runtimes.docker.client import DockerClient, Event, Summary
 from tulle.runtimes.docker.daemon_api import DaemonApi
 from tulle.runtimes.docker.proxy.create_request import JoinOptions, addresses_wanted
 from tulle.runtimes.docker.proxy.handler import Handler
-from tulle.runtimes.docker.proxy.tls import ServerTls
+from tulle.runtimes.docker.proxy.memory import TLS, ProxyMemory
+from tulle.runtimes.docker.proxy.tls import GIVE_TLS, ServerTls
 from tulle.runtimes.docker.start_gate import StartGate
 
 log = logging.getLogger(__name__)
 
 _RESTART = "remove the cause, and run `systemctl restart tulle`"
-_GIVE_TLS = (
-    "give it --tlsverify, --tlscacert, --tlscert and --tlskey with `tulle set`, or --no-detect-tls to admit"
-    " every client as root"
-)
 MAX_CLIENTS = 1024
 
 
@@ -49,7 +46,9 @@ class Proxy:
         engine: DockerClient,
         joining: JoinOptions,
         addresses: Sequence[ListenAddress],
+        memory: ProxyMemory,
     ) -> None:
+        self._memory = memory
         self._daemon = daemon
         self._engine = engine
         self._joining = joining
@@ -68,7 +67,7 @@ class Proxy:
     async def start(self) -> None:
         """Open the sockets. At boot, those for TCP may wait for the engine. Raises UserError or OSError."""
         if self._tcp_addresses:
-            self._tls = ServerTls(self._joining.options)
+            self._tls = ServerTls(self._joining.options, self._memory)
             with suppress(UserError):  # reported once the engine responds
                 await self._tls.follow_engine(self._engine.socket)
         await self._gate.start()
@@ -97,9 +96,13 @@ class Proxy:
 
     def on_event(self, event: Event) -> None:
         """See Listener."""
+        if event.action == "destroy" and event.kind == "container":
+            self._memory.put(event.actor.id, None)
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """See Listener. Users who may use the engine may use the proxy."""
+        for removed in self._memory.values.keys() - {TLS, *(container.id for container in containers)}:
+            self._memory.put(removed, None)
         self._open_to_users_of_engine()
         self._tasks.spawn(self._follow_engine())
         if self._tls is not None:
@@ -107,7 +110,7 @@ class Proxy:
 
     async def _reconcile_tcp(self, tls: ServerTls) -> None:
         """Listen on TCP if the TLS settings for this engine are known, and stop listening otherwise."""
-        effect, remedy = "the Docker API proxy cannot copy the engine's TLS settings", _GIVE_TLS
+        effect, remedy = "the Docker API proxy cannot copy the engine's TLS settings", GIVE_TLS
         async with self._changing_tcp:
             try:
                 await tls.follow_engine(self._engine.socket)
@@ -218,13 +221,17 @@ class Proxy:
         return stream
 
     async def _attach(self, container_id: str) -> None:
-        """Attach a container that waits to start. Raises UserError or StorageError."""
+        """Attach a container that waits to start. Raises UserError or StorageError.
+
+        That happens once per start: any of its processes can run the wait helper again, even after a detach.
+        """
         inspected = await self._engine.inspect(container_id)
         options = self._joining.options
         wanted = addresses_wanted(
             inspected.config.env or (), inspected.host_config.network_mode, options.no_default_ipalloc
         )
-        if wanted is None:
+        start = inspected.state.started_at.encode()
+        if wanted is None or self._memory.values.get(inspected.id) == start:
             return
         await self._daemon.attach(
             AttachRequest(
@@ -235,6 +242,7 @@ class Proxy:
                 no_multicast_route=options.no_multicast_route,
             )
         )
+        self._memory.put(inspected.id, start)
 
 
 def _as_docker_host(address: ListenAddress) -> str:

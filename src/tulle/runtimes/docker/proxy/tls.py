@@ -1,7 +1,6 @@
 """TLS for the TCP clients of the Docker API proxy. Every client that it admits is root on the host."""
 
 import asyncio
-import logging
 import os
 import ssl
 from pathlib import Path
@@ -11,26 +10,34 @@ from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.problems import Code
 from tulle.runtimes.docker.engine_settings import find_engine, start_time, tls_of
+from tulle.runtimes.docker.proxy.memory import TLS, ProxyMemory
 
-log = logging.getLogger(__name__)
-
+GIVE_TLS = (
+    "give it --tlsverify, --tlscacert, --tlscert and --tlskey with `tulle set`, or --no-detect-tls to admit"
+    " every client as root"
+)
 _WORK = "proxy certificate"
+LEVELS = _OPEN, _ENCRYPTED, _VERIFIED = b"0", b"1", b"2"
+"""How strictly clients are checked, in ascending order."""
 
 
 class ServerTls:
     """The proxy's TLS context, from its own options or the engine's. It is reloaded when its files change.
 
-    Raises UserError for unusable files.
+    Only the proxy's own options can make it less strict. Raises UserError for unusable files.
     """
 
-    def __init__(self, options: ProxyOptions) -> None:
-        self._options = options
+    def __init__(self, options: ProxyOptions, memory: ProxyMemory) -> None:
+        self._options, self._memory = options, memory
+        self._accepts_risk = options.no_detect_tls
         self._copies_engine = options.detect_tls
         self._context = server_context(options)
         self._loaded: list[int] = []
         """The change times of the files at the last reload."""
         self._engine: tuple[Path, str] | None = None
         """The dockerd whose options were copied, and its start time."""
+        if not self._copies_engine:
+            self._note_strictness()
 
     def is_known(self) -> bool:
         """Whether the TLS options are up to date. Options copied from dockerd are, as long as that process
@@ -49,22 +56,33 @@ class ServerTls:
             raise UserError(f"no dockerd process that serves {engine_socket} was found")
         copied = await asyncio.to_thread(tls_of, process, usable_here=True)
         has_tls = copied.keys() & {"tls", "tlsverify"} or copied.keys() >= {"tlscert", "tlskey"}
+        if "tlsverify" not in copied:  # with `--tlsverify=false`, dockerd ignores its CA
+            copied.pop("tlscacert", None)
         options = ProxyOptions(**copied) if has_tls else ProxyOptions()
         # An administrator who takes Docker off TCP removes its TLS options too. That must not open the proxy.
-        if _strictness(options) >= _strictness(self._options):
+        # The former paths are not stored: they can lead through /proc, to a process ID that is reused.
+        required = self._memory.values.get(TLS, _OPEN)
+        if _strictness(options) >= required:
             self._context, self._options = server_context(options), options
+        elif _strictness(self._options) < required:
+            raise UserError("they are less strict than the proxy's former TLS settings")
         self._engine = process, started
-        if self._options.tlsverify:
-            log.info("the Docker API proxy verifies TCP clients with the engine's TLS options")
+        self._note_strictness()
+
+    def _note_strictness(self) -> None:
+        self._memory.put(TLS, _strictness(self._options))
+        if self._options.tlscacert or self._accepts_risk:
+            failures.cured(Code.PROXY_OPEN)
         else:
-            log.warning("Docker verifies no clients, so every TCP client of the Docker API proxy is root")
+            effect, cause = "every TCP client of the Docker API proxy is root", "it verifies no certificates"
+            failures.report(Code.PROXY_OPEN, Code.PROXY_OPEN, effect, cause, GIVE_TLS)
 
     def current(self) -> ssl.SSLContext | None:
         """The context for a new connection, reloaded if its files have changed; None: no TLS."""
         if self._context is None:
             return None
         options = self._options
-        paths = options.tlscert, options.tlskey, options.tlsverify and options.tlscacert
+        paths = options.tlscert, options.tlskey, options.tlscacert
         try:
             if (changed := [os.stat(path).st_ctime_ns for path in paths if path]) != self._loaded:
                 self._context, self._loaded = server_context(options), changed
@@ -77,14 +95,14 @@ class ServerTls:
         return self._context
 
 
-def _strictness(options: ProxyOptions) -> tuple[bool, bool]:
-    return options.tlsverify, options.has_tls_options
+def _strictness(options: ProxyOptions) -> bytes:
+    return _VERIFIED if options.tlscacert else _ENCRYPTED if options.has_tls_options else _OPEN
 
 
 def server_context(options: ProxyOptions) -> ssl.SSLContext | None:
     """The TLS settings for clients on TCP; None: no TLS. Raises UserError for unusable files.
 
-    Any TLS option turns TLS on. With ``--tlsverify``, clients need a certificate, too.
+    Any TLS option turns TLS on. With a CA, clients need a certificate, too, as in dockerd.
     """
     if not options.has_tls_options:
         return None
@@ -96,9 +114,9 @@ def server_context(options: ProxyOptions) -> ssl.SSLContext | None:
         context.load_cert_chain(options.tlscert, options.tlskey)
     except (OSError, ssl.SSLError) as error:
         raise UserError(f"{options.tlscert} and {options.tlskey} cannot be used for TLS: {error}") from None
-    if options.tlsverify:
-        if not options.tlscacert:
-            raise UserError("--tlsverify needs --tlscacert, the CA that has signed the clients' certificates")
+    if options.tlsverify and not options.tlscacert:
+        raise UserError("--tlsverify needs --tlscacert, the CA that has signed the clients' certificates")
+    if options.tlscacert:
         try:
             context.load_verify_locations(options.tlscacert)
         except (OSError, ssl.SSLError) as error:
