@@ -213,6 +213,33 @@ def test_the_address_stays_through_restarts(client: Client) -> None:
     client("rm", "--force", "again")
 
 
+def test_a_detached_container_cannot_attach_itself_again(client: Client) -> None:
+    host = client.engine.host
+    client.run("suspect", "--init")
+    host.tulle("container", "detach", "suspect")
+    for _ in range(2):
+        links = client("exec", "suspect", "/.tulle/wait", "ls", "/sys/class/net")
+        assert "tulle0" not in links.split()
+        host.stop()
+        host.relaunch()
+    client("restart", "--time", "0", "suspect")
+    assert client.addresses("suspect")
+    client("rm", "--force", "suspect")
+
+
+def test_mounted_files_stay_as_they_are(client: Client, tmp_path: Path) -> None:
+    files = {
+        "hosts": "10.99.0.40 backup nas\n",
+        "resolv.conf": "nameserver 10.99.0.40\n",
+        "hostname": "nas\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    mounts = (f"--volume={tmp_path / name}:/etc/{name}:ro" for name in files)
+    client("run", "--rm", "--hostname", "backup", *mounts, client.engine.image, "true")
+    assert {name: (tmp_path / name).read_text() for name in files} == files
+
+
 def test_a_start_past_the_proxy_attaches_too(client: Client) -> None:
     client("create", "--name", "aside", client.engine.image, "sleep", "1000")
     client.engine.docker("start", "aside")

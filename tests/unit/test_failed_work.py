@@ -117,11 +117,12 @@ def test_the_subnets_of_other_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_hosts_file(tmp_path: Path) -> None:
-    found = Mock(id="web", hosts_path=str(tmp_path / "hosts"))
+    found = Mock(id="web", hosts_path=str(tmp_path / "web/hosts"))
     record = Mock(rewrite_hosts=False, extra_hosts=[("db", "10.32.0.2")])
     write_attached_hosts(found, record)
     assert "the hosts file of web" in provoked_alone(Code.SETTING_UNAPPLIED, failures.problems())
-    (tmp_path / "hosts").touch()
+    (tmp_path / "web").mkdir()
+    (tmp_path / "web/hosts").touch()
     write_attached_hosts(found, record)
     assert failures.problems() == []
 

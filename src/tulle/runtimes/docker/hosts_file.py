@@ -30,14 +30,23 @@ def rewrite_own_names(
 
 def write_attached_hosts(found: Inspected, record: Attachment) -> None:
     """Write the entries that a container should have. A failure is reported."""
+    # If the user has mounted a file as /etc/hosts, that is the path. Docker leaves such a file alone too.
+    if {found.id, found.host_config.network_of}.isdisjoint(Path(found.hosts_path).parts):
+        if record.extra_hosts:
+            _report(found, "it is a file that you have mounted", "write the entries into that file")
+        return
     try:
-        if record.rewrite_hosts and found.hosts_path:
+        if record.rewrite_hosts:
             rewrite_own_names(found, record.addresses, record.hostname or next(iter(record.names), None))
         for name in dict(record.extra_hosts):
             addresses = [IPv4Interface(address) for host, address in record.extra_hosts if host == name]
             rewrite_hosts(Path(found.hosts_path), [name], addresses)
     except OSError as error:
-        effect, remedy = f"the hosts file of {found.id[:12]} lacks its entries", "restart the container"
-        failures.report("hosts file", Code.SETTING_UNAPPLIED, effect, error, remedy, of=found.id)
+        _report(found, error, "restart the container")
     else:
         failures.cured("hosts file", of=found.id)
+
+
+def _report(found: Inspected, cause: object, remedy: str) -> None:
+    effect = f"the hosts file of {found.id[:12]} lacks its entries"
+    failures.report("hosts file", Code.SETTING_UNAPPLIED, effect, cause, remedy, of=found.id)

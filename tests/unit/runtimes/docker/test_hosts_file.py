@@ -8,9 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from testlib.full_disk import files_end_at
+from testlib.problem_codes import provoked
 from tulle.core.containers.attachments import Attachment
+from tulle.host.concurrency import failures
 from tulle.host.containers.etc_hosts import rewrite_hosts, rewritten_hosts
 from tulle.networks.endpoints import Container
+from tulle.problems import Code
 from tulle.runtimes.docker.client import Config, Inspected, State
 from tulle.runtimes.docker.hosts_file import write_attached_hosts
 
@@ -40,7 +43,7 @@ def test_the_full_and_the_short_host_name_stay(
 ) -> None:
     path = tmp_path / "hosts"
     path.write_text(f"10.9.9.9\t{other}\n172.17.0.2\t{names}\n")
-    found = Inspected("0" * 64, "/web", State(), config, hosts_path=str(path))
+    found = Inspected(tmp_path.name, "/web", State(), config, hosts_path=str(path))
     container, addresses = Container(found.id, "", "/proc/1/ns/net"), (IPv4Interface("10.32.0.1/12"),)
     write_attached_hosts(found, Attachment(container=container, addresses=addresses, rewrite_hosts=True))
     assert path.read_text() == f"10.9.9.9\t{other}\n10.32.0.1\t{names}\n"
@@ -58,8 +61,16 @@ def test_an_extra_host_may_have_several_addresses(tmp_path: Path) -> None:
     (path := tmp_path / "hosts").write_text(DOCKERS)
     extra = ("db", IPv4Address("10.1.0.1")), ("db", IPv4Address("10.1.0.2"))
     record = Attachment(container=Container("web", "", ""), extra_hosts=extra)
-    write_attached_hosts(Inspected("web", "/web", State(), hosts_path=str(path)), record)
+    write_attached_hosts(Inspected(tmp_path.name, "/web", State(), hosts_path=str(path)), record)
     assert path.read_text() == f"{DOCKERS}10.1.0.1\tdb\n10.1.0.2\tdb\n"
+
+
+def test_a_mounted_file_stays_as_it_is_and_extra_hosts_are_reported(tmp_path: Path) -> None:
+    (path := tmp_path / "hosts").write_text(DOCKERS)
+    record = Attachment(container=Container("web", "", ""), extra_hosts=(("db", IPv4Address("10.1.0.1")),))
+    write_attached_hosts(Inspected("web", "/web", State(), hosts_path=str(path)), record)
+    assert path.read_text() == DOCKERS
+    assert "you have mounted" in provoked(Code.SETTING_UNAPPLIED, failures.problems())
 
 
 def test_a_full_disk_leaves_no_half_line(tmp_path: Path) -> None:
