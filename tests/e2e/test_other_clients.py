@@ -54,6 +54,17 @@ def test_a_bridges_ports_tell_containers_from_machines(lab: Lab) -> None:
     assert_loads_at_boot(host)
 
 
+@pytest.mark.parametrize("destination", ["10.8.0.0/24", "default"])
+def test_a_route_through_a_container_does_not_open_the_api(lab: Lab, destination: str) -> None:
+    host, container, machine = lab.host(), lab.container("container"), lab.container("machine")
+    plug(host, container, "br-vpn", "veth1234567", 1)
+    plug(host, machine, "br-lan", "eno2", 2)
+    host.ip(f"route replace {destination} via 192.168.1.2")
+    host.launch("--http-addr", f"0.0.0.0:{API}")
+    wait_until(lambda: arrives(machine, host, host.address, TCP, API), what="the LAN reaches the API")
+    assert not arrives(container, host, host.address, TCP, API)
+
+
 def test_a_chosen_dns_address_serves_anybody(lab: Lab) -> None:
     (host,), machine = lab.cluster(1, "--dns-listen-address", "0.0.0.0"), lab.host()
     machine.ip("route add 169.254.0.0/16 dev eth0")

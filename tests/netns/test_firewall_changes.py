@@ -82,17 +82,21 @@ def test_ports_are_published(run: Run, boxes: Boxes, case: str, monkeypatch: pyt
 
 
 @pytest.mark.parametrize(
-    ("name", "route", "is_uplink"),
+    ("name", "port", "route", "is_uplink"),
     [
-        ("br0", "default nexthop via 172.18.0.2 nexthop via 172.18.0.3", True),
-        ("br0", "10.8.0.0/24 via 172.18.0.2", True),
-        ("br-0123456789ab", "10.8.0.0/24 via 172.18.0.2", False),
-        ("virbr0", "default via 172.18.0.2", True),
+        ("br0", "eno1", "default nexthop via 172.18.0.2 nexthop via 172.18.0.3", True),
+        ("br0", "eno1", "10.8.0.0/24 via 172.18.0.2", True),
+        ("br-vpn", "veth0", "10.8.0.0/24 via 172.18.0.2", False),
+        ("br-0123456789ab", "eno1", "10.8.0.0/24 via 172.18.0.2", False),
+        ("virbr0", "eno1", "default via 172.18.0.2", True),
     ],
 )
-def test_which_bridges_are_uplinks(host: Namespace, name: str, route: str, is_uplink: bool) -> None:
+def test_which_bridges_are_uplinks(
+    host: Namespace, name: str, port: str, route: str, is_uplink: bool
+) -> None:
     """tulle accepts all egress to an uplink, so a route to a VPN container must not make its network one."""
-    host.ip(f"link add {name} up type bridge", f"address add 172.18.0.1/24 dev {name}", f"route add {route}")
+    host.ip(f"link add {name} up type bridge", f"link add {port} master {name} type veth peer name far")
+    host.ip(f"address add 172.18.0.1/24 dev {name}", f"route add {route}")
     assert host.inside(lambda: route_to_other_bridges("tulle")) == ((name,) if is_uplink else ())
 
 

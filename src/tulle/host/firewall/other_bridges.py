@@ -8,7 +8,7 @@ sources of replies.
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Any
 
@@ -34,7 +34,7 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
     with Rtnl() as rtnl:
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
         routes = _routes(rtnl)
-        uplinks = _uplinks(routes, bridges)
+        uplinks = _uplinks(rtnl, routes, bridges)
         wanted: dict[IPv4Network | IPv6Network, int] = {}
         for route in routes:
             link = route.get_attr("RTA_OIF")
@@ -70,24 +70,29 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
     with Rtnl() as rtnl:
         routes = _routes(rtnl)
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
-    for index in _uplinks(routes, bridges):
-        del bridges[index]
+        for index in _uplinks(rtnl, routes, bridges):
+            del bridges[index]
     return {*bridges.values(), *(_network(route) for route in routes if route.get_attr("RTA_OIF") in bridges)}
 
 
-def machine_bridges(own: str) -> set[str]:
+def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
     """The bridges that connect other machines, such as a LAN or VMs. All others hold this host's containers.
 
-    Engines let users name a bridge, but call its ports veth*. Blocking. Raises OSError.
+    A route alone does not tell, because its gateway may be a container. Blocking. Raises OSError.
     """
     with Rtnl() as rtnl:
         return {
             bridge.name
             for bridge in list_links(rtnl, "bridge")
             if bridge.name != own
-            and not _ENGINE_NAMES.fullmatch(bridge.name)
-            and not all(port.name.startswith("veth") for port in bridge_ports(rtnl, bridge.index))
+            and (bridge.name in uplinks or not _ENGINE_NAMES.fullmatch(bridge.name))
+            and _has_machines(rtnl, bridge.index)
         }
+
+
+def _has_machines(rtnl: Rtnl, bridge: int) -> bool:
+    """Engines let users name a bridge, but call its ports veth*."""
+    return not all(port.name.startswith("veth") for port in bridge_ports(rtnl, bridge))
 
 
 def absent_bridges(names: Iterable[str]) -> set[str]:
@@ -105,20 +110,20 @@ def forget_other_bridges() -> None:
         rtnl.send([netlink.delete_route(route) for route in _routes(rtnl, OTHER_BRIDGES)])
 
 
-def _uplinks(routes: list[Any], bridges: Mapping[int, str]) -> set[int]:
-    """The indexes of the bridges with a route to a gateway. A bridge named like an engine's or hypervisor's
-    counts only if it has the host's default route: other gateways there are VPN containers.
+def _uplinks(rtnl: Rtnl, routes: list[Any], bridges: Mapping[int, str]) -> set[int]:
+    """The indexes of the bridges with a route to a gateway. A bridge of an engine or hypervisor needs the
+    host's default route: other gateways there are VPN containers.
     """
-    found = set()
+    defaults: set[int] = set()
+    others: set[int] = set()
     for route in routes:
         links = (
             [route.get_attr("RTA_OIF")] if route.get_attr("RTA_GATEWAY") else route.get_attr("RTA_MULTIPATH")
         )
         is_default = not route["dst_len"] and route.get_attr("RTA_TABLE") == netlink.MAIN_TABLE
-        for link in bridges.keys() & set(links or ()):
-            if is_default or not _USUAL_NAMES.fullmatch(bridges[link]):
-                found.add(link)
-    return found
+        (defaults if is_default else others).update(bridges.keys() & set(links or ()))
+    unusual = (link for link in others if not _USUAL_NAMES.fullmatch(bridges[link]))
+    return defaults | {link for link in unusual if _has_machines(rtnl, link)}
 
 
 def _routes(rtnl: Rtnl, table: int | None = None) -> list[Any]:

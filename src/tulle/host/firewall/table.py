@@ -539,7 +539,7 @@ class Firewall:
         )
 
     async def _machine_bridges(self, uplinks: Sequence[str]) -> Sequence[str]:
-        return tuple(sorted({*uplinks, *await asyncio.to_thread(machine_bridges, self.config.bridge)}))
+        return tuple(sorted(await asyncio.to_thread(machine_bridges, self.config.bridge, uplinks)))
 
     def _route_notified(self, data: bytes) -> None:
         self._routes_changed = self._routes_changed or concerns_bridges(data)
