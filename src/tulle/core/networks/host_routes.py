@@ -22,7 +22,7 @@ from tulle.host.netlink import route_conflicts
 from tulle.host.netlink.notifications import ROUTES, ROUTING, Notifications
 from tulle.host.netlink.own_interfaces import bridge_index
 from tulle.host.netlink.requests import KernelRefused
-from tulle.host.netlink.reserved_subnets import reserve
+from tulle.host.netlink.reserved_subnets import markers, reserve
 from tulle.networks.docker_subnets import to_reserve
 from tulle.networks.subnets import private_part
 from tulle.node.node import Node
@@ -88,8 +88,10 @@ class HostRoutes:
             return
         channel = self._node.networks
         taken = to_reserve(channel.subnets, channel.hosts.routes(), self._routes) - set(self._reusable)
+        # Docker ignores routes through a router, so tulle's own networks need their markers despite these.
+        of_networks = markers(taken & channel.subnets, (route.network for route in self._attached))
         try:
-            reserve(bridge_index(self._bridge), taken, self._routes)
+            reserve(bridge_index(self._bridge), markers(taken, self._routes) | of_networks)
         except (UserError, KernelRefused) as error:
             effect = "Docker may choose subnets that other hosts use"
             failures.report("reserved subnets", Code.REPAIR_FAILED, effect, error)

@@ -25,14 +25,14 @@ METRIC = 6783
 def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv4Address]:
     """The addresses that need a route, so that Docker uses none of the ``taken`` subnets.
 
-    Docker does not use subnets that overlap a route of this host (``own``), so these need none.
+    Subnets that overlap a route in ``own`` get none, because it would hide an address behind that route.
     """
     return {subnet.broadcast_address for subnet in overlapped(taken) - overlapped(own)}
 
 
-def reserve(bridge: int, taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> None:
-    """Reserve exactly these subnets. Raises KernelRefused."""
-    set_routes(bridge, netlink.MAIN_TABLE, markers(taken, own))
+def reserve(bridge: int, addresses: set[IPv4Address]) -> None:
+    """Have routes for exactly these ``markers``. Raises KernelRefused."""
+    set_routes(bridge, netlink.MAIN_TABLE, addresses)
 
 
 def set_local_addresses(bridge: int, addresses: set[IPv4Address]) -> None:

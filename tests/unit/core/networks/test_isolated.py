@@ -244,6 +244,21 @@ async def test_a_network_with_the_subnet_of_a_bridge_here_is_reported(
     )
 
 
+@pytest.mark.parametrize("by_router", [True, False])
+async def test_only_a_route_without_a_router_ends_the_reservation_of_a_network(
+    monkeypatch: pytest.MonkeyPatch, by_router: bool
+) -> None:
+    """Docker avoids only routes with link scope."""
+    wide = HostRoute(IPv4Network("172.16.0.0/12"), "eth0", by_router)
+    monkeypatch.setattr(module.route_conflicts, "host_routes", lambda: [wide])
+    monkeypatch.setattr(module, "bridge_index", Mock())
+    monkeypatch.setattr("tulle.host.netlink.reserved_subnets.set_routes", set_routes := Mock())
+    hosts = Mock(routes=lambda: {IPv4Network("172.19.0.0/16")})
+    node = Mock(networks=Mock(subnets={IPv4Network("172.18.0.0/16")}, hosts=hosts))
+    await HostRoutes(node, "tulle", Mock())._update(IPv4Network("10.32.0.0/12"))
+    assert set_routes.call_args.args[-1] == ({IPv4Address("172.18.255.255")} if by_router else set())
+
+
 async def test_a_starting_container_restores_only_a_pruned_network(
     networks: IsolatedNetworks, small: Network
 ) -> None:
