@@ -1,12 +1,15 @@
 """A project keeps one network through stopped daemons, prunes and changes, in the README's cluster."""
 
+import time
 from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from test_compose import Project, program  # noqa: F401
 
 from lab import Lab, wait_until
 from lab.engines import Engine, joined_engines
+from tulle.runtimes.docker.plugin.networks.network_lifecycle import REPLACEMENT_TIME
 
 
 @pytest.fixture(scope="module")
@@ -32,6 +35,24 @@ def test_down_and_up_while_the_other_daemon_is_stopped(program: str, joined: lis
     first.host.relaunch()
     first.host.lab.wait_connected([first.host, second.host])
     assert shop.read(second) == "shop"
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+def test_up_after_down_on_both_hosts(program: str, joined: list[Engine], at_once: bool) -> None:  # noqa: F811
+    """Any pause must work. These are around the moments at which deferred removals take effect."""
+    first, second = joined
+    shop = Project(program, f"again-{at_once}".lower(), "internal: false")
+    shop.start(first, second)
+    for pause in (0, *(REPLACEMENT_TIME + delta for delta in (-0.4, -0.1, 0.1, 0.3, 1))):
+        assert shop.read(second) == shop.name
+        with ThreadPoolExecutor(1) as other_host:
+            other_down = other_host.submit(shop.compose, second, "down") if at_once else None
+            shop.compose(first, "down")
+            due = time.monotonic() + pause
+            (other_down or other_host.submit(shop.compose, second, "down")).result()
+        time.sleep(max(0, due - time.monotonic()))
+        shop.start(first, second)
+    assert shop.read(second) == shop.name
 
 
 def test_the_second_host_shows_and_serves_what_the_user_asked_for(joined: list[Engine]) -> None:

@@ -91,7 +91,7 @@ class NetworkLifecycle:
                 self._remove(network, removal)
             case Outcome.KEPT:
                 log.info("Docker here has removed the network %s, which is needed and returns", network.name)
-                if removal is Removal.UNCLEAR:
+                if network.id in self._pending:
                     self._expect_creation(network)
             case Outcome.REMOVED_HERE:
                 log.info("Docker here has removed the network %s, which other hosts keep", network.name)
@@ -125,12 +125,11 @@ class NetworkLifecycle:
         channel, now = self._networks.channel, time.monotonic()
         copied = {record.network_id for record in self._records.all()}
         for network_id, (removal, due) in list(self._pending.items()):
-            # After `down` it is tulle that creates the copy; otherwise a user has, and so undone the removal.
-            if removal is not Removal.COMPOSE_DOWN and network_id in copied:
+            # Another host has removed it, or a user has created it here again, and so undone the removal.
+            if (network := channel.live.get(network_id)) is None or network_id in copied:
                 del self._pending[network_id]
             elif due <= now:
-                network = channel.live.get(network_id)
-                if network and channel.owns_name(network) and not channel.needs.preventing(network, removal):
+                if channel.owns_name(network) and not channel.needs.preventing(network, removal):
                     self._remove(network, removal)
                 self._pending.pop(network_id, None)
         return bool(self._pending)
@@ -142,9 +141,11 @@ class NetworkLifecycle:
             self._networks.allow_reuse(network.range)
 
     def withheld(self) -> set[str]:
-        """The IDs of existing networks that the engine must not get now."""
-        unclear = (ident for ident, (removal, _) in self._pending.items() if removal is Removal.UNCLEAR)
-        return self._records.removed_here.union(unclear)
+        """The IDs of existing networks that the engine must not get now.
+
+        While a removal is pending, `compose up` would rely on a copy that is about to be removed.
+        """
+        return self._records.removed_here.union(self._pending)
 
     def remove_shadowed(self) -> bool:
         """Remove the networks that have lost their name to another, once no host needs them.
