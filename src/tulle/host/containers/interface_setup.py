@@ -3,9 +3,8 @@ entries.
 
 ``veth`` applies them, whether tulle or an engine has set up the interface.
 
-A container reaches its host at the *resolver* address, 169.254.53.53, which is both its DNS server and its
-default gateway. Each interface also gets a routing table of its own, selected by source address, so that
-replies leave through the interface of their request even if another one has the default route.
+Each interface also gets a routing table of its own, selected by source address, so that replies leave through
+the interface of their request even if another one has the default route.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,7 @@
 """Gives containers IPv6 addresses, which follow from the IPv4 ones (``networks/ipv6.py``), and a default
 route for them.
 
-Each IPv6 address is a fixed /96 prefix plus the IPv4 address. The default gateway is ``RESOLVER_6``, which
-every host has on its bridge.
+The default gateway is ``RESOLVER_6``, which every host has on its bridge.
 """
 
 import socket

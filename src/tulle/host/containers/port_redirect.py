@@ -173,9 +173,7 @@ class _TulleLink(NamedTuple):
 
 
 class _Sandbox:
-    """Inspects and changes the interfaces, routes and programs of the container whose network namespace the
-    calling thread is in.
-    """
+    """Works in the container whose network namespace the calling thread is in."""
 
     def __init__(
         self,
