@@ -18,17 +18,25 @@ first."""
 
 
 def raise_priority() -> None:
-    """For this process and its later threads, as far as it has the right to do so."""
+    """For this process and its later threads, as far as it has the right to do so.
+
+    A higher priority from kubelet or systemd stays.
+    """
     try:
-        os.setpriority(os.PRIO_PROCESS, 0, NICE)
-        _write("autogroup", NICE)
+        nice = min(NICE, os.getpriority(os.PRIO_PROCESS, 0))
+        os.setpriority(os.PRIO_PROCESS, 0, nice)
+        _lower("autogroup", nice)
     except OSError as error:
         log.debug("the daemon keeps the normal priority: %s", error)
     try:
-        _write("oom_score_adj", OOM_SCORE)
+        _lower("oom_score_adj", OOM_SCORE)
     except OSError as error:
         log.debug("the daemon is not kept when memory is short: %s", error)
 
 
-def _write(setting: str, value: int) -> None:
-    Path("/proc/self", setting).write_text(str(value))
+def _lower(setting: str, value: int) -> None:
+    """The present value is the file's last word, as in "/autogroup-7 nice 0". Outside of an autogroup, that
+    file is empty."""
+    file = Path("/proc/self", setting)
+    if any(int(present) > value for present in file.read_text().split()[-1:]):
+        file.write_text(str(value))
