@@ -198,6 +198,19 @@ def test_masquerading_yields_to_other_snat_rules_and_spares_chosen_subnets(lab: 
             assert wait_until(partial(ask, pod, destination, 80))[1] == source
 
 
+@pytest.mark.parametrize("removal", ["address flush dev tulle", "address flush dev tulle to fe80::/64"])
+def test_ipv6_works_again_after_the_bridge_has_lost_its_link_local_address(lab: Lab, removal: str) -> None:
+    """Without that address, Linux sends no neighbour solicitation for the packets that it forwards."""
+    with ApiServer(lab) as api:
+        (node,) = start_nodes(lab, api, 1, "--ip-families=ipv4,ipv6")
+        (client, _), (server, address) = node.pod("client"), node.pod("server")
+        wait_until(lambda: reaches(client, f"fd74:756c:6c65::{address}"))
+        node.ip(removal, "neighbour flush dev tulle")
+        for pod in (client, server):
+            pod.ip("neighbour flush dev eth0")
+        wait_until(lambda: reaches(client, f"fd74:756c:6c65::{address}"))
+
+
 def test_a_node_that_cannot_run_the_plugin_is_not_ready(lab: Lab) -> None:
     with ApiServer(lab) as api:
         (node,) = start_nodes(lab, api, 1)

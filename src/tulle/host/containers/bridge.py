@@ -29,7 +29,7 @@ from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Link, OwnEntry, Route, Sysctl, restore
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.mtu import DEFAULT_MTU
-from tulle.networks.ipv6 import PREFIX
+from tulle.networks.ipv6 import PREFIX, link_local_address
 
 RESOLVER_TABLE = 6783
 _EVERYTHING = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
@@ -167,6 +167,9 @@ def describe(config: BridgeConfig, index: int = 0) -> list[KernelObject]:
     link = Link(config.name, index, config.mtu, config.mac, options=_SEGMENT)
     settings = (Sysctl(*setting) for setting in _settings(config.name).items())
     description: list[KernelObject] = [link, OwnEntry(config.name, config.mac), *settings]
+    if has_ipv6(config.mtu):  # without it, Linux sends no neighbour solicitation for forwarded packets
+        link_local = IPv6Interface((link_local_address(config.mac), _LINK_LOCAL.prefixlen))
+        description.append(Address(config.name, link_local, netlink.SCOPE_LINK))
     if config.resolver is not None:
         addresses = _both(config.resolver, has_ipv6(config.mtu))
         # systemd resolves the host's name to all addresses that are not deprecated. But it ignores the DNS
