@@ -139,30 +139,49 @@ async def _read_cluster(
 async def _choose_addressing(
     client: Client, options: LaunchOptions, nodes: Sequence[Node]
 ) -> tuple[LaunchOptions, list[Save]]:
-    """For a node without a ring: take the ring of the other nodes, or choose the range for the first ring."""
+    """Where a node without a ring gets its pod range. The first case that applies:
+
+    | Case                                            | Result                                          |
+    |-------------------------------------------------|-------------------------------------------------|
+    | the ConfigMap has a ring, and no other range    | take that ring                                  |
+    | the ConfigMap requests a new range              | observe, until a ring for that range is created |
+    | peers outside of the ConfigMap may have a ring  | vote with them, once ``_check_may_vote`` passes |
+    | a new cluster                                   | observe, with the option's or cluster's range   |
+    """
     found = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues) or KeyValues()
-    ring, requested = registry.ring_in(found), None
-    families = found.data.get(registry.FAMILIES_ENTRY, DUAL_STACK)
-    cluster = cluster_ranges.ClusterRanges()
+    ring, cluster, requested = registry.ring_in(found), cluster_ranges.ClusterRanges(), None
     if ring is None or registry.NEW_RANGE_ENTRY in found.data:
         cluster = await cluster_ranges.read(client, nodes, options.nickname)
     try:
         requested = await requested_range(found, cluster, options)
     except UserError as error:
         log.warning("%s in the ConfigMap is ignored: %s", registry.NEW_RANGE_ENTRY, error)
-    changes = [stored.record(stored.FAMILIES, cluster.families if ring is None else families)]
+    families = cluster.families if ring is None else found.data.get(registry.FAMILIES_ENTRY, DUAL_STACK)
+    changes = [stored.record(stored.FAMILIES, families)]
+
     if ring is not None and (requested is None or ring.range == network_range(requested)):
-        return options, [*changes, Save(RING, RING_KEY, ring_record(ring, UNKNOWN_PEER))]
-    if requested is None and await _has_other_peers(client, options):
-        if not may_bootstrap(nodes, options.nickname):
-            raise ApiError(
-                "no other Node has an address yet, and the first Node by name has no IPAM ring yet"
-            )
-        await _check_routes(options.ipalloc_range or DEFAULT_RANGE, options.bridge, nodes)
-        return options, changes
-    wanted = requested or options.chosen_range or cluster.best_range()
-    await _check_routes(wanted, options.bridge, nodes)
-    return replace(options, ipalloc_range=wanted, ipalloc_init=Observer()), changes
+        changes.append(Save(RING, RING_KEY, ring_record(ring, UNKNOWN_PEER)))
+    elif requested is not None:
+        options = await _as_observer(options, requested, nodes)
+    elif await _has_other_peers(client, options):
+        await _check_may_vote(options, nodes)
+    else:
+        options = await _as_observer(options, options.chosen_range or cluster.best_range(), nodes)
+    return options, changes
+
+
+async def _as_observer(
+    options: LaunchOptions, pod_range: IPv4Network, nodes: Sequence[Node]
+) -> LaunchOptions:
+    await _check_routes(pod_range, options.bridge, nodes)
+    return replace(options, ipalloc_range=pod_range, ipalloc_init=Observer())
+
+
+async def _check_may_vote(options: LaunchOptions, nodes: Sequence[Node]) -> None:
+    """Raises ApiError, after which the node asks again, if it could only create a ring of its own."""
+    if not may_bootstrap(nodes, options.nickname):
+        raise ApiError("no other Node has an address yet, and the first Node by name has no IPAM ring yet")
+    await _check_routes(options.ipalloc_range or DEFAULT_RANGE, options.bridge, nodes)
 
 
 async def _check_routes(pod_range: IPv4Network, bridge: str, nodes: Sequence[Node]) -> None:
