@@ -122,14 +122,17 @@ def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:
 def test_an_egress_rule_allows_the_addresses_of_a_node_only_with_its_internal_ip(nodes: Nodes) -> None:
     first, second = nodes
     pod, _ = first.pod("crawler")
-    node_local_dns, outside = "169.254.20.10", first.api.host
-    first.ip(f"address add {node_local_dns}/32 dev lo")
+    node_local_dns, virtual_ip, outside = "169.254.20.10", "203.0.113.1", first.api.host
+    first.ip(f"address add {node_local_dns}/32 dev lo", f"address add {virtual_ip}/32 dev eth0")
+    first.ip("address add 2001:db8::1/128 dev eth0 nodad")
     own, other = (wait_until(partial(pod_network_address, node)) for node in nodes)
     targets = {
         "gateway": ("169.254.53.53", KUBELET),
         "IPv6 gateway": ("fd74:756c:6c65::53", KUBELET),
         "node-local address": (node_local_dns, KUBELET),
         "node-local DNS": (node_local_dns, 53),
+        "virtual IP": (virtual_ip, KUBELET),
+        "virtual IPv6": ("2001:db8::1", KUBELET),
         "own InternalIP": (first.address, KUBELET),
         "own node among pods": (own, KUBELET),
         "other InternalIP": (second.address, KUBELET),
@@ -138,6 +141,7 @@ def test_an_egress_rule_allows_the_addresses_of_a_node_only_with_its_internal_ip
         "outside": (outside.address, KUBELET),
     }
     attempts = {name: (pod, *target, TCP) for name, target in targets.items()}
+    not_of_tulle = {"outside", "node-local address", "node-local DNS", "virtual IP", "virtual IPv6"}
 
     def allows(expected: set[str], *blocks: dict[str, Any]) -> None:
         spec = {"podSelector": {"matchLabels": {"name": "crawler"}}, "policyTypes": ["Egress"]}
@@ -161,15 +165,16 @@ def test_an_egress_rule_allows_the_addresses_of_a_node_only_with_its_internal_ip
             serve(cleanup, host, KUBELET)
         serve(cleanup, first, 53, node_local_dns)
         allows(set(targets), *all_but())
-        allows({"outside", "node-local DNS"}, *all_but(first, second))
+        allows(not_of_tulle, *all_but(first, second))
         listed = {entry["destination_address"] for entry in denied(first, "default/crawler")}
         assert {"169.254.53.53", own, other} <= listed
         first.nft("flush ruleset\n" + first.run("nft", "list", "ruleset").stdout)  # saved and restored
         of_second = {name for name in targets if name.startswith("other")}
-        allows({"outside", "node-local DNS", *of_second}, *all_but(first))
+        allows(not_of_tulle | of_second, *all_but(first))
         allows(targets.keys() - of_second, *all_but(second))
         single = {"cidr": f"{node_local_dns}/32"}
         allows({"node-local address", "node-local DNS"}, single, {"cidr": "10.32.0.0/12"})
+        allows({"virtual IP"}, {"cidr": "203.0.113.0/24"})
 
 
 def test_an_isolated_pod_cannot_send_from_the_unspecified_address(nodes: Nodes) -> None:

@@ -58,7 +58,7 @@ def test_policies_hold_without_the_optional_parts_of_nftables(lab: Lab) -> None:
     node, sender, isolated = (lab.container(name) for name in ("node", "sender", "isolated"))
     assert node.inside(probe_kernel) == KernelSupport(bridge=True, recording=True)
     support = KernelSupport(bridge=False, recording=False)
-    policies = node.inside(lambda: Policies(Mock(), "n1", dict, "tulle", support))
+    policies = node.inside(lambda: Policies(Mock(), "n1", dict, "tulle", support, ()))
     node.run("sysctl", "-qw", *(f"{name}=0" for name in BRIDGE_FILTERS))
     assert "family bridge" in provoked(Code.KUBE_POLICY_UNENFORCED, node.inside(policies.problems))
     node.run("sysctl", "-qw", *(f"{name}=1" for name in BRIDGE_FILTERS))

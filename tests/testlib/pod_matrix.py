@@ -13,14 +13,14 @@ from lab.reachability import TCP, UDP, Address, Arrival, IpAddress, Probe, Targe
 from testlib import policy_model
 from testlib.policy_model import Json
 
-_DNS = 53
-_BRIDGE = "tulle"
+_OWN_INTERFACES = "tulle", "tulle-wg"
 
 
 class Party(NamedTuple):
     """A pod, a node, or with ``node`` "" a machine outside the cluster.
 
     ``official``: the addresses in its Pod or Node object. ``addresses``: all that its kernel lists.
+    ``secondary``: a node's other addresses that pods can route to, such as a virtual IP.
     """
 
     place: Namespace
@@ -28,6 +28,7 @@ class Party(NamedTuple):
     official: tuple[IpAddress, ...]
     addresses: list[Address]
     pod: Json | None = None
+    secondary: tuple[IpAddress, ...] = ()
 
     @classmethod
     def of(cls, place: Namespace, node: str, official: Iterable[object], pod: Json | None = None) -> "Party":
@@ -45,8 +46,11 @@ class Party(NamedTuple):
         """Its official address, in the family of ``other`` if it has one."""
         return next((ip for ip in self.official if ip.version == other.version), self.official[0])
 
-    def has(self, ip: IpAddress, interface: str = "") -> bool:
-        return any(address.ip == ip and interface in ("", address.interface) for address in self.addresses)
+    def has(self, ip: IpAddress) -> bool:
+        return any(address.ip == ip for address in self.addresses)
+
+    def has_from_tulle(self, ip: IpAddress) -> bool:
+        return any(address.ip == ip and address.interface in _OWN_INTERFACES for address in self.addresses)
 
 
 class Expectation:
@@ -79,13 +83,12 @@ class Expectation:
         source = client.official_like(target.ip)
         if not self._allows(source, target):
             return False
-        needs_internal_ip = is_own_node or (server.is_node and server.has(target.ip, _BRIDGE))
-        if not needs_internal_ip or target.port == _DNS:
+        if not (server.is_node and server.has_from_tulle(target.ip)):
             return True
         return any(self._allows(source, target._replace(ip=ip)) for ip in server.official)
 
     def requires(self, client: Party, server: Party, target: Target) -> bool:
-        """Whether a connection to an official address of the server must work."""
+        """Whether a connection to an official or secondary address of the server must work."""
         is_own_node = client.is_node and client.node == server.node
         return is_own_node or self._allows(client.official_like(target.ip), target)
 
@@ -96,7 +99,7 @@ class Expectation:
             for client in self.parties.values()
             for server in self.parties.values()
             if client is not server and client.node and (client.pod or server.pod)
-            for ip in server.official
+            for ip in (*server.official, *server.secondary)
             if any(own.version == ip.version for own in client.official)
             for target in (Target(ip, protocol, port) for port in ports for protocol in (TCP, UDP))
         }

@@ -1,7 +1,7 @@
 """The policy compiler agrees with an independent model, whatever the order of changes."""
 
 import itertools
-from ipaddress import IPv4Address, ip_address
+from ipaddress import IPv4Address, IPv4Network, ip_address
 from random import Random
 
 import msgspec
@@ -10,6 +10,8 @@ import pytest
 from testlib import policy_model as model
 from testlib.policy_model import Json
 from testlib.problem_codes import provoked
+from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.pods import reserved_subnets
 from tulle.networks.ipv6 import with_prefix
 from tulle.problems import Code
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
@@ -184,34 +186,50 @@ def test_a_peer_that_is_not_understood_allows_nothing_and_is_reported(peer: Json
     assert "the NetworkPolicy x/p" in provoked(Code.KUBE_POLICY_INVALID, compiler.problems())
 
 
-INTERNET = {"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}}
+INTERNET = [{"cidr": "0.0.0.0/0", "except": ["10.0.0.0/24"]}, {"cidr": "::/0"}]
+OF_TULLE = {
+    "169.254.53.53",
+    "fd74:756c:6c65::53",
+    "10.32.0.9",
+    "fd74:756c:6c65::10.32.0.9",
+    "10.47.255.255",
+    "255.255.255.255",
+    "fe80::1",
+    "ff02::1",
+    "240.1.2.3",  # inside WireGuard
+}
+SECONDARY = {"203.0.113.1", "2001:db8::1", "169.254.20.10", "172.17.0.1"}
 
 
+@pytest.mark.parametrize("port", [53, 10250])
 @pytest.mark.parametrize(
-    ("peers", "ports", "expected"),
+    ("blocks", "expected"),
     [
-        ([INTERNET], [], {"udp 53", "tcp 53"}),
-        ([INTERNET], [{"protocol": "UDP", "port": 50, "endPort": 60}], {"udp 53"}),
-        ([INTERNET], [{"protocol": "TCP", "port": 10250}], set()),
-        ([INTERNET, {"ipBlock": {"cidr": "10.0.0.0/24"}}], [{"port": 10250}], {"tcp 10250"}),
-        ([INTERNET, {"ipBlock": {"cidr": "169.254.20.10/32"}}], [{"port": 10250}], {"tcp 10250"}),
-        ([{"ipBlock": {"cidr": "10.0.0.0/24"}}], [], set()),
-        ([], [{"port": 10250}], {"tcp 10250"}),
+        (INTERNET, SECONDARY),
+        ([*INTERNET, {"cidr": "10.0.0.1/32"}], SECONDARY | OF_TULLE),
+        ([{"cidr": "203.0.113.0/24"}], {"203.0.113.1"}),
+        ([{"cidr": "169.254.0.0/16"}], {"169.254.20.10"}),
+        ([{"cidr": "10.0.0.0/24"}], set()),
+        ([], SECONDARY | OF_TULLE),
     ],
 )
-def test_what_an_egress_rule_allows_at_a_further_address_of_the_node(
-    peers: list[Json], ports: list[Json], expected: set[str]
+def test_only_the_addresses_that_tulle_adds_to_a_node_need_its_internal_ip(
+    blocks: list[Json], expected: set[str], port: int
 ) -> None:
-    compiler = protected_web()
-    spec = {"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": peers, "ports": ports}]}
+    gateway = Gateway("tulle", "02:00:00:00:00:01", IPv4Address("169.254.53.53"), IPv4Network("10.32.0.0/12"))
+    compiler = PolicyCompiler("n1", reserved_subnets(gateway))
+    compiler.set_pod("x/web", msgspec.convert(pod_json("web", WEB, "n1", {}), Pod))
+    compiler.set_sandboxes({int(WEB): Sandbox("x/web")})
+    egress = [{"to": [{"ipBlock": block} for block in blocks]}]
+    spec = {"podSelector": {}, "policyTypes": ["Egress"], "egress": egress}
     policy = {"metadata": {"name": "p", "namespace": "x"}, "spec": spec}
     compiler.set_policy("x/p", msgspec.convert(policy, NetworkPolicy))
     compiler.set_nodes({}, (IPv4Address("10.0.0.1"),))
-    ruleset, address = compiler.ruleset(), IPv4Address("169.254.20.10")
+    ruleset = compiler.ruleset()
     allowed = {
-        f"{protocol} {port}"
-        for protocol, port in itertools.product(("tcp", "udp"), (53, 10250))
-        if ruleset.verdict("Egress", WEB, address, protocol, port, to_own_node=True).allowed
+        address
+        for address in SECONDARY | OF_TULLE
+        if ruleset.verdict("Egress", WEB, ip_address(address), "udp", port, to_own_node=True).allowed
     }
     assert allowed == expected
 

@@ -37,7 +37,7 @@ from tulle.features.policy.schema import (
 )
 from tulle.host.concurrency.checks import Check
 from tulle.host.firewall import node_routes
-from tulle.host.firewall.pods import remove_policy_tables
+from tulle.host.firewall.pods import remove_policy_tables, reserved_subnets
 from tulle.host.firewall.pods_policy import probe_kernel
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.route_conflicts import HostRoute
@@ -84,8 +84,11 @@ class Kubernetes(Feature):
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
         self._policies = self._peers = None
         if not options.no_network_policy:
+            gateway = core.kernel.firewall.config.gateway
+            assert gateway is not None
+            sandboxes, reserved = partial(sandboxes_of, core), reserved_subnets(gateway)
             self._policies = Policies(
-                self._client, options.nickname, partial(sandboxes_of, core), options.bridge, probe_kernel()
+                self._client, options.nickname, sandboxes, options.bridge, probe_kernel(), reserved
             )
             self._peers = PolicyPeers(core, self._nodes, self._policies)
             self._watches += self._policies.watches

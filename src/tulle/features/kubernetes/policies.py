@@ -37,7 +37,7 @@ from tulle.node.starting_pods import StartingPod
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Direction, NetworkPolicy, Object, Pod, PodIp
 from tulle.resources.network_policy.compiler import PolicyCompiler
-from tulle.resources.network_policy.known_nodes import NodeAddresses
+from tulle.resources.network_policy.known_nodes import NodeAddresses, Subnet
 from tulle.resources.network_policy.pod_index import Sandbox
 from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
 
@@ -64,9 +64,10 @@ class Policies:
         sandboxes: Callable[[], Mapping[int, Sandbox]],
         bridge: str,
         support: KernelSupport,
+        reserved: Sequence[Subnet],
     ) -> None:
         self._client, self._node, self._sandboxes = client, node, sandboxes
-        self._compiler, self._lock = PolicyCompiler(node), asyncio.Lock()
+        self._compiler, self._lock = PolicyCompiler(node, reserved), asyncio.Lock()
         self._support, self._tables = support, PolicyTables(bridge, support)
         self._denials, self._stale = Denials(node, self._name_at), StaleConnections()
         self._flannel_subnets: Sequence[IPv4Network] = ()

@@ -6,8 +6,9 @@ would not come back.
 """
 
 from collections.abc import Iterable, Iterator
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, ip_network
 
+from tulle.datapath.wireguard import INSIDE
 from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Gateway
 from tulle.host.firewall.expressions import (
@@ -44,6 +45,14 @@ _ANONYMOUS_SOURCES = {
 """A pod needs these source addresses for neighbour discovery, but network policies cannot tell whose they
 are. So they are not routed, and reach the node only with ICMPv6.
 """
+
+
+def reserved_subnets(gateway: Gateway) -> list[IPv4Network | IPv6Network]:
+    """The destinations at which a pod reaches its node only because of tulle: the addresses of the bridge and
+    of the WireGuard device, and the bridge's multicast and broadcast."""
+    assert gateway.inside is not None
+    on_link = map(ip_network, ("224.0.0.0/4", "255.255.255.255", "fe80::/10", "ff00::/8"))
+    return [gateway.inside, IPv4Network(gateway.address), PREFIX, INSIDE, *on_link]
 
 
 def early_accepts(gateway: Gateway) -> Iterator[nft.Rule]:

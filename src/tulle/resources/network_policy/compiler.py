@@ -11,7 +11,7 @@ from ipaddress import IPv4Network
 
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
-from tulle.resources.network_policy.known_nodes import KnownNodes, NodeAddresses
+from tulle.resources.network_policy.known_nodes import KnownNodes, NodeAddresses, Subnet
 from tulle.resources.network_policy.pod_index import PodIndex, Sandbox
 from tulle.resources.network_policy.ruleset import DIRECTIONS, Address, CompiledPolicy, Ruleset, port_member
 from tulle.resources.network_policy.translation import (
@@ -28,10 +28,11 @@ MAX_SINGLE_UPDATES = 200
 class PolicyCompiler:
     """Takes changes in any order; None is a deleted object. ``ruleset`` returns their result."""
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, reserved: Sequence[Subnet] = ()) -> None:
+        """``reserved``: see ``KnownNodes``."""
         self._index = PodIndex(node)
         self._translations: dict[str, Translation] = {}
-        self._nodes = KnownNodes({}, ())
+        self._nodes = KnownNodes({}, (), reserved)
         self._changed: set[int] = set()
         self._selections: dict[str, tuple[Selection, frozenset[int]]] = {}
         self._port_names: dict[str, tuple[PortName, frozenset[int]]] = {}
@@ -63,7 +64,7 @@ class PolicyCompiler:
     def set_nodes(self, nodes: NodeAddresses, own_ips: tuple[Address, ...] = ()) -> None:
         """``own_ips``: the ``InternalIP``s of this node."""
         if (nodes, own_ips) != (self._nodes.addresses, self._nodes.own_ips):
-            self._nodes = KnownNodes(nodes, own_ips)
+            self._nodes = KnownNodes(nodes, own_ips, self._nodes.reserved)
             for key, translation in self._translations.items():
                 if translation.depends_on_nodes:
                     self._translations[key] = Translation(translation.source, self._nodes)

@@ -1,12 +1,13 @@
 """Decides what an ``ipBlock`` of a Kubernetes NetworkPolicy means for the addresses of nodes.
 
 Users know a node by its ``InternalIP``. But it connects to pods from its address on the pod network, and most
-of its services listen on all its addresses. So the ``InternalIP`` decides for the other addresses too.
+of its services listen on all its addresses. So the ``InternalIP`` also decides for the addresses that tulle
+adds. Other addresses of a node, such as a virtual IP, are ordinary addresses.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from tulle.networks.ipv6 import with_prefix
 from tulle.resources.network_policy.ruleset import Address, AddressRange
@@ -14,18 +15,22 @@ from tulle.resources.network_policy.ruleset import Address, AddressRange
 NodeAddresses = Mapping[IPv4Address, tuple[Address, ...]]
 """The ``InternalIP``s of nodes, by the address on the pod network from which each node connects to pods."""
 Blocks = tuple[AddressRange, ...]
+Subnet = IPv4Network | IPv6Network
 
 _MAX_CACHED = 256
 
 
 class KnownNodes:
-    """The nodes at one time. ``own_ips``: the ``InternalIP``s of this node.
+    """The nodes at one time. ``own_ips``: the ``InternalIP``s of this node. ``reserved``: the subnets in
+    which all addresses of this node are tulle's.
 
     Each result takes a pass over all nodes, and many namespaces have the same blocks, so results are cached.
     """
 
-    def __init__(self, addresses: NodeAddresses, own_ips: tuple[Address, ...]) -> None:
-        self.addresses, self.own_ips = addresses, own_ips
+    def __init__(
+        self, addresses: NodeAddresses, own_ips: tuple[Address, ...], reserved: Sequence[Subnet]
+    ) -> None:
+        self.addresses, self.own_ips, self.reserved = addresses, own_ips, reserved
         self.admitted_sources = lru_cache(_MAX_CACHED)(self._admitted_sources)
         self.denied_destinations = lru_cache(_MAX_CACHED)(self._denied_destinations)
 

@@ -2,15 +2,14 @@
 
 What cannot be understood allows nothing, and is reported.
 
-Users allow or deny a node by putting its ``InternalIP`` into an ``ipBlock``. But a node also has addresses on
-the pod network, such as 169.254.53.53, its pods' default gateway. So a rule with blocks is adjusted to treat
-these like the ``InternalIP``. Such a translation sets ``depends_on_nodes``, and is repeated when nodes
-change.
+Users allow or deny a node by putting its ``InternalIP`` into an ``ipBlock``. But tulle gives a node further
+addresses, such as 169.254.53.53, its pods' default gateway. So a rule with blocks is adjusted to treat these
+like the ``InternalIP``. Such a translation sets ``depends_on_nodes``, and is repeated when nodes change.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from hashlib import blake2b
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 
 import msgspec
 
@@ -24,7 +23,7 @@ from tulle.resources.kubernetes import (
     PolicyPort,
     PolicyRule,
 )
-from tulle.resources.network_policy.known_nodes import Blocks, KnownNodes
+from tulle.resources.network_policy.known_nodes import Blocks, KnownNodes, Subnet
 from tulle.resources.network_policy.ruleset import (
     DIRECTIONS,
     AddressRange,
@@ -37,7 +36,6 @@ from tulle.resources.network_policy.ruleset import (
 _EVERYWHERE = tuple(AddressRange(net[0], net[-1]) for net in map(ip_network, ("0.0.0.0/0", "::/0")))
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
 _MAX_PORT = 65535
-_DNS_PORTS = PortRange("udp", 53, 53), PortRange("tcp", 53, 53)
 
 
 class Selection(msgspec.Struct, frozen=True, gc=False):
@@ -97,29 +95,25 @@ class Translation:
             yield from self._without_denied_nodes(AllowRule(peers, ports), blocks)
 
     def _without_denied_nodes(self, rule: AllowRule, blocks: Blocks) -> Iterator[AllowRule]:
-        """Narrows an egress rule, so that it reaches a node only if it allows that node's ``InternalIP``.
+        """Narrows an egress rule, so that it reaches a node at the addresses that tulle has added only if it
+        allows that node's ``InternalIP``.
 
-        Otherwise "everything but the private ranges" would open the kubelet at 169.254.53.53. Two things stay
-        as written, because node-local services and virtual IPs need them: a block of one address, and DNS.
+        Otherwise "everything but the private ranges" would open the kubelet at 169.254.53.53.
         """
-        ranges = tuple(block for block in blocks if block.first != block.last)
-        if not ranges or _EVERYWHERE[0] in ranges:  # also allows the Nodes that have no address yet
-            yield rule
-            return
         excluded = self._nodes.denied_destinations(blocks)
         excludes_own_node = not self._nodes.allow_own_node(blocks)
-        if not excluded and not excludes_own_node:
+        # 0.0.0.0/0 also allows the Nodes that have no address yet.
+        if _EVERYWHERE[0] in blocks or not (excluded or excludes_own_node):
             yield rule
             return
-        yield AllowRule(ranges, rule.ports, excludes_own_node, self._define(excluded) if excluded else "")
-        if unchanged := tuple(
-            peer for peer in rule.peers if isinstance(peer, str) or peer.first == peer.last
-        ):
-            yield AllowRule(unchanged, rule.ports)
-        if dns_ports := tuple(port for port in _DNS_PORTS if _has_port(rule, port)):
-            yield AllowRule(ranges, dns_ports)
+        nodes = self._define(excluded) if excluded else ""
+        yield AllowRule(blocks, rule.ports, excludes_own_node, nodes)
+        if excludes_own_node and (rest := _subtract(blocks, self._nodes.reserved)):
+            yield AllowRule(rest, rule.ports, excluded_nodes=nodes)
+        if pods := tuple(peer for peer in rule.peers if isinstance(peer, str)):
+            yield AllowRule(pods, rule.ports)
 
-    def _peer(self, peer: PolicyPeer) -> list[AddressRange] | list[str]:
+    def _peer(self, peer: PolicyPeer) -> Sequence[AddressRange | str]:
         if peer.ip_block is not None:
             try:
                 return _ranges(peer.ip_block)
@@ -158,31 +152,22 @@ class Translation:
         )
 
 
-def _has_port(rule: AllowRule, wanted: PortRange) -> bool:
-    """Named ports belong to pods, so they are left out."""
-    return not rule.ports or any(
-        port.protocol == wanted.protocol and port.first <= wanted.first <= port.last
-        for port in rule.ports
-        if isinstance(port, PortRange)
-    )
-
-
-def _ranges(block: IpBlock) -> list[AddressRange]:
+def _ranges(block: IpBlock) -> Blocks:
     """The block without its exceptions. Raises ValueError."""
-    whole = ip_network(block.cidr, strict=False)
-    holes = [ip_network(text, strict=False) for text in block.excluded]
-    start, end, ranges = int(whole[0]), int(whole[-1]), []
-    for first, last in sorted(
-        (int(hole[0]), int(hole[-1])) for hole in holes if hole.version == whole.version
-    ):
-        ranges.append((start, min(first - 1, end)))
-        start = max(start, last + 1)
-    size = whole.max_prefixlen // 8
-    return [
-        AddressRange(ip_address(first.to_bytes(size)), ip_address(last.to_bytes(size)))
-        for first, last in (*ranges, (start, end))
-        if first <= last
-    ]
+    whole, *holes = (ip_network(text, strict=False) for text in (block.cidr, *block.excluded))
+    return _subtract((AddressRange(whole[0], whole[-1]),), holes)
+
+
+def _subtract(blocks: Blocks, holes: Sequence[Subnet]) -> Blocks:
+    remaining = []
+    for block in blocks:
+        kind, start, end, parts = type(block.first), int(block.first), int(block.last), []
+        for first, last in sorted((int(net[0]), int(net[-1])) for net in holes if isinstance(net[0], kind)):
+            parts.append((start, min(first - 1, end)))
+            start = max(start, last + 1)
+        parts.append((start, end))
+        remaining += [AddressRange(kind(first), kind(last)) for first, last in parts if first <= last]
+    return tuple(remaining)
 
 
 def _digest(content: bytes) -> str:

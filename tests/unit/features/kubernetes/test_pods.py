@@ -35,7 +35,7 @@ class Node:
         self._runner, self.lists, self.can_list = runner, 0, False
         self.api: Any = FakeApi()
         self.api.put("/api/v1/namespaces", Object(metadata=Metadata(name="shop")))
-        self._policies = Policies(self.api, "n1", dict, "tulle", KernelSupport())
+        self._policies = Policies(self.api, "n1", dict, "tulle", KernelSupport(), ())
         core = Mock(records=[])
         core.addresses.allocator.config.default_subnet = subnet = IPv4Network("10.32.0.0/24")
         core.addresses.allocator.first_free = lambda within: within.start

@@ -40,7 +40,7 @@ def test_a_secret_that_is_missing_or_has_another_password() -> None:
 async def test_policies_that_the_kernel_rejects(monkeypatch: pytest.MonkeyPatch) -> None:
     tables = Mock(**{"write.side_effect": OSError(errno.EOPNOTSUPP, "not supported")})
     monkeypatch.setattr(policies, "PolicyTables", lambda *_: tables)
-    enforcer = policies.Policies(Mock(), "n1", dict, "tulle", KernelSupport())
+    enforcer = policies.Policies(Mock(), "n1", dict, "tulle", KernelSupport(), ())
     for watch in enforcer.watches:
         watch.is_complete = True
     with pytest.raises(OSError, match="not supported"):
