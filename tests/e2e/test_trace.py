@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from ipaddress import IPv4Interface
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from lab import Container, Host, Lab, Mode, wait_until
+from lab.echo import serve
 
 
 @dataclass
@@ -86,6 +87,48 @@ def test_only_ipv6_fails(net: Net) -> None:
         said = "db answers over IPv4, but not over IPv6"
         wait_until(lambda: (found := net.trace())["reached"] and said in remarks(found), what=said)
     wait_until(lambda: "IPv6" not in remarks(net.trace()), what="both work again")
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"),
+    [
+        ("tcp dport 80 drop", "db: a firewall closes port 80"),
+        ("meta l4proto tcp drop; icmpv6 type echo-request drop", "db: the packets arrive, but it"),
+    ],
+)
+def test_an_ipv6_address_is_tested_over_ipv6(net: Net, rule: str, expected: str) -> None:
+    ipv4 = str(net.db_address.ip)
+    ipv6 = f"fd74:756c:6c65::{ipv4}"
+    with ExitStack() as cleanup:
+        serve(cleanup, net.db, 80)
+        for family, broken, working in (("ip6", ipv6, ipv4), ("ip", ipv4, ipv6)):
+            in_family = rule if family == "ip6" else rule.replace("icmpv6", "icmp")
+            with contextmanager(rules(db, family, "input", in_family))(net):
+                wait_until(lambda end=working: net.trace("web", end, port=80)["reached"])
+                wait_until(lambda end=broken: expected in "".join(problems(net.trace("web", end, port=80))))
+
+
+@pytest.mark.parametrize("start", ["web", "h3"])
+def test_an_ipv4_listener_is_not_reached_over_ipv6(net: Net, start: str) -> None:
+    ipv6 = f"fd74:756c:6c65::{net.db_address.ip}"
+
+    def agrees(port: int, is_reached: bool, remark: str) -> bool:
+        found = net.trace(start, ipv6, port=port)
+        assert (found["reached"], remark in remarks(found)) == (is_reached, True), remarks(found)
+        return True
+
+    with ExitStack() as cleanup:
+        serve(cleanup, net.db, 81, "0.0.0.0")
+        serve(cleanup, net.db, 82)
+        wait_until(lambda: agrees(82, True, "port 82 is open"))
+        wait_until(lambda: agrees(81, False, "let it listen on ::"))
+
+
+def test_the_ipv6_address_of_a_container_without_ipv6_is_unreachable(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    host.attach(host.container("web"), "--hostname", "web")
+    address = host.attach(host.container("db"), "--hostname", "db")
+    says(host, "has no IPv6 address", "web", f"fd74:756c:6c65::{address.ip}")
 
 
 def test_a_full_range_and_a_revoked_host(lab: Lab) -> None:

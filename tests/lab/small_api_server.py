@@ -22,6 +22,8 @@ from lab.mode import Mode
 from lab.plugin_host import PluginHost
 
 _PORT = 6443
+API_CLUSTER_IP = "10.96.0.1"
+"""Only in the daemons' environment: there is no kube-proxy."""
 Key = tuple[str, str, str]
 """The plural of the kind, the namespace, and the name."""
 
@@ -159,6 +161,7 @@ class SmallNode(PluginHost):
         server = {
             "KUBERNETES_SERVICE_HOST": str(self.api.host.address),
             "KUBERNETES_SERVICE_PORT": str(_PORT),
+            "KUBERNETES_PORT": f"tcp://{API_CLUSTER_IP}:443",
         }
         kept = super().environment().items()
         return {name: value for name, value in kept if not name.startswith("DOCKER")} | server

@@ -25,6 +25,10 @@ def with_prefix(address: IPv4Address) -> IPv6Address:
     return IPv6Address(_FIRST | int(address))
 
 
+def in_version(address: IPv4Address, version: int) -> IPv4Address | IPv6Address:
+    return address if version == 4 else with_prefix(address)
+
+
 def interface_with_prefix(address: IPv4Interface) -> IPv6Interface:
     """The IPv6 address with its prefix length. The subnet covers the same containers as the IPv4 subnet."""
     return IPv6Interface((_FIRST | int(address.ip), PREFIX.prefixlen + address.network.prefixlen))

@@ -510,6 +510,11 @@ class Code(Enum):
 
     # -- Kubernetes -----------------------------------------------------------------------------------------
 
+    KUBE_API_BLOCKED = (
+        Severity.WARNING,
+        "The firewall of this control-plane node drops its own pods' connections to the API server.",
+        "Allow the pod range for the API server's port, with the rule in the message.",
+    )
     KUBE_API_UNAVAILABLE = (
         Severity.ERROR,
         "The daemon cannot watch the API server. Running pods keep working; new pods wait.",

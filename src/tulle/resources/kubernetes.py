@@ -215,7 +215,12 @@ class EndpointPort(_Fields, frozen=True):
     port: int = 0
 
 
+class SliceEndpoint(_Fields, frozen=True):
+    addresses: tuple[str, ...] = ()
+
+
 class EndpointSlice(Object, frozen=True):
+    endpoints: tuple[SliceEndpoint, ...] | None = None
     ports: tuple[EndpointPort, ...] | None = None
 
 

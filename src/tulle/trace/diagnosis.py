@@ -106,6 +106,8 @@ def interfaces(path: TracedPath) -> Iterator[Step]:
             )
             text = f"its interface {interface.name} {others} the address {address}"
             yield end.step("problem", f"{text}: somebody changed it in the container", _again(end))
+        elif path.version == 6 and not interface.ipv6:
+            yield end.step("problem", "has no IPv6 address", "use IPv4, or enable IPv6 on its network")
         elif interface.mac_changed and not path.answered:
             text = (
                 f"the MAC address of its interface {interface.name} was changed, so its packets are dropped"
@@ -431,6 +433,12 @@ def host_network_note(pod: str, node: str) -> Step:
     )
 
 
+def service_note(service: str, backend: str) -> Step:
+    """Why the trace of a ClusterIP is the trace of a node."""
+    text = f"is the API server's Service, which forwards to {backend}"
+    return Step(location=service, detail="", status="note", text=text)
+
+
 def ping(path: TracedPath) -> Iterator[Step]:
     """Whether the destination replies at all, or the source if the packets were sent from the destination."""
     answering = path.start if path.returned else path.end
@@ -456,8 +464,8 @@ def ip_versions(path: TracedPath) -> Iterator[Step]:
 
 def port(path: TracedPath) -> Iterator[Step]:
     """Whether the destination's port is open."""
-    end, what, interface = path.end, _port(path), path.end.interface
-    listens, listens_on = ("", "") if interface is None else (interface.port, ", ".join(interface.listens_on))
+    end, what, listens = path.end, _port(path), path.port_use
+    listens_on = ", ".join(end.interface.listens_on if end.interface is not None else ())
     if (
         path.port is None
         or path.replies is None
@@ -477,7 +485,7 @@ def port(path: TracedPath) -> Iterator[Step]:
         yield end.step("problem", text, f"check the application in {end}, and its allow rules")
     elif listens == "elsewhere":
         text = f"{what} is closed: the application listens only on {listens_on}"
-        yield end.step("problem", text, "let it listen on 0.0.0.0")
+        yield end.step("problem", text, f"let it listen on {'0.0.0.0' if path.version == 4 else '::'}")
     elif listens == "full" and path.replies.port == "silent":
         text = f"{what} does not answer: the application does not accept the connections that wait"
         yield end.step("problem", text, f"see whether the application in {end} hangs or is paused")

@@ -140,7 +140,7 @@ def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath)
     else:
         last = end.refusal or end.step("ok", "accepts this client")
         steps = [here.step("note", "is a connected client; no packets were sent from it"), *hosts(path)]
-        steps.append(last if path.port is None else _served(end, path.port, path.udp))
+        steps.append(last if path.port is None else _served(end, path.port, path.udp, path.version == 6))
     reached = all(step.status in ("ok", "note") for step in steps)
     return Trace(reached=reached, steps=steps, end=end.location)
 
@@ -170,7 +170,7 @@ def from_host(path: TracedPath) -> Trace:
     elif path.port is None:
         steps.append(end.step("ok", "answers"))
     else:
-        steps.append(_served(end, path.port, path.udp))
+        steps.append(_served(end, path.port, path.udp, path.version == 6))
         if steps[-1].status == "ok" and not path.port_is_open:
             steps[-1] = end.step("problem", f"port {path.port} does not answer, although a process listens")
     reached = replies.any and end.refusal is None and (path.port is None or path.port_is_open)

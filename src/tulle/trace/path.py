@@ -4,6 +4,7 @@ about it.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Literal
 
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import qualified_name
@@ -15,6 +16,7 @@ from tulle.trace.facts import (
     Interface,
     Location,
     PolicyVerdict,
+    PortUse,
     Replies,
     Sightings,
     Status,
@@ -103,13 +105,14 @@ class TracedPath:
     nothing was sent. ``namesakes``: the addresses of other containers with this name, and their replies.
     ``drops``: the chains on the hosts that may drop packets, if there is no direct path between the hosts.
     ``join``: the next command to connect both ends to one network, if an engine has reported it; see
-    ``joining``.
+    ``joining``. ``version``: the IP version that is tested; locations always have IPv4 addresses.
     """
 
     start: End
     end: End
     port: int | None = None
     udp: bool = False
+    version: Literal[4, 6] = 4
     wanted_name: str = ""
     replies: Replies | None = None
     returned: bool = False
@@ -169,8 +172,7 @@ class TracedPath:
     def is_clear(self) -> bool:
         """Whether no further packets are needed to find out why there is no reply."""
         answer = self.replies.port if self.replies is not None and self.port is not None else ""
-        listens = self.end.interface is not None and self.end.interface.port == "open"
-        is_blocked = (answer == "silent" and not self.udp) or (answer == "closed" and listens)
+        is_blocked = (answer == "silent" and not self.udp) or (answer == "closed" and self.port_use == "open")
         return (self.answered and not is_blocked) or self.end.refusal is not None or self.is_denied
 
     @property
@@ -189,11 +191,16 @@ class TracedPath:
         return end.address in resolved or (bool(resolved) and end.readiness is not Readiness.READY)
 
     @property
+    def port_use(self) -> PortUse:
+        """Whether a process at the destination listens on the port."""
+        interface = self.end.interface or Interface()
+        return interface.port if self.version == 4 else interface.port_over_ipv6
+
+    @property
     def port_is_open(self) -> bool:
         """Whether the port responds. A UDP port need not, if a process listens on it."""
         state = "" if self.replies is None or self.returned else self.replies.port
-        listens = self.end.interface is not None and self.end.interface.port == "open"
-        return state == "open" or (self.udp and state == "silent" and listens)
+        return state == "open" or (self.udp and state == "silent" and self.port_use == "open")
 
     @property
     def is_reached(self) -> bool:

@@ -17,6 +17,7 @@ from tulle.core.feature import Feature, Routes
 from tulle.core.requests import Connect, ConnectRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import behind_nat
+from tulle.features.kubernetes.api_endpoints import ApiEndpoints
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.features.kubernetes.migration import Migration
 from tulle.features.kubernetes.node_routes import NodeRouting
@@ -44,6 +45,7 @@ from tulle.host.netlink.route_conflicts import HostRoute
 from tulle.kubernetes_remedies import DELETE_NODE
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.problems import Code, Problem
+from tulle.report.problem_list import problem_report
 from tulle.report.schema import DeniedPackets, Report
 from tulle.resources.channel import Gateway
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
@@ -81,7 +83,8 @@ class Kubernetes(Feature):
         self._unreached = UnreachedNodes(core, self._nodes)
         self._range = PodRange(core, self._client, self._nodes, restart)
         self._secret = PasswordSecret(core, self._client, restart)
-        self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
+        self._api_server = ApiEndpoints(self._client, core.kernel.firewall)
+        self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch, self._api_server.watch]
         self._policies = self._peers = None
         if not options.no_network_policy:
             gateway = core.kernel.firewall.config.gateway
@@ -94,8 +97,7 @@ class Kubernetes(Feature):
             self._watches += self._policies.watches
         self._routing = None
         if options.nodes_behind_nat:
-            self._routing = NodeRouting(core, self._client, self._nodes)
-            self._watches.append(self._routing.watch)
+            self._routing = NodeRouting(core, self._api_server, self._nodes)
         for watch in self._watches:
             watch.on_restore = self._list_again
         self._migration = Migration(core, self._nodes, self._policies)
@@ -110,6 +112,7 @@ class Kubernetes(Feature):
         self._runtime = Runtime(core, self._policies.local_pods if self._policies else tuple)
         core.rpc.serve("trace-policy", self._judge)
         core.rpc.serve("trace-host-network", self._node_of_host_network_pod)
+        core.rpc.serve("trace-service", self._local_backend)
         core.rpc.serve(DENIED_SUBJECT, self._denied)
         core.rpc.serve(SCOPE_SUBJECT, self._denied_scope)
 
@@ -213,7 +216,8 @@ class Kubernetes(Feature):
         mesh = self._core.runner.node.mesh
         bypassed = behind_nat.bypassed_annotations(self._nodes.connected(), mesh.target_views(), mesh.links())
         report = behind_nat.without_targets(report, [*self._private_targets(), *bypassed])
-        return msgspec.structs.replace(report, denied_packets=denied)
+        blocked = map(problem_report, await asyncio.to_thread(self._api_server.problems))
+        return msgspec.structs.replace(report, denied_packets=denied, problems=[*report.problems, *blocked])
 
     def _private_targets(self) -> dict[str, str]:
         mesh = self._core.runner.node.mesh
@@ -247,6 +251,11 @@ class Kubernetes(Feature):
         """For ``tulle trace``; "" if there is no such pod with ``hostNetwork``."""
         pod = self._policies.pod(msgspec.convert(body, str)) if self._policies is not None else None
         return pod.spec.node_name if pod is not None and pod.spec.host_network else ""
+
+    async def _local_backend(self, body: object) -> tuple[str, int] | None:
+        """For ``tulle trace``: see ``ApiEndpoints.local_backend_of``."""
+        found = await asyncio.to_thread(self._api_server.local_backend_of, msgspec.convert(body, str))
+        return found and (str(found[0]), found[1])
 
     async def _denied(self, body: object) -> list[DeniedConnection]:
         """For ``tulle policy ls``."""

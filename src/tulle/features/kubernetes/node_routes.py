@@ -26,7 +26,7 @@ from typing import NamedTuple
 from tulle.core.core import Core
 from tulle.core.node.runner import now
 from tulle.features.kubernetes import registry
-from tulle.features.kubernetes.client import Client, Watch
+from tulle.features.kubernetes.api_endpoints import ApiEndpoints
 from tulle.features.kubernetes.nodes import Nodes, duplicate_remedy
 from tulle.features.kubernetes.underlay import MAX_REPEATED_PROBES, Finding, Found, Underlay
 from tulle.host.concurrency.checks import Check
@@ -46,7 +46,6 @@ from tulle.resources.network_policy.ruleset import Address
 log = logging.getLogger(__name__)
 
 _INTERVAL = 10.0
-_ENDPOINT_SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 _USUAL_API_PORT = 6443
 _RENUMBER = "give one of them another address, for example by a DHCP reservation, and restart its kubelet"
 
@@ -62,7 +61,7 @@ class _Target(NamedTuple):
 class NodeRouting:
     """``check`` may run only when this node has its address on the pod network. A ``reconciler.Part``."""
 
-    def __init__(self, core: Core, client: Client, nodes: Nodes) -> None:
+    def __init__(self, core: Core, api_server: ApiEndpoints, nodes: Nodes) -> None:
         self._core, self._nodes, self._underlay = core, nodes, Underlay(core.runner.node.mesh)
         self._table, self._lock = OwnedTable(node_routes.TABLE, "ip"), asyncio.Lock()
         self._selection: Selection | None = None
@@ -72,7 +71,7 @@ class NodeRouting:
         self._is_stopped = False
         self._refusals: list[Problem] = []
         self.check = Check("the routes to other nodes", self._reconcile, _INTERVAL, pace=1.0)
-        self.watch = Watch(client, _ENDPOINT_SLICES, EndpointSlice, self.check.request, "kubernetes")
+        self._api_watch, api_server.changed = api_server.watch, self.check.request
         nodes.listeners.append(self.check.request)
 
     def problems(self) -> list[Problem]:
@@ -136,7 +135,7 @@ class NodeRouting:
         }
 
     async def _reconcile(self) -> None:
-        if self._nodes.own is None or not (self._nodes.registry.is_complete and self.watch.is_complete):
+        if self._nodes.own is None or not (self._nodes.registry.is_complete and self._api_watch.is_complete):
             return
         if repeats := now().mono >= self._repeat_at:
             self._repeat_at = now().mono + _INTERVAL / 2
@@ -221,7 +220,7 @@ class NodeRouting:
         self._blocked = await asyncio.to_thread(node_routes.blocked, due[:MAX_REPEATED_PROBES])
 
     def _underlay_ports(self) -> Set[int]:
-        mesh_port, api_server = self._core.options.port, self.watch.only or EndpointSlice()
+        mesh_port, api_server = self._core.options.port, self._api_watch.only or EndpointSlice()
         api_ports = {entry.port for entry in api_server.ports or ()} or {_USUAL_API_PORT}
         return {mesh_port, mesh_port + 1, *api_ports}
 

@@ -25,6 +25,7 @@ from tulle.host.probes import packets
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import format_name
+from tulle.networks.ipv6 import in_version
 from tulle.networks.mac_address import network_of
 from tulle.node.node import Node
 from tulle.problems import Code
@@ -123,12 +124,13 @@ class ExternalProbes:
         target, ipam = IPv4Address(probe.address), self._node.ipam
         if ipam is None or not (target in ipam.config.allocation_range or self._host_reaches(target)):
             raise UserError(f"{target} is not in the range of the containers")
-        before = await self._count()
+        before, address = await self._count(), in_version(target, probe.version)
         pinged, answer = await asyncio.gather(
-            asyncio.to_thread(packets.ping_host, target, _SECONDS),
-            asyncio.to_thread(packets.connect, target, probe.port or packets.DISCARD, probe.udp, _SECONDS),
+            asyncio.to_thread(packets.ping_host, address, _SECONDS),
+            asyncio.to_thread(packets.connect, address, probe.port or packets.DISCARD, probe.udp, _SECONDS),
         )
-        return Replies(ping=pinged, port=answer, dropped=await self._dropped(Traffic.HOST, since=before))
+        dropped = await self._dropped(Traffic.HOST, since=before, version=probe.version)
+        return Replies(ping=pinged, port=answer, dropped=dropped, version=probe.version)
 
     async def exit(self, probe: Probe) -> EgressChoice | None:
         """The gateway that the kernel chooses for a container's packets; None if there is none for them."""

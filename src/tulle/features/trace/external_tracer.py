@@ -112,12 +112,13 @@ class ExternalTracer:
         trace.
         """
         end = path.end.location
-        probe = Probe(address=end.address, port=path.port, udp=path.udp)
+        probe = Probe(address=end.address, port=path.port, udp=path.udp, version=path.version)
         (replies, _), there = await asyncio.gather(
             self._rpc.try_call(path.start.location.peer, "reach", probe, Replies, SECONDS),
             self.listening(end, "", path.port, path.udp),
         )
-        return None if replies is None else replace(path, end=there, replies=replies)
+        is_tested = replies is not None and replies.version == path.version
+        return replace(path, end=there, replies=replies) if is_tested else None
 
     async def egress(self, gateway: Location) -> list[Step]:
         """What the firewall of this host has done to containers' egress lately."""

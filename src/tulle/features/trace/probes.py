@@ -1,6 +1,7 @@
 """Reports what only this host knows about its containers, for traces started on any host.
 
-Every response is about one address of this host. Packets are only sent to other containers.
+Every response is about one address of this host. Packets are only sent to other containers, and from a
+pod to its node.
 """
 
 import asyncio
@@ -8,7 +9,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, IPv4Interface
-from typing import Annotated, TypeVar
+from typing import Annotated, Literal, TypeVar
 
 import msgspec
 
@@ -22,13 +23,14 @@ from tulle.host.containers import netns_lookup
 from tulle.host.dns import resolv_conf
 from tulle.host.dns.server import DnsServer
 from tulle.host.firewall.drops import find_drops
+from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.probes import interface, packets, sightings
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.hostname import of_container
 from tulle.networks.endpoints import Endpoint
-from tulle.networks.ipv6 import with_prefix
+from tulle.networks.ipv6 import in_version, with_prefix
 from tulle.node.node import Node
 from tulle.resources.policy import ALLOW_ALL, PING, TCP, UDP, accepts, format_rules
 from tulle.trace.facts import DnsAnswer, Interface, PortAnswer, Replies, Sightings
@@ -47,7 +49,8 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
     """A request: from this ``address``, to or about the ``other`` one. ``name``: a DNS name to look up.
 
     A name outside the cluster ends with a dot. ``ipv6``: both have IPv6 addresses, so test these, too.
-    ``outside``: the packets of the other end come from a host.
+    ``outside``: the packets of the other end come from a host. ``version``: the IP version to test; the
+    addresses in a request are always IPv4.
     """
 
     address: str
@@ -58,6 +61,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     ipv6: bool = False
     outside: bool = False
+    version: Literal[4, 6] = 4
 
 
 class Probes:
@@ -117,7 +121,14 @@ class Probes:
         for exposed in await self._kernel.exposure.exposed():
             if exposed.address.ip == IPv4Address(address):
                 return exposed.address
+        if await self._is_of_node(address):
+            return IPv4Interface(address)
         raise UserError(f"nothing here has the address {address} any more", 404)
+
+    async def _is_of_node(self, address: str) -> bool:
+        """Whether this Kubernetes node has the address. Its pods reach all of them."""
+        has_pods = self._kernel.firewall.config.has_pods
+        return has_pods and IPv4Address(address) in await asyncio.to_thread(all_addresses)
 
     async def interface(self, probe: Probe) -> Interface:
         """The state of a container's interface, or of the bridge if the host itself has the address."""
@@ -171,12 +182,13 @@ class Probes:
         Without a port, TCP to the discard port is tried if the ping has no quick reply. Once the port has
         answered, the container is evidently reachable, so the ping gets only ``PING_TIMEOUT`` more.
         """
-        target, mtu = await self._target(probe), (await self.interface(probe)).mtu
+        ipv4, mtu = await self._target(probe), (await self.interface(probe)).mtu
+        target = in_version(ipv4, probe.version)
         pinging = asyncio.ensure_future(
             self._inside(probe.address, lambda: packets.ping(target, mtu, probe.seconds))
         )
         over_ipv6 = asyncio.ensure_future(
-            self._inside(probe.address, lambda: _answers_ipv6(target)) if probe.ipv6 else asyncio.sleep(0)
+            self._inside(probe.address, lambda: _answers_ipv6(ipv4)) if probe.ipv6 else asyncio.sleep(0)
         )
         state: PortAnswer = ""
         if probe.port is None:  # any answer to TCP shows that a container only ignores pings
@@ -201,6 +213,7 @@ class Probes:
             full_size=mtu,
             port=state,
             ipv6=await over_ipv6,
+            version=probe.version,
         )
 
     async def _target(self, probe: Probe) -> IPv4Address:
@@ -210,7 +223,7 @@ class Probes:
         ranges = [address.network for address in own]
         if self._node.ipam is not None:
             ranges.append(self._node.ipam.config.allocation_range)
-        if not any(target in subnet for subnet in ranges):
+        if not (any(target in subnet for subnet in ranges) or await self._is_of_node(probe.other)):
             raise UserError(f"{target} is not an address of a container")
         return target
 
@@ -241,7 +254,7 @@ class Probes:
         endpoint = self.at(probe.address)
 
         def watch() -> set[sightings.Sighting]:
-            return sightings.watch(address, other, probe.seconds)
+            return sightings.watch(address, other, probe.seconds, probe.version)
 
         def drops() -> list[str]:
             return find_drops(probe.seconds)

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Collection, Sequence
 from difflib import get_close_matches
 from ipaddress import IPv4Address, IPv6Address
+from typing import Literal
 
 import msgspec
 
@@ -26,7 +27,7 @@ from tulle.names.readiness import Readiness
 from tulle.names.short_names import short_name
 from tulle.networks.address_arguments import is_ip, parse_ip
 from tulle.networks.container_reference import EXPOSED_HOST, parse_container
-from tulle.networks.ipv6 import without_prefix
+from tulle.networks.ipv6 import PREFIX, without_prefix
 from tulle.node.hosts import Hosts
 from tulle.report.dns_records import records_of
 from tulle.report.problems import others
@@ -37,6 +38,12 @@ _MAX_ABSENT = 5
 """Limit for the unreachable hosts that are diagnosed, if no other host has the container."""
 _PROBING = 2.0
 """Seconds for this."""
+
+
+def ip_version(*ends: str) -> Literal[4, 6]:
+    """6 if the user has written an end as a container's IPv6 address."""
+    written = (parse_ip_address(split_port(text.partition("/")[0])[0]) for text in ends)
+    return 6 if any(address is not None and address in PREFIX for address in written) else 4
 
 
 def parse_end(text: str) -> tuple[str, int | None]:

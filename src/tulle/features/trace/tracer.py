@@ -15,7 +15,7 @@ Each step returns a copy of the ``TracedPath`` with more facts. The probe ``ther
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import IPv4Address, ip_network
 from typing import Literal
 
 import msgspec
@@ -27,14 +27,15 @@ from tulle.features.published_ports.port_status import PortStatus
 from tulle.features.trace.external_tracer import ExternalTracer
 from tulle.features.trace.probes import Probe
 from tulle.features.trace.rpc import QUERY_TIMEOUT, TraceRpc
-from tulle.features.trace.search import Search, parse_end
+from tulle.features.trace.search import Search, ip_version, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.hostname import is_under
 from tulle.names.nearest import without_nearest
 from tulle.networks.address_arguments import is_ip
+from tulle.networks.ipv6 import in_version
 from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
-from tulle.trace.diagnosis import diagnose, host_network_note
+from tulle.trace.diagnosis import diagnose, host_network_note, service_note
 from tulle.trace.external import from_host, from_vpn_client, isolated, through_gateway
 from tulle.trace.facts import (
     DnsAnswer,
@@ -79,11 +80,13 @@ class Tracer:
 
     async def trace(self, start: str, end: str, port: int | None, udp: bool) -> Trace:
         """Trace from one container, address or host to another one. Raises UserError."""
+        version = ip_version(start, end)
         (start, _), (end, written), report = parse_end(start), parse_end(end), await self._report()
         nodes = {text: await self._node_of(report, text) for text in (start, end)}
         if start != end and (nodes[start] or start) == (nodes[end] or end):
             raise UserError(f"{start} and {end} share the network of one node, where no policy applies")
-        trace = await self._trace(report, nodes[start] or start, nodes[end] or end, port or written, udp)
+        start, end = nodes[start] or start, nodes[end] or end
+        trace = await self._trace(report, start, end, port or written, udp, version)
         notes = [host_network_note(pod, node) for pod, node in nodes.items() if node]
         return msgspec.structs.replace(trace, steps=[*notes, *trace.steps])
 
@@ -93,7 +96,9 @@ class Tracer:
             return ""
         return (await self._rpc.try_call(report.router.name, "host-network", text, str))[0] or ""
 
-    async def _trace(self, report: Report, start: str, end: str, port: int | None, udp: bool) -> Trace:
+    async def _trace(
+        self, report: Report, start: str, end: str, port: int | None, udp: bool, version: Literal[4, 6]
+    ) -> Trace:
         """Find both ends, and choose the kind of trace.
 
         The special cases come first: a VPN client, a name from ``dns add``, ``nearest.NAME``, an external
@@ -103,7 +108,7 @@ class Tracer:
         starts, ends = await asyncio.gather(search.find(start), search.find(end))
         for client in self._clients():
             if start in (client.name, client.address) and ends.locations:
-                return await self._from_vpn_client(report, client, ends.locations, port, udp)
+                return await self._from_vpn_client(report, client, ends.locations, port, udp, version)
             if end in (client.name, client.address):
                 raise UserError(f"{end} is a client; trace the path from it: `tulle trace {end} {start}`")
         if not starts.locations and (record := search.added_name(start)):
@@ -119,6 +124,9 @@ class Tracer:
             ends = await search.find(end)
             if starts.locations and not (ends.locations or starts.locations[0].is_host):
                 return await self._look_up(report, starts.locations[0], record.name.rstrip("."))
+        is_unknown_tcp = starts.locations and starts.locations[0].is_pod and not ends.locations and not udp
+        if is_unknown_tcp and (trace := await self._to_service(report, starts.locations[0], f"{end}:{port}")):
+            return trace
         if starts.locations and not ends.locations and _is_outside_name(report, end):
             return await self._look_up(report, starts.locations[0], end)
         if (
@@ -162,10 +170,21 @@ class Tracer:
             end=_as_written(other, end),
             port=port,
             udp=udp,
+            version=version,
             wanted_name=nearest_name or _dns_name(other, end),
         )
         trace = await self._follow(report.router.name, path)
         return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, location, sources)])
+
+    async def _to_service(self, report: Report, start: Location, target: str) -> Trace | None:
+        """The trace from a pod to the API server's ClusterIP, if the pod's own node is a backend."""
+        backend, _ = await self._rpc.try_call(start.peer, "service", target, tuple[str, int])
+        if backend is None or ":" in backend[0]:  # a probe's addresses are IPv4
+            return None
+        address, port = backend
+        node = Location(peer=start.peer, host=start.host, name=start.host, address=address)
+        trace = await self._follow(report.router.name, TracedPath(start=End(start), end=End(node), port=port))
+        return msgspec.structs.replace(trace, steps=[service_note(target, f"{address}:{port}"), *trace.steps])
 
     async def _nearest(self, search: Search, start: Location, name: str) -> str:
         """An address that the start gets for ``nearest.NAME``; else NAME, whose trace shows why not."""
@@ -201,7 +220,13 @@ class Tracer:
         return diagnose(path)
 
     async def _from_vpn_client(
-        self, report: Report, client: ClientReport, ends: Sequence[Location], port: int | None, udp: bool
+        self,
+        report: Report,
+        client: ClientReport,
+        ends: Sequence[Location],
+        port: int | None,
+        udp: bool,
+        version: Literal[4, 6],
     ) -> Trace:
         end = min(ends, key=lambda location: location.network != client.network)
         if end.is_host:
@@ -216,7 +241,9 @@ class Tracer:
             gateway, name=client.name, address=client.address, network=client.network
         )
         return from_vpn_client(
-            start, client.gateways, TracedPath(start=End(gateway), end=there, port=port, udp=udp, hops=hops)
+            start,
+            client.gateways,
+            TracedPath(start=End(gateway), end=there, port=port, udp=udp, version=version, hops=hops),
         )
 
     async def _leave(self, report: Report, starts: Sequence[Location], address: str) -> list[Step]:
@@ -265,7 +292,9 @@ class Tracer:
         start, end = path.start.location, path.end.location
         if not (start.address and end.address):
             return path
-        there = Probe(address=start.address, other=end.address, port=path.port, udp=path.udp)
+        there = Probe(
+            address=start.address, other=end.address, port=path.port, udp=path.udp, version=path.version
+        )
         back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
         (at_start, start_error), (at_end, end_error) = await asyncio.gather(
             self._rpc.try_call(start.peer, "interface", there, Interface),
@@ -299,8 +328,8 @@ class Tracer:
         protocol = "udp" if path.udp else "tcp"
         query = PolicyQuery(
             direction=direction,
-            source=start.address,
-            destination=end.address,
+            source=str(in_version(IPv4Address(start.address), path.version)),
+            destination=str(in_version(IPv4Address(end.address), path.version)),
             protocol=protocol if path.port else "icmp",
             port=path.port or 0,
         )
@@ -324,7 +353,7 @@ class Tracer:
         if start.interface is None:
             probe = msgspec.structs.replace(back, port=None, udp=False)
             return replace(path, replies=await self._sent(end.location, probe), returned=True)
-        ipv6 = start.interface.ipv6 and end.interface is not None and end.interface.ipv6
+        ipv6 = path.version == 4 and start.interface.ipv6 and end.interface is not None and end.interface.ipv6
         there = msgspec.structs.replace(there, ipv6=ipv6)
         replies, names = await asyncio.gather(self._sent(start.location, there), self._names(path, there))
         path = replace(path, replies=replies, names=names)
@@ -353,9 +382,9 @@ class Tracer:
     async def _sent(self, location: Location, probe: Probe, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
         await asyncio.sleep(after)
-        return (
-            await self._rpc.try_call(location.peer, "send", probe, Replies, probe.seconds + FOLLOW_UP_TIMEOUT)
-        )[0]
+        timeout = probe.seconds + FOLLOW_UP_TIMEOUT
+        replies, _ = await self._rpc.try_call(location.peer, "send", probe, Replies, timeout)
+        return replies if replies is not None and replies.version == probe.version else None
 
     async def _names(self, path: TracedPath, probe: Probe) -> DnsAnswer | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""

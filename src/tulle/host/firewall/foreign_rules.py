@@ -232,6 +232,11 @@ class ForeignTable:
         result = self._evaluate(chain, packet, accepts)
         return result if isinstance(result, Place) else None
 
+    def drops(self, base: BaseChain, packet: Packet) -> bool:
+        """Whether a rule or the chain's policy certainly drops these packets, apart from tulle's rules."""
+        result = self._evaluate(base.name, packet, frozenset())
+        return isinstance(result, Place) or (base.has_drop_policy and result is Verdict.RETURN)
+
     def _evaluate(self, chain: str, packet: Packet, accepts: frozenset[Place]) -> Place | Verdict:
         """The rule that drops, or else ACCEPT or RETURN if that is possible."""
         may_return = False

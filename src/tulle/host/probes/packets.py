@@ -30,15 +30,28 @@ _TRIES = 4
 DISCARD = 9
 """A port that is closed nearly everywhere, so that a reply only shows that packets arrive."""
 
-_HEADERS = 20 + 8
-"""Bytes of the IP and ICMP headers."""
 _SMALL = 84
 _ECHO = struct.Struct("!BBHHH")
-_REQUEST, _REPLY = 8, 0
-_ICMPV6, _REQUEST_6, _REPLY_6 = 58, 128, 129
-_OTHER_MESSAGES = 20
-"""ICMPv6 messages to read until the reply, as a raw socket receives all."""
-_IP_MTU_DISCOVER, _NEVER_FRAGMENT, _IP_MTU = 10, 2, 14
+_NEVER_FRAGMENT = 2
+
+
+class _Icmp(NamedTuple):
+    """What differs between ICMP and ICMPv6. ``level``, ``mtu_discover`` and ``mtu`` are socket options."""
+
+    family: int
+    protocol: int
+    ip_header: int
+    request: int
+    reply: int
+    level: int
+    mtu_discover: int
+    mtu: int
+
+
+_ICMP = {
+    4: _Icmp(socket.AF_INET, socket.IPPROTO_ICMP, 20, 8, 0, socket.IPPROTO_IP, 10, 14),
+    6: _Icmp(socket.AF_INET6, socket.IPPROTO_ICMPV6, 40, 128, 129, socket.IPPROTO_IPV6, 23, 24),
+}
 
 
 class Pinged(NamedTuple):
@@ -55,33 +68,20 @@ class Pinged(NamedTuple):
 
 def ping_host(target: IPv4Address | IPv6Address, seconds: float) -> bool:
     """Whether another host replies to a ping."""
-    if isinstance(target, IPv4Address):
-        return ping(target, 0, seconds).answered
-    with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _ICMPV6) as raw:
-        raw.settimeout(seconds)
-        request = _ECHO.pack(_REQUEST_6, 0, 0, secrets.randbits(16), 1)  # the kernel adds the checksum
-        try:
-            raw.connect((str(target), 0))
-            raw.send(request)
-            return any(_is_answer_6(raw.recv(64), request) for _ in range(_OTHER_MESSAGES))
-        except OSError:
-            return False
+    return ping(target, 0, seconds).answered
 
 
-def _is_answer_6(message: bytes, request: bytes) -> bool:
-    return message[:1] == bytes([_REPLY_6]) and message[4:8] == request[4:8]
-
-
-def ping(target: IPv4Address, mtu: int, seconds: float) -> Pinged:
+def ping(target: IPv4Address | IPv6Address, mtu: int, seconds: float) -> Pinged:
     """Ping until there is a reply, then with some small packets, and with one of ``mtu`` bytes (0: not).
 
     If the path has a smaller MTU, path MTU discovery finds the largest size that passes.
     """
-    with socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMP) as raw:
-        raw.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _NEVER_FRAGMENT)
+    icmp = _ICMP[target.version]
+    with socket.socket(icmp.family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, icmp.protocol) as raw:
+        raw.setsockopt(icmp.level, icmp.mtu_discover, _NEVER_FRAGMENT)
         try:
             raw.connect((str(target), 0))
-            echo = _Echo(raw)
+            echo = _Echo(raw, icmp)
             if not echo.repeat(_SMALL, seconds):
                 return Pinged(False, echo.error)
             numbers = {echo.send(_SMALL) for _ in range(BURST)}
@@ -96,29 +96,28 @@ def _largest(raw: socket.socket, echo: "_Echo", mtu: int) -> int:
     for _ in range(_TRIES):
         if echo.repeat(mtu, REPEAT):
             return mtu
-        mtu = min(mtu, raw.getsockopt(socket.IPPROTO_IP, _IP_MTU))
+        mtu = min(mtu, raw.getsockopt(echo.icmp.level, echo.icmp.mtu))
     return 0
 
 
 class _Echo:
     """Sends ICMP echo requests through a connected raw socket, and counts the replies."""
 
-    def __init__(self, raw: socket.socket) -> None:
+    def __init__(self, raw: socket.socket, icmp: _Icmp) -> None:
         self.error = ""
         """Why the last request could not be sent, or the error from a router or firewall."""
-        self._raw = raw
+        self._raw, self.icmp = raw, icmp
         self._ident = secrets.randbits(16)
         self._number = 0
 
     def send(self, size: int) -> int:
         """Send a packet of this size. Returns its number."""
         self._number += 1
-        payload = bytes(size - _HEADERS)
-        head = _ECHO.pack(
-            _REQUEST, 0, 0, self._ident, self._number
-        )  # zeros after it do not change the checksum
+        payload, request = bytes(size - self.icmp.ip_header - _ECHO.size), self.icmp.request
+        # Zeros after the header do not change the checksum. For ICMPv6, the kernel replaces it.
+        head = _ECHO.pack(request, 0, 0, self._ident, self._number)
         try:
-            self._raw.send(_ECHO.pack(_REQUEST, 0, checksum(head), self._ident, self._number) + payload)
+            self._raw.send(_ECHO.pack(request, 0, checksum(head), self._ident, self._number) + payload)
             self.error = ""
         except OSError as error:
             self._failed(error)
@@ -142,14 +141,14 @@ class _Echo:
             if not ready_sockets([self._raw], until - time.monotonic()):
                 break
             try:
-                packet = self._raw.recv(_HEADERS + 40)
+                packet = self._raw.recv(_SMALL)
             except OSError as error:
                 self._failed(error)
                 continue
-            start = (packet[0] & 15) * 4
+            start = (packet[0] & 15) * 4 if self.icmp is _ICMP[4] else 0  # IPv6 omits its header
             if len(packet) >= start + _ECHO.size:
                 kind, _, _, ident, number = _ECHO.unpack_from(packet, start)
-                if (kind, ident) == (_REPLY, self._ident) and number in numbers:
+                if (kind, ident) == (self.icmp.reply, self._ident) and number in numbers:
                     answered.add(number)
         return answered
 

@@ -1,0 +1,62 @@
+"""Watches the API server's endpoints, and reports a firewall that keeps this node's pods from them.
+
+Pods on other nodes arrive with their node's address, which the firewall must allow anyway. Only the pods of a
+control-plane node arrive at its input hook with their own address. tulle leaves that hook closed: which of a
+node's services pods may use is the administrator's decision.
+"""
+
+import os
+from collections.abc import Callable
+
+from tulle.features.kubernetes.client import Client, Watch
+from tulle.host.firewall.blocked_traffic import new_connection
+from tulle.host.firewall.foreign_rules import FAMILIES_OF, Field, addresses, single
+from tulle.host.firewall.table import Firewall
+from tulle.host.netlink.host_addresses import all_addresses
+from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.networks.ipv6 import subnet_with_prefix
+from tulle.problems import Code, Problem
+from tulle.resources.kubernetes import EndpointSlice
+from tulle.resources.network_policy.ruleset import Address
+
+_PATH = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+
+
+class ApiEndpoints:
+    """The backends of the Service ``kubernetes``. All methods block, and raise OSError."""
+
+    def __init__(self, client: Client, firewall: Firewall) -> None:
+        self._firewall = firewall
+        self.changed: Callable[[], None] = lambda: None
+        self.watch = Watch(client, _PATH, EndpointSlice, lambda _: self.changed(), "kubernetes")
+
+    def local(self) -> tuple[Address, int] | None:
+        """The address and port of the API server on this node; None if it runs elsewhere."""
+        found = self.watch.only or EndpointSlice()
+        listed = {parse_ip_address(text) for endpoint in found.endpoints or () for text in endpoint.addresses}
+        own = all_addresses() & listed
+        return (own.pop(), found.ports[0].port) if own and found.ports else None
+
+    def local_backend_of(self, target: str) -> tuple[Address, int] | None:
+        """``local``, if ``target`` is the Service's ClusterIP and port, which kubelet gives to each pod."""
+        return self.local() if f"tcp://{target}" == os.environ.get("KUBERNETES_PORT") else None
+
+    def problems(self) -> list[Problem]:
+        gateway = self._firewall.config.gateway
+        if gateway is None or gateway.inside is None or (local := self.local()) is None:
+            return []
+        address, port = local
+        pods = gateway.inside if address.version == 4 else subnet_with_prefix(gateway.inside)
+        packet = new_connection("tcp", port, address.version) | {Field.INCOMING: gateway.bridge}
+        packet |= {Field.SOURCE: addresses(pods), Field.DESTINATION: single(int(address))}
+        problems = []
+        for table in self._firewall.foreign.tables:
+            for base in table.base_chains if table.family in FAMILIES_OF[packet[Field.FAMILY]] else ():
+                if base.hook == "input" and table.drops(base, packet):
+                    remedy = f"accept TCP port {port} from {pods} on the interface {gateway.bridge} there"
+                    if any(chain.startswith("ufw") for chain in table.chains):
+                        rule = f"in on {gateway.bridge} from {pods} to any port {port} proto tcp"
+                        remedy = f"run `ufw allow {rule}` on this node"
+                    facts = f"{table.chain_name(base.name)} blocks this node's pods from its API server"
+                    problems.append(Problem(Code.KUBE_API_BLOCKED, facts, remedy))
+        return problems
