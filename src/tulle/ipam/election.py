@@ -21,7 +21,7 @@ works.
 
 In the code, ``elector.voters`` are the named peers that were found so far, or ``ALL_PEERS``. The allocator
 calls ``start`` repeatedly while it needs a ring, ``asked`` when another peer needs one, and ``merge`` for
-received claims. Each returns the ``Step`` to carry out.
+received votes. Each returns the ``Step`` to carry out.
 """
 
 from collections.abc import Mapping, Set
@@ -31,7 +31,7 @@ import msgspec
 
 from tulle.instant import Instant
 from tulle.ipam.config import Consensus, IpamConfig, Observer
-from tulle.ipam.paxos import ALL_PEERS, Claims, Elector, NodeId
+from tulle.ipam.paxos import ALL_PEERS, Elector, NodeId, Vote
 from tulle.mesh.peername import PeerName
 
 REPEAT = 5.0
@@ -52,7 +52,7 @@ class Step(msgspec.Struct, frozen=True):
     ``chosen``: the election is over, and these peers own the first ring.
     """
 
-    vote: tuple[NodeId, Claims] | None = None
+    vote: tuple[NodeId, Vote] | None = None
     ask: bool = False
     chosen: tuple[PeerName, ...] | None = None
 
@@ -64,7 +64,7 @@ class Election:
     """Decides when this peer proposes or asks for a ring, and whose votes count."""
 
     def __init__(
-        self, config: IpamConfig, rng: Random, vote: tuple[NodeId, Claims] | None, may_vote: bool
+        self, config: IpamConfig, rng: Random, vote: tuple[NodeId, Vote] | None, may_vote: bool
     ) -> None:
         """``vote``: the stored state of our acceptor. With ``may_vote`` False this peer is an observer."""
         node, own = vote if vote is not None else (NodeId(config.peer, config.uid), None)
@@ -124,17 +124,17 @@ class Election:
         self._update_quorum()
         return True
 
-    def heard(self, peer: PeerName, claims: Mapping[NodeId, Claims] | None) -> None:
-        """This peer has sent its state, without a ring. ``claims`` None: it does not vote, or only asks."""
-        if claims is None:
+    def heard(self, peer: PeerName, votes: Mapping[NodeId, Vote] | None) -> None:
+        """This peer has sent its state, without a ring. ``votes`` None: it does not vote, or only asks."""
+        if votes is None:
             self._observers.add(peer)
-        elif any(node.name == peer for node in claims):
+        elif any(node.name == peer for node in votes):
             self._observers.discard(peer)
 
     @property
-    def claims(self) -> Mapping[NodeId, Claims] | None:
-        """What to send to others: all known claims; None from an observer that knows none."""
-        return dict(self.elector.claims) if self.can_vote or self.elector.claims else None
+    def votes(self) -> Mapping[NodeId, Vote] | None:
+        """What to send to others: all known votes; None from an observer that knows none."""
+        return dict(self.elector.votes) if self.can_vote or self.elector.votes else None
 
     def start(self, now: Instant, reachable: Set[PeerName]) -> Step:
         """A ring is needed here: propose, or request a ring, unless that was done a moment ago."""
@@ -187,9 +187,9 @@ class Election:
             self.elector.voters = ALL_PEERS
             self._update_quorum()
 
-    def merge(self, claims: Mapping[NodeId, Claims], now: Instant, reachable: Set[PeerName]) -> Step:
+    def merge(self, votes: Mapping[NodeId, Vote], now: Instant, reachable: Set[PeerName]) -> Step:
         is_over = self._has_wait_expired(now)
-        return self._vote(reachable) if self.elector.update(claims) or is_over else NOTHING
+        return self._vote(reachable) if self.elector.update(votes) or is_over else NOTHING
 
     def _vote(self, reachable: Set[PeerName]) -> Step:
         """Vote if we may. A vote for a proposer outside our list is withheld until our voters follow it.
@@ -208,6 +208,6 @@ class Election:
                 return self._propose()
         return Step(chosen=self.elector.consensus())
 
-    def _own_vote(self) -> tuple[NodeId, Claims] | None:
-        own = self.elector.own_claims
+    def _own_vote(self) -> tuple[NodeId, Vote] | None:
+        own = self.elector.own_vote
         return None if own is None else (self.elector.me, own)

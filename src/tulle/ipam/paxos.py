@@ -1,11 +1,11 @@
 """Paxos: agrees once on the peers among which the address range is first divided.
 
 Every node keeps, for every known node, the highest proposal that it promised to respect and the proposal that
-it accepted last. These *claims* only grow, so they merge like other gossip. A proposal is chosen when a
+it accepted last. This *vote* only grows, so votes merge like other gossip. A proposal is chosen when a
 quorum has accepted values with the same origin. The value is a list of peers.
 
 An acceptor is a peer ID and a uid, because a node that lost its promises must not be mistaken for the
-acceptor that made them. A node that kept them (see ``own_claims``) continues under its old uid. Quorums count
+acceptor that made them. A node that kept them (see ``own_vote``) continues under its old uid. Quorums count
 peer IDs, so an acceptor and its successor on the same host are never two votes.
 
 If the nodes count different ``voters``, two quorums may have no node in common. So a node follows a proposer
@@ -47,7 +47,7 @@ NO_PROPOSAL = Proposal(0, NOBODY)
 
 
 @dataclass(frozen=True, slots=True)
-class Claims:
+class Vote:
     """What one acceptor is known to have promised and accepted.
 
     ``origin`` is the proposal that first had ``value``; later proposals carry both on.
@@ -58,13 +58,13 @@ class Claims:
     value: tuple[PeerName, ...] = ()
     origin: Proposal = NO_PROPOSAL
 
-    def merged(self, other: "Claims") -> "Claims":
+    def merged(self, other: "Vote") -> "Vote":
         """Merge two states of the same acceptor: the later promise and the later accepted value."""
         latest = other if other.accepted > self.accepted else self
         return replace(latest, promise=max(self.promise, other.promise))
 
 
-NO_CLAIMS = Claims()
+NO_VOTE = Vote()
 
 
 class AllPeers(Enum):
@@ -77,67 +77,67 @@ ALL_PEERS: Final = AllPeers.ALL_PEERS
 
 
 class Elector:
-    """One node's Paxos proposer, acceptor and learner, driven by the claims that the nodes gossip."""
+    """One node's Paxos proposer, acceptor and learner, driven by the votes that the nodes gossip."""
 
-    def __init__(self, me: NodeId, quorum: int, own: Claims | None = None) -> None:
-        """``own`` are the claims that this acceptor made before a restart."""
+    def __init__(self, me: NodeId, quorum: int, own: Vote | None = None) -> None:
+        """``own`` is this acceptor's vote from before a restart."""
         self.me = me
         self.quorum = quorum
         self.voters: frozenset[PeerName] | AllPeers = ALL_PEERS
         """The peers whose votes are valid besides our own."""
         self.waits_for_voters = True
         """Whether we wait for our voters before we follow a proposer that is not among them."""
-        self.claims: dict[NodeId, Claims] = {} if own is None else {me: own}
+        self.votes: dict[NodeId, Vote] = {} if own is None else {me: own}
 
     @property
-    def own_claims(self) -> Claims | None:
-        """Our claims, which must be on disk before they are sent; None before the first."""
-        return self.claims.get(self.me)
+    def own_vote(self) -> Vote | None:
+        """Our vote, which must be on disk before it is sent; None before the first."""
+        return self.votes.get(self.me)
 
     @property
     def peers(self) -> frozenset[PeerName]:
-        return frozenset(node.name for node in self.claims)
+        return frozenset(node.name for node in self.votes)
 
     @property
     def present(self) -> int:
         """How many of the peers whose votes count are in the election, including this peer."""
-        return len(self._counted([self.me, *self.claims]))
+        return len(self._counted([self.me, *self.votes]))
 
     def propose(self) -> None:
         """Start a ballot above all known ballots. ``vote`` then continues it."""
-        last = max((claims.promise.round for claims in self.claims.values()), default=0)
+        last = max((vote.promise.round for vote in self.votes.values()), default=0)
         ballot = Proposal(min(last + 1, MAX_ROUND), self.me)
-        self._set_own(replace(self.claims.get(self.me, NO_CLAIMS), promise=ballot))
+        self._set_own(replace(self.votes.get(self.me, NO_VOTE), promise=ballot))
 
-    def update(self, claims: Mapping[NodeId, Claims]) -> bool:
-        """Merge the claims of others. True if any of them were new."""
+    def update(self, votes: Mapping[NodeId, Vote]) -> bool:
+        """Merge the votes of others. True if any of them were new."""
         changed = False
-        for node, theirs in claims.items():
-            mine = self.claims.get(node)
-            if mine is None and len(self.claims) + (self.me not in self.claims) >= MAX_ELECTORS:
+        for node, theirs in votes.items():
+            mine = self.votes.get(node)
+            if mine is None and len(self.votes) + (self.me not in self.votes) >= MAX_ELECTORS:
                 continue
             joined = theirs if mine is None else mine.merged(theirs)
             changed = changed or joined != mine
-            self.claims[node] = joined
+            self.votes[node] = joined
         return changed
 
     def vote(self) -> bool:
-        """Promise and accept what the rules allow. True if our claims changed, which must be sent then."""
-        before = self.claims.get(self.me, NO_CLAIMS)
-        ballots = {claims.promise for claims in self.claims.values()}
+        """Promise and accept what the rules allow. True if our vote changed, which must be sent then."""
+        before = self.votes.get(self.me, NO_VOTE)
+        ballots = {vote.promise for vote in self.votes.values()}
         promise = max([before.promise, *filter(self._may_promise, ballots)])
-        followers = {node: claims for node, claims in self.claims.items() if claims.promise == promise}
+        followers = {node: vote for node, vote in self.votes.items() if vote.promise == promise}
         self._set_own(replace(before, promise=promise))
         if promise.proposer == self.me and promise.round and self._is_quorum(followers):
             self._accept_own(promise, followers)
         self._accept_same(promise)
-        return self.claims[self.me] != before
+        return self.votes[self.me] != before
 
     @property
     def withholds(self) -> bool:
         """Whether there is a higher proposal than the proposal that we follow."""
-        mine = self.claims.get(self.me, NO_CLAIMS).promise
-        return any(claims.promise > mine for claims in self.claims.values())
+        mine = self.votes.get(self.me, NO_VOTE).promise
+        return any(vote.promise > mine for vote in self.votes.values())
 
     def consensus(self) -> tuple[PeerName, ...] | None:
         """The chosen peers, sorted; None while there is no choice."""
@@ -145,26 +145,26 @@ class Elector:
             return self._own_consensus()
         voters: dict[Proposal, set[NodeId]] = {}
         values: dict[Proposal, tuple[PeerName, ...]] = {}
-        for node, claims in self.claims.items():
-            if claims.accepted.round:
-                voters.setdefault(claims.origin, set()).add(node)
-                values[claims.origin] = claims.value
+        for node, vote in self.votes.items():
+            if vote.accepted.round:
+                voters.setdefault(vote.origin, set()).add(node)
+                values[vote.origin] = vote.value
         chosen = sorted(origin for origin, nodes in voters.items() if self._is_quorum(nodes))
         return tuple(sorted(set(values[chosen[0]]))) if chosen else None
 
     def _own_consensus(self) -> tuple[PeerName, ...] | None:
         """``consensus`` for nodes that count different votes: only the proposer knows whose votes it
         needs."""
-        own = self.claims.get(self.me, NO_CLAIMS)
+        own = self.votes.get(self.me, NO_VOTE)
         if not own.accepted.round or (own.accepted.proposer != self.me and self.quorum > 1):
             return None
         return tuple(sorted(set(own.value))) if self._is_quorum(self._acceptors(own.accepted)) else None
 
     def _acceptors(self, ballot: Proposal) -> list[NodeId]:
-        return [node for node, claims in self.claims.items() if claims.accepted == ballot]
+        return [node for node, vote in self.votes.items() if vote.accepted == ballot]
 
     def _may_promise(self, ballot: Proposal) -> bool:
-        followers = [node for node, claims in self.claims.items() if claims.promise == ballot]
+        followers = [node for node, vote in self.votes.items() if vote.promise == ballot]
         return self._may_follow(ballot, followers)
 
     def _may_follow(self, ballot: Proposal, followers: Iterable[NodeId]) -> bool:
@@ -183,25 +183,25 @@ class Elector:
         names = {node.name for node in nodes}
         return names if self.voters is ALL_PEERS else names & {*self.voters, self.me.name}
 
-    def _accept_own(self, promise: Proposal, followers: Mapping[NodeId, Claims]) -> None:
+    def _accept_own(self, promise: Proposal, followers: Mapping[NodeId, Vote]) -> None:
         """Phase one is complete: accept what the followers accepted last, or propose all known peers."""
         last = max(followers.values(), key=_accepted)
         if last.accepted.round:
-            self._set_own(Claims(promise, promise, last.value, last.origin))
+            self._set_own(Vote(promise, promise, last.value, last.origin))
         else:
-            self._set_own(Claims(promise, promise, tuple(sorted(self.peers)), promise))
+            self._set_own(Vote(promise, promise, tuple(sorted(self.peers)), promise))
 
     def _accept_same(self, promise: Proposal) -> None:
         if not promise.round or not self._may_follow(promise, self._acceptors(promise)):
             return
-        for claims in self.claims.values():
-            if claims.accepted == promise:
-                self._set_own(Claims(promise, promise, claims.value, claims.origin))
+        for vote in self.votes.values():
+            if vote.accepted == promise:
+                self._set_own(Vote(promise, promise, vote.value, vote.origin))
                 return
 
-    def _set_own(self, claims: Claims) -> None:
-        self.claims[self.me] = claims
+    def _set_own(self, vote: Vote) -> None:
+        self.votes[self.me] = vote
 
 
-def _accepted(claims: Claims) -> Proposal:
-    return claims.accepted
+def _accepted(vote: Vote) -> Proposal:
+    return vote.accepted

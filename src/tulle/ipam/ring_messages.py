@@ -1,6 +1,6 @@
 """Builds and handles messages about addresses: gossip, and transfers of space between peers.
 
-Peers gossip the ring. Until there is one, they gossip the Paxos claims of the ``election``. Rings with
+Peers gossip the ring. Until there is one, they gossip the Paxos votes of the ``election``. Rings with
 different seeds cannot be merged, but a ring without addresses in use can yield (``unused_ring``).
 """
 
@@ -83,9 +83,9 @@ class MessageHandler:
             if may_reply:
                 self.send_ring(sender, now)
             return
-        self._election.heard(sender, state.claims)
-        if state.claims is not None:
-            self._apply(self._election.merge(state.claims, now, self._electorate))
+        self._election.heard(sender, state.votes)
+        if state.votes is not None:
+            self._apply(self._election.merge(state.votes, now, self._electorate))
         elif may_reply and self._election.can_vote:
             self._apply(self._election.asked(now, self._electorate - {sender}))
 
@@ -153,7 +153,7 @@ class MessageHandler:
     def _state(self, nicknames: Mapping[PeerName, str]) -> weave.State:
         if self._owned.has_ring:
             return weave.State(nicknames, None, self._owned.ring)
-        return weave.State(nicknames, self._election.claims, None)
+        return weave.State(nicknames, self._election.votes, None)
 
     def _nicknames(self) -> dict[PeerName, str]:
         return self._directory.nicknames(self._owned.ring.owners)

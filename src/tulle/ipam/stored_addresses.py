@@ -1,15 +1,11 @@
 """The stored records of address management.
 
-========== ================= =====================================================================
-kind       key               value (JSON)
-========== ================= =====================================================================
-ipam-held  the address       who has it, and with which prefix length
-ipam-ring  "ring"            the ring as last merged or changed: what we may hand out
-ipam-vote  "vote"            what this host's acceptor promised and accepted in the IPAM bootstrap
-ipam-names "owners"          what the owners of ranges are called, for those that are gone
-========== ================= =====================================================================
-
-Kind ``ipam-released`` has the sequence number of each address that was released lately.
+    kind           key          value (JSON)
+    ipam-held      an address   its holder and prefix length
+    ipam-released  an address   its sequence number among the addresses that were released lately
+    ipam-ring      "ring"       the ring, as last merged or changed
+    ipam-vote      "vote"       what this host promised and accepted in the IPAM bootstrap
+    ipam-names     "owners"     the host names of the ring's owners, which may be gone
 
 The ring is one record, so that a crash can never leave half of one change on disk.
 """
@@ -21,7 +17,7 @@ from ipaddress import AddressValueError, IPv4Address, IPv4Interface, NetmaskValu
 import msgspec
 
 from tulle.ipam.allocations import Allocations
-from tulle.ipam.paxos import Claims, NodeId, Proposal
+from tulle.ipam.paxos import NodeId, Proposal, Vote
 from tulle.ipam.ring import Entry, Ring, RingInvalid
 from tulle.mesh.peername import PeerName
 
@@ -52,7 +48,7 @@ class _Ring(msgspec.Struct, frozen=True):
     entries: list[_Entry]
 
 
-class _Vote(msgspec.Struct, frozen=True):
+class _StoredVote(msgspec.Struct, frozen=True):
     uid: int
     promise: _Proposal
     accepted: _Proposal
@@ -69,7 +65,7 @@ class Restored:
     ring: Ring | None = None
     ring_unreadable: bool = False
     peer: PeerName | None = None
-    vote: tuple[NodeId, Claims] | None = None
+    vote: tuple[NodeId, Vote] | None = None
     nicknames: dict[PeerName, str] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
 
@@ -87,9 +83,9 @@ def ring_record(ring: Ring, me: PeerName) -> bytes:
     return msgspec.json.encode(_Ring(me, ring.start, ring.end, list(ring.seeds), entries))
 
 
-def vote_record(node: NodeId, claims: Claims) -> bytes:
-    promise, accepted, origin = map(_flat, (claims.promise, claims.accepted, claims.origin))
-    return msgspec.json.encode(_Vote(node.uid, promise, accepted, list(claims.value), origin))
+def vote_record(node: NodeId, vote: Vote) -> bytes:
+    promise, accepted, origin = map(_flat, (vote.promise, vote.accepted, vote.origin))
+    return msgspec.json.encode(_StoredVote(node.uid, promise, accepted, list(vote.value), origin))
 
 
 def nicknames_record(nicknames: Mapping[PeerName, str]) -> bytes:
@@ -136,10 +132,9 @@ def _restore_ring(restored: Restored, _key: str, value: bytes, _me: PeerName) ->
 
 
 def _restore_vote(restored: Restored, _key: str, value: bytes, me: PeerName) -> None:
-    vote = msgspec.json.decode(value, type=_Vote)
+    vote = msgspec.json.decode(value, type=_StoredVote)
     promise, accepted, origin = map(_proposal, (vote.promise, vote.accepted, vote.origin))
-    claims = Claims(promise, accepted, tuple(map(PeerName, vote.value)), origin)
-    restored.vote = (NodeId(me, vote.uid), claims)
+    restored.vote = NodeId(me, vote.uid), Vote(promise, accepted, tuple(map(PeerName, vote.value)), origin)
 
 
 def _restore_nicknames(restored: Restored, _key: str, value: bytes, _me: PeerName) -> None:

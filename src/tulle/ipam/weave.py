@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from tulle.errors import BadMessage
-from tulle.ipam.paxos import MAX_ELECTORS, MAX_ROUND, Claims, NodeId, Proposal
+from tulle.ipam.paxos import MAX_ELECTORS, MAX_ROUND, NodeId, Proposal, Vote
 from tulle.ipam.ring import MAX_ENTRIES, MAX_VERSION, Entry, Range, Ring, RingInvalid
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol.weave import gob
@@ -30,7 +30,7 @@ _NAME_SLICE = gob.Slice(gob.UINT, "[]mesh.PeerName")
 _NODE = gob.Struct("", (("Name", gob.UINT), ("UID", gob.UINT)))
 _PROPOSAL = gob.Struct("ProposalID", (("Round", gob.UINT), ("Proposer", _NODE)))
 _ACCEPTED = gob.Struct("AcceptedValue", (("Value", gob.Slice(gob.UINT, "Value")), ("Origin", _PROPOSAL)))
-_CLAIMS = gob.Struct("", (("Promise", _PROPOSAL), ("Accepted", _PROPOSAL), ("AcceptedVal", _ACCEPTED)))
+_VOTE = gob.Struct("", (("Promise", _PROPOSAL), ("Accepted", _PROPOSAL), ("AcceptedVal", _ACCEPTED)))
 _ENTRY = gob.Struct("", (("Token", gob.UINT), ("Peer", gob.UINT), ("Version", gob.UINT), ("Free", gob.UINT)))
 _RING = gob.Struct(
     "Ring",
@@ -47,7 +47,7 @@ _STATE = gob.Struct(
     (
         ("Now", gob.INT),
         ("Nicknames", gob.Map(gob.UINT, gob.STRING, "map[mesh.PeerName]string")),
-        ("Paxos", gob.Optional(gob.Map(_NODE, _CLAIMS, "GossipState"))),
+        ("Paxos", gob.Optional(gob.Map(_NODE, _VOTE, "GossipState"))),
         ("Ring", gob.Optional(_RING)),
     ),
 )
@@ -57,12 +57,12 @@ _RANGE = gob.Struct("Range", (("Start", gob.UINT), ("End", gob.UINT)))
 class State(msgspec.Struct, frozen=True):
     """The state of a peer.
 
-    ``claims`` is None for peers that take no part in the election (observers, and those with a ring), and
-    empty for electors that know of no claims yet. ``ring`` None: there is none yet.
+    ``votes`` is None for peers that take no part in the election (observers, and those with a ring), and
+    empty for electors that know of no votes yet. ``ring`` None: there is none yet.
     """
 
     nicknames: Mapping[PeerName, str] = msgspec.field(default_factory=dict)
-    claims: Mapping[NodeId, Claims] | None = None
+    votes: Mapping[NodeId, Vote] | None = None
     ring: Ring | None = None
 
 
@@ -193,18 +193,18 @@ def decode_range(body: bytes) -> Range:
 
 def _state_value(state: State, me: PeerName, wall: float) -> dict[str, object]:
     value: dict[str, object] = {"Now": int(wall), "Nicknames": dict(state.nicknames)}
-    if state.claims is not None:
-        value["Paxos"] = {tuple(node): _claims_value(claims) for node, claims in state.claims.items()}
+    if state.votes is not None:
+        value["Paxos"] = {tuple(node): _vote_value(vote) for node, vote in state.votes.items()}
     if state.ring is not None:
         value["Ring"] = _ring_value(state.ring, me)
     return value
 
 
-def _claims_value(claims: Claims) -> dict[str, object]:
+def _vote_value(vote: Vote) -> dict[str, object]:
     return {
-        "Promise": _proposal_value(claims.promise),
-        "Accepted": _proposal_value(claims.accepted),
-        "AcceptedVal": {"Value": list(claims.value), "Origin": _proposal_value(claims.origin)},
+        "Promise": _proposal_value(vote.promise),
+        "Accepted": _proposal_value(vote.accepted),
+        "AcceptedVal": {"Value": list(vote.value), "Origin": _proposal_value(vote.origin)},
     }
 
 
@@ -232,10 +232,10 @@ def _guard(read: Callable[[], _T]) -> _T:
 
 
 def _read_state(value: dict[str, Any]) -> State:
-    claims, ring = value["Paxos"], value["Ring"]
+    votes, ring = value["Paxos"], value["Ring"]
     return State(
         nicknames=_read_nicknames(value["Nicknames"]),
-        claims=None if claims is None else _read_claims(claims),
+        votes=None if votes is None else _read_votes(votes),
         ring=None if ring is None else _read_ring(ring),
     )
 
@@ -252,23 +252,23 @@ def clean_nickname(text: str) -> str:
     return short if short.isprintable() else "".join(filter(str.isprintable, short))
 
 
-def _read_claims(value: Mapping[tuple[int, int], dict[str, Any]]) -> dict[NodeId, Claims]:
+def _read_votes(value: Mapping[tuple[int, int], dict[str, Any]]) -> dict[NodeId, Vote]:
     if len(value) > MAX_ELECTORS:
         raise BadMessage(f"more than {MAX_ELECTORS} electors")
-    return {NodeId(_peer(name), uid): _read_one_claim(claim) for (name, uid), claim in value.items()}
+    return {NodeId(_peer(name), uid): _read_vote(claim) for (name, uid), claim in value.items()}
 
 
-def _read_one_claim(value: dict[str, Any]) -> Claims:
+def _read_vote(value: dict[str, Any]) -> Vote:
     accepted = value["AcceptedVal"]
-    claims = Claims(
+    vote = Vote(
         promise=_read_proposal(value["Promise"]),
         accepted=_read_proposal(value["Accepted"]),
         value=_peers(accepted["Value"], MAX_ELECTORS),
         origin=_read_proposal(accepted["Origin"]),
     )
-    if claims.accepted.round and not claims.value:
+    if vote.accepted.round and not vote.value:
         raise BadMessage("an elector accepted an empty list of peers")
-    return claims
+    return vote
 
 
 def _read_proposal(value: dict[str, Any]) -> Proposal:

@@ -53,5 +53,5 @@ class CountingAllocator(Allocator):
         if self._voted is None:
             return
         for state in states:
-            if state.claims is not None:
+            if state.votes is not None:
                 self._voted()

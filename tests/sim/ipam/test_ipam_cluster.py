@@ -89,7 +89,7 @@ def test_there_are_no_election_messages_after_the_division() -> None:
         weave.decode_state(message.payload) for message in cluster.sent[mark:] if message.kind != "unicast"
     ]
     assert states
-    assert all(state.claims is None and state.ring for state in states)
+    assert all(state.votes is None and state.ring for state in states)
 
 
 def test_an_observer_makes_the_others_divide_and_gets_space() -> None:
@@ -114,7 +114,7 @@ def test_a_vote_survives_a_crash_between_promise_and_choice() -> None:
     cluster.start(1)
     assert cluster[1].config.uid != node.uid
     assert cluster[1].ipam._election.elector.me == node
-    assert cluster[1].ipam._election.elector.own_claims is not None
+    assert cluster[1].ipam._election.elector.own_vote is not None
     ticket = cluster.allocate(1, "a")
     cluster.run(10)
     assert cluster.result(1, ticket)

@@ -8,10 +8,10 @@ has decided takes no further part: from then on it sends the ring.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from tulle.ipam.paxos import Claims, Elector, NodeId
+from tulle.ipam.paxos import Elector, NodeId, Vote
 from tulle.mesh.peername import PeerName
 
-Known = frozenset[tuple[NodeId, Claims]]
+Known = frozenset[tuple[NodeId, Vote]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ def _choice(node: NodeId, quorum: int, known: Known) -> tuple[PeerName, ...] | N
 
 def _elector(node: NodeId, quorum: int, known: Known) -> Elector:
     elector = Elector(node, quorum)
-    elector.claims = dict(known)
+    elector.votes = dict(known)
     return elector
 
 
@@ -95,7 +95,7 @@ def _steps(state: _State, nodes: tuple[NodeId, ...], quorum: int) -> Iterator[_S
 
 
 def _after(state: _State, here: int, elector: Elector, proposed: bool) -> _State:
-    known = frozenset(elector.claims.items())
+    known = frozenset(elector.votes.items())
     said = state.past[here] if elector.consensus() else state.past[here] | {known}
     left = state.proposals[here] - proposed
     return _State(

@@ -45,7 +45,7 @@ def _chatty(patch: pytest.MonkeyPatch) -> None:
 
 def _eternal_votes(patch: pytest.MonkeyPatch) -> None:
     def vote(messages: MessageHandler, now: Instant) -> bytes:
-        state = weave.State(claims=messages._election.claims)
+        state = weave.State(votes=messages._election.votes)
         return weave.encode_state(state, messages._owned.me, now.wall)
 
     patch.setattr(MessageHandler, "encode_all", vote)

@@ -12,7 +12,7 @@ from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig, Observer, Seed
-from tulle.ipam.paxos import NO_PROPOSAL, Claims, NodeId, Proposal
+from tulle.ipam.paxos import NO_PROPOSAL, NodeId, Proposal, Vote
 from tulle.ipam.ring import Entry, Range, Ring
 from tulle.mesh.peername import PeerName
 
@@ -51,9 +51,9 @@ def proposal_of(row: dict[str, Any] | None) -> Proposal:
     return Proposal(row["Round"], NodeId(peer(row["Name"]), int(row["UID"])))
 
 
-def claims_of(rows: Iterable[dict[str, Any]] | None) -> dict[NodeId, Claims]:
+def claims_of(rows: Iterable[dict[str, Any]] | None) -> dict[NodeId, Vote]:
     return {
-        NodeId(peer(row["Name"]), int(row["UID"])): Claims(
+        NodeId(peer(row["Name"]), int(row["UID"])): Vote(
             promise=proposal_of(row.get("Promise")),
             accepted=proposal_of(row.get("Accepted")),
             value=tuple(map(peer, row.get("Value") or [])),

@@ -184,15 +184,15 @@ def test_a_prefix_length_that_is_none_is_refused() -> None:
 
 def test_before_the_ring_an_elector_sends_its_votes_and_an_observer_nothing() -> None:
     (payload,) = Desk(config(bootstrap=Consensus(3))).ipam.encode_all("weave", NOW)
-    assert weave.decode_state(payload).claims == {}
+    assert weave.decode_state(payload).votes == {}
     (payload,) = Desk(config(bootstrap=Observer())).ipam.encode_all("weave", NOW)
-    assert weave.decode_state(payload).claims is None
+    assert weave.decode_state(payload).votes is None
 
 
 def test_with_a_ring_the_votes_are_not_sent_any_more() -> None:
     (payload,) = Desk(config(bootstrap=TWO)).ipam.encode_all("weave", NOW)
     decoded = weave.decode_state(payload)
-    assert decoded.claims is None
+    assert decoded.votes is None
     assert decoded.ring == divided(A, B)
 
 

@@ -5,7 +5,7 @@ import pytest
 from ipam.builders import NOW, A, B, C, config
 from tulle.ipam.config import Consensus, Observer, Seed
 from tulle.ipam.election import ALL_VOTES_TIMEOUT, MAX_SILENCE, NOTHING, REPEAT, Election, Step
-from tulle.ipam.paxos import ALL_PEERS, Claims, NodeId, Proposal
+from tulle.ipam.paxos import ALL_PEERS, NodeId, Proposal, Vote
 
 
 def election(bootstrap: Consensus | Seed | Observer, may_vote: bool = True) -> Election:
@@ -36,7 +36,7 @@ def test_only_the_votes_of_the_peers_named_at_launch_count() -> None:
     assert waiting.start(NOW, {B}) == Step(ask=True)  # it cannot get enough votes yet
     assert waiting.expect_voters(1, 0, frozenset({C}))
     ballot = waiting.start(NOW, {B, C}).vote[1].promise
-    follows = Claims(promise=ballot)
+    follows = Vote(promise=ballot)
     assert waiting.merge({NodeId(B, 1): follows}, NOW, {B, C}) == NOTHING
     assert waiting.merge({NodeId(C, 1): follows}, NOW, {B, C}).vote[1].accepted == ballot
 
@@ -58,7 +58,7 @@ def test_everybody_votes_if_the_peers_named_at_launch_are_observers() -> None:
         own = waiting.start(NOW.later(attempt * REPEAT * 1.5), {B, C}).vote
     assert own is not None
     assert (
-        waiting.merge({NodeId(C, 1): Claims(promise=own[1].promise)}, NOW, {B, C}).vote[1].accepted
+        waiting.merge({NodeId(C, 1): Vote(promise=own[1].promise)}, NOW, {B, C}).vote[1].accepted
         == own[1].promise
     )
 
@@ -79,7 +79,7 @@ def test_all_peers_named_at_launch_must_vote_at_first() -> None:
     assert waiting.start(NOW, {C}) == Step(ask=True)  # B may have divided the range alone
     assert waiting.expect_voters(2, 0, frozenset({B, C}))
     ballot = waiting.start(NOW, {B, C}).vote[1].promise
-    follows = Claims(promise=ballot)
+    follows = Vote(promise=ballot)
     assert waiting.merge({NodeId(C, 1): follows}, NOW, {B, C}) == NOTHING
     assert waiting.merge({NodeId(B, 1): follows}, NOW, {B, C}).vote[1].accepted == ballot
 
@@ -89,7 +89,7 @@ def test_later_a_majority_is_enough() -> None:
     waiting.expect_voters(2, 0, frozenset({C}), missing=1)
     waiting.start(NOW, {C})
     ballot = waiting.start(NOW.later(ALL_VOTES_TIMEOUT), {C}).vote[1].promise
-    assert waiting.merge({NodeId(C, 1): Claims(promise=ballot)}, NOW, {C}).vote[1].accepted == ballot
+    assert waiting.merge({NodeId(C, 1): Vote(promise=ballot)}, NOW, {C}).vote[1].accepted == ballot
 
 
 def test_alone_it_is_over_at_once() -> None:
@@ -121,16 +121,16 @@ def test_only_the_lowest_reachable_name_proposes_until_it_does_not_answer() -> N
 
 def test_an_observer_forwards_votes_but_never_votes() -> None:
     observer = election(Observer())
-    assert observer.claims is None
+    assert observer.votes is None
     assert observer.start(NOW, frozenset()).ask
     ballot = Proposal(1, NodeId(B, 1))
-    assert observer.merge({NodeId(B, 1): Claims(promise=ballot)}, NOW, {B, C}) == NOTHING
-    assert observer.claims == {NodeId(B, 1): Claims(promise=ballot)}
-    assert observer.elector.own_claims is None
+    assert observer.merge({NodeId(B, 1): Vote(promise=ballot)}, NOW, {B, C}) == NOTHING
+    assert observer.votes == {NodeId(B, 1): Vote(promise=ballot)}
+    assert observer.elector.own_vote is None
 
 
 def test_an_elector_without_votes_sends_an_empty_map() -> None:
-    assert election(Consensus(3)).claims == {}
+    assert election(Consensus(3)).votes == {}
 
 
 def test_a_host_that_must_not_vote_acts_as_an_observer() -> None:
@@ -140,7 +140,7 @@ def test_a_host_that_must_not_vote_acts_as_an_observer() -> None:
 def test_old_votes_change_nothing() -> None:
     voter = election(Consensus(3))
     ballot = Proposal(1, NodeId(B, 1))
-    news = {NodeId(B, 1): Claims(promise=ballot)}
+    news = {NodeId(B, 1): Vote(promise=ballot)}
     assert voter.merge(news, NOW, {B, C}).vote is not None
     assert voter.merge(news, NOW, {B, C}) == NOTHING
 
@@ -149,17 +149,17 @@ def test_it_votes_for_others_only_after_the_peers_named_at_launch() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(1, 0, frozenset({B}))
     ballot = Proposal(1, NodeId(C, 1))
-    news = {NodeId(C, 1): Claims(promise=ballot)}
+    news = {NodeId(C, 1): Vote(promise=ballot)}
     assert waiting.merge(news, NOW, {C}).vote[1].promise.proposer.name == A  # B may wait for us
     ballot = Proposal(9, NodeId(C, 1))
-    news = {NodeId(C, 1): Claims(promise=ballot)}
+    news = {NodeId(C, 1): Vote(promise=ballot)}
     assert waiting.merge(news, NOW, {B, C}) == NOTHING
-    assert waiting.merge({NodeId(B, 1): Claims(promise=ballot)}, NOW, {B, C}).vote[1].promise == ballot
+    assert waiting.merge({NodeId(B, 1): Vote(promise=ballot)}, NOW, {B, C}).vote[1].promise == ballot
 
 
 def test_it_does_not_wait_for_long_for_the_peers_named_at_launch() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(1, 0, frozenset())
     ballot = Proposal(1, NodeId(C, 1))
-    assert waiting.merge({NodeId(C, 1): Claims(promise=ballot)}, NOW, {C}) == NOTHING
+    assert waiting.merge({NodeId(C, 1): Vote(promise=ballot)}, NOW, {C}) == NOTHING
     assert waiting.start(NOW.later(ALL_VOTES_TIMEOUT), {C}).vote[1].promise == ballot

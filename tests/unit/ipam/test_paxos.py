@@ -5,11 +5,11 @@ import pytest
 
 from ipam.builders import A, B, C, claims_of, peer, vectors
 from tulle.ipam import paxos
-from tulle.ipam.paxos import MAX_ROUND, NO_CLAIMS, Claims, Elector, NodeId, Proposal
+from tulle.ipam.paxos import MAX_ROUND, NO_VOTE, Elector, NodeId, Proposal, Vote
 from tulle.mesh.peername import PeerName
 
 
-def as_sets(known: dict[NodeId, Claims]) -> dict[NodeId, Any]:
+def as_sets(known: dict[NodeId, Vote]) -> dict[NodeId, Any]:
     return {
         node: (claims.promise, claims.accepted, frozenset(claims.value), claims.origin)
         for node, claims in known.items()
@@ -20,7 +20,7 @@ def as_sets(known: dict[NodeId, Claims]) -> dict[NodeId, Any]:
 def test_steps_equal_the_reference(vector: dict[str, Any]) -> None:
     request, expected = vector["req"], vector["res"]
     elector = Elector(NodeId(peer(request["Name"]), int(request["UID"])), request["Quorum"])
-    elector.claims = claims_of(request.get("Knows"))
+    elector.votes = claims_of(request.get("Knows"))
     if request.get("Value") == "propose":
         elector.propose()
         elector.vote()
@@ -29,12 +29,12 @@ def test_steps_equal_the_reference(vector: dict[str, Any]) -> None:
         assert updated == expected["updated"]
         if updated:
             assert elector.vote() == expected["thought"]
-    assert as_sets(elector.claims) == as_sets(claims_of(expected["knows"]))
+    assert as_sets(elector.votes) == as_sets(claims_of(expected["knows"]))
     chosen = elector.consensus()
     assert (chosen is not None) == expected["consensus"]
     if chosen is not None:
         """With several candidates (only possible here, where votes are invented) any of them is right."""
-        candidates = [set(claims.value) for claims in elector.claims.values() if claims.accepted.round]
+        candidates = [set(claims.value) for claims in elector.votes.values() if claims.accepted.round]
         assert set(chosen) in candidates
         assert set(map(peer, expected["value"])) in candidates
 
@@ -44,7 +44,7 @@ def electors(count: int, quorum: int) -> list[Elector]:
 
 
 def tell(source: Elector, target: Elector) -> None:
-    if target.update(source.claims):
+    if target.update(source.votes):
         target.vote()
 
 
@@ -85,17 +85,17 @@ def test_two_minorities_never_decide(count: int, quorum: int) -> None:
     assert all(elector.consensus() is None for side in sides for elector in side)
 
 
-Frozen = tuple[tuple[NodeId, Claims], ...]
+Frozen = tuple[tuple[NodeId, Vote], ...]
 World = tuple[tuple[Frozen, ...], frozenset[Frozen]]
 
 
 def freeze(elector: Elector) -> Frozen:
-    return tuple(sorted(elector.claims.items(), key=lambda item: item[0]))
+    return tuple(sorted(elector.votes.items(), key=lambda item: item[0]))
 
 
 def thaw(index: int, known: Frozen, quorum: int) -> Elector:
     elector = Elector(NodeId(PeerName(index + 1), 7), quorum)
-    elector.claims = dict(known)
+    elector.votes = dict(known)
     return elector
 
 
@@ -169,44 +169,44 @@ def test_many_proposals_in_random_order_lead_to_one_decision(count: int, quorum:
 def test_two_runs_of_one_host_have_one_vote() -> None:
     elector = Elector(NodeId(A, 2), 2)
     ballot = Proposal(1, NodeId(A, 2))
-    vote = Claims(ballot, ballot, (A,), ballot)
-    elector.claims = {NodeId(A, 1): vote, NodeId(A, 2): vote}
+    vote = Vote(ballot, ballot, (A,), ballot)
+    elector.votes = {NodeId(A, 1): vote, NodeId(A, 2): vote}
     assert elector.consensus() is None
-    elector.claims[NodeId(B, 1)] = vote
+    elector.votes[NodeId(B, 1)] = vote
     assert elector.consensus() == (A,)
 
 
 def test_a_restarted_acceptor_keeps_its_promise() -> None:
     strong = Proposal(5, NodeId(C, 3))
-    elector = Elector(NodeId(A, 1), 2, Claims(promise=strong))
+    elector = Elector(NodeId(A, 1), 2, Vote(promise=strong))
     weaker = Proposal(4, NodeId(B, 2))
-    elector.update({NodeId(B, 2): Claims(promise=weaker)})
+    elector.update({NodeId(B, 2): Vote(promise=weaker)})
     elector.vote()
-    assert elector.own_claims is not None
-    assert elector.own_claims.promise == strong
+    assert elector.own_vote is not None
+    assert elector.own_vote.promise == strong
 
 
 def test_rounds_stop_at_the_largest() -> None:
     elector = Elector(NodeId(A, 1), 1)
-    elector.claims = {NodeId(B, 1): Claims(promise=Proposal(MAX_ROUND, NodeId(B, 1)))}
+    elector.votes = {NodeId(B, 1): Vote(promise=Proposal(MAX_ROUND, NodeId(B, 1)))}
     elector.propose()
-    assert elector.claims[NodeId(A, 1)].promise.round == MAX_ROUND
+    assert elector.votes[NodeId(A, 1)].promise.round == MAX_ROUND
 
 
 def test_merged_claims_keep_the_later_promise_and_vote() -> None:
     first, second = Proposal(1, NodeId(A, 1)), Proposal(2, NodeId(B, 1))
-    mine = Claims(second, first, (A,), first)
-    theirs = Claims(first, second, (B,), second)
-    assert mine.merged(theirs) == theirs.merged(mine) == Claims(second, second, (B,), second)
-    assert NO_CLAIMS.merged(mine) == mine
+    mine = Vote(second, first, (A,), first)
+    theirs = Vote(first, second, (B,), second)
+    assert mine.merged(theirs) == theirs.merged(mine) == Vote(second, second, (B,), second)
+    assert NO_VOTE.merged(mine) == mine
 
 
 def test_there_is_room_for_our_own_vote_among_too_many_electors(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos, "MAX_ELECTORS", 5)
     elector = Elector(NodeId(A, 1), 2)
-    claim = Claims(Proposal(1, NodeId(B, 1)))
+    claim = Vote(Proposal(1, NodeId(B, 1)))
     assert elector.update({NodeId(B, uid): claim for uid in range(1, 100)})
     assert not elector.update({NodeId(C, uid): claim for uid in range(1, 100)})
     elector.propose()
-    assert len(elector.claims) == 5
-    assert elector.own_claims is not None
+    assert len(elector.votes) == 5
+    assert elector.own_vote is not None

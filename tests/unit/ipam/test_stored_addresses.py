@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ipam.builders import A, B, ring
-from tulle.ipam.paxos import Claims, NodeId, Proposal
+from tulle.ipam.paxos import NodeId, Proposal, Vote
 from tulle.ipam.stored_addresses import (
     HELD,
     NAMES,
@@ -22,7 +22,7 @@ from tulle.ipam.stored_addresses import (
 def test_all_records_are_restored() -> None:
     stored = ring((0, A, 3, 4), (8, B, 0, 8), seeds=(A, B))
     ballot = Proposal(2, NodeId(B, 9))
-    claims = Claims(ballot, ballot, (A, B), ballot)
+    claims = Vote(ballot, ballot, (A, B), ballot)
     address = IPv4Interface("10.32.0.1/12")
     restored = restore(
         [

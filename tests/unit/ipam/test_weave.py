@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from ipam.builders import NOW, A, B, address, claims_of, peer, ring, ring_of, vectors
 from tulle.errors import BadMessage
 from tulle.ipam import weave
-from tulle.ipam.paxos import Claims, NodeId, Proposal
+from tulle.ipam.paxos import NodeId, Proposal, Vote
 from tulle.ipam.ring import Entry, Range, Ring
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol.weave import gob
@@ -72,9 +72,9 @@ def test_a_range_that_ends_before_it_starts_is_bad() -> None:
         weave.decode_range(weave.encode_range(Range(9, 3)))
 
 
-def vote(round_: int = 1, name: int = A, value: tuple[int, ...] = (A,)) -> Claims:
+def vote(round_: int = 1, name: int = A, value: tuple[int, ...] = (A,)) -> Vote:
     ballot = Proposal(round_, NodeId(PeerName(name), 1))
-    return Claims(ballot, ballot, tuple(map(PeerName, value)), ballot)
+    return Vote(ballot, ballot, tuple(map(PeerName, value)), ballot)
 
 
 BAD_RINGS = {
@@ -101,7 +101,7 @@ def test_rings_that_break_the_rules_are_bad(bad: Ring) -> None:
     [vote(round_=1 << 33), vote(name=1 << 48), vote(value=()), vote(value=(0,))],
     ids=["round", "name", "no value", "value"],
 )
-def test_votes_that_make_no_sense_are_bad(claims: Claims) -> None:
+def test_votes_that_make_no_sense_are_bad(claims: Vote) -> None:
     with pytest.raises(BadMessage):
         weave.decode_state(weave.encode_state(weave.State({}, {NodeId(A, 1): claims}), A, WALL))
 
