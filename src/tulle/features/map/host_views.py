@@ -28,9 +28,8 @@ ROUND, PAUSE = 2.0, 0.1
 FIRST_PAUSE = 0.01
 """Seconds between two requests when the map is opened."""
 
-SHARE, MAX_CACHE_SECONDS = 0.01, 10.0
-"""The share of a CPU that responses may take, and the seconds for which a response is reused at most.
-"""
+CPU_SHARE, MAX_CACHE_SECONDS = 0.01, 10.0
+"""The share of a CPU that responses may take, and the seconds for which a response is reused at most."""
 
 
 class HostViews:
@@ -52,7 +51,7 @@ class HostViews:
         self._is_polling = False
         self._response: object = None
         self._response_until = 0.0
-        rpc.serve(SUBJECT, self._tell)
+        rpc.serve(SUBJECT, self._respond)
 
     def latest(self) -> Mapping[str, HostView | str]:
         """What each host that can be reached has reported, or why it has not. Returns immediately."""
@@ -99,7 +98,7 @@ class HostViews:
         except UserError as error:
             return str(error)
 
-    async def _tell(self, body: Any) -> object:
+    async def _respond(self, body: Any) -> object:
         """Respond with the view of this host. A view with traffic is cached: the more CPU time it took, the
         longer.
         """
@@ -109,6 +108,6 @@ class HostViews:
             traffic = (await self._traffic.measure(False)).hosts[0]
             before = time.thread_time()
             self._response = msgspec.to_builtins(with_traffic(host_view(await self._report()), traffic))
-            pause = (time.thread_time() - before) / SHARE
-            self._response_until = time.monotonic() + min(pause, MAX_CACHE_SECONDS)
+            lifetime = (time.thread_time() - before) / CPU_SHARE
+            self._response_until = time.monotonic() + min(lifetime, MAX_CACHE_SECONDS)
         return self._response

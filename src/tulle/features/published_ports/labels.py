@@ -52,6 +52,15 @@ class DesiredBackend(NamedTuple):
     moves_from: Endpoint | None = None
 
 
+class _Rank(NamedTuple):
+    """Orders the claims of one service on several networks; the lowest wins."""
+
+    place_in_queue: int
+    is_foreign: bool
+    """The project's network wins a tie, so replicas follow a claim that has moved there."""
+    name: str
+
+
 def desired_backend(
     container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts
 ) -> DesiredBackend:
@@ -88,7 +97,7 @@ def desired_backend(
 
 
 def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, domain: str) -> list[Unapplied]:
-    """The ports that `tulle publish` has given to a name that no container has, healthy or not."""
+    """The ports that `tulle port add` has given to a name that no container has, healthy or not."""
     found = []
     for setting in settings:
         name, port = name_of(setting), port_of(setting)
@@ -165,14 +174,13 @@ class PublishLabels:
         if backend.endpoint is None or len(endpoints) == 1:
             return backend
         holder_of = self._containers.name_holder
-        published: dict[tuple[int, bool, str], Endpoint] = {}
+        published: dict[_Rank, Endpoint] = {}
         for endpoint in endpoints:
             name = self._queued(container, backend.names[0], endpoint)
             exists = is_hostname(name) and self._names.nameserver.catalog.named(name)
             claim = claim_of_name(name, self._names.domain) if exists else None
             if claim is not None and not endpoint.network.internal and holder_of(endpoint):
-                # Queue order. The project's network wins a tie, so replicas follow a claim that has moved.
-                published.setdefault((claim.place, is_foreign(endpoint), claim.name), endpoint)
+                published.setdefault(_Rank(claim.place, is_foreign(endpoint), claim.name), endpoint)
         if not published:
             return backend
         claimed = published[min(published)]

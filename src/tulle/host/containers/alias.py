@@ -1,9 +1,11 @@
 """Describes each endpoint in the alias of its host-side veth.
 
-One form is written. The two forms of earlier versions, one for attached containers and one for Docker's
-networks, are read.
+The alias (``IFLA_IFALIAS``) is a line of up to 255 bytes. The first form is written, and the two forms of
+earlier versions are still read:
 
-The alias (``IFLA_IFALIAS``) is a line of up to 255 bytes, with the words that ``write`` lists.
+    tulle/2 ENGINE BRIDGE NETWORK ENGINE_NETWORK[=NAME] ID NAMESPACE INTERFACE MAC ADDRESSES REFERENCE
+    tulle NAMESPACE INTERFACE ID REFERENCE                             an attached container
+    tulle-endpoint BRIDGE ID ENGINE_NETWORK ADDRESS MAC REFERENCE      a container on a Docker network
 """
 
 from collections.abc import Callable, Sequence
@@ -80,13 +82,13 @@ def read(link: Link, bridge: str, find_network: FindNetwork = shared) -> Endpoin
             engine = DOCKER if is_engine_id(container.id) else NAMESPACE
             return Endpoint(container, SHARED, (), "", interface, link.name, link.index, engine)
         if mark == _DOCKER:
-            there, _ident, network, address, mac, sandbox = rest.split(" ")
+            its_bridge, _ident, network, address, mac, sandbox = rest.split(" ")
             container, addresses = Container("", "", _word(sandbox)), (IPv4Interface(address),)
             found = find_network("", mac, addresses)
             ours = Endpoint(
                 container, found, addresses, mac, "", link.name, link.index, DOCKER_NETWORK, network
             )
-            return ours if there == bridge else None
+            return ours if its_bridge == bridge else None
     except (ValueError, KeyError):  # another process set this alias
         return None
     return None
@@ -108,8 +110,8 @@ def retired(bridge: str) -> str:
 
 
 def _read(link: Link, bridge: str, words: Sequence[str], find_network: FindNetwork) -> Endpoint | None:
-    engine, there, network, engine_network, ident, namespace, interface, mac, listed, reference = words
-    if there != bridge:
+    engine, its_bridge, network, engine_network, ident, namespace, interface, mac, listed, reference = words
+    if its_bridge != bridge:
         return None
     addresses = tuple(map(IPv4Interface, listed.split(","))) if listed not in (_NONE, _UNLISTED) else ()
     reference = _word(reference)

@@ -9,7 +9,7 @@ import os
 import re
 import socket
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from ipaddress import IPv6Address
 from pathlib import Path
 
@@ -204,7 +204,7 @@ def remove_for_namespace(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
     if not path.exists() or not _absent_or_ours(path):
         return False
     path.unlink(missing_ok=True)
-    if not any(_entries(path.parent)):
+    if not any(path.parent.iterdir()):
         path.parent.rmdir()
     return True
 
@@ -221,7 +221,3 @@ def _absent_or_ours(path: Path) -> bool:
     except FileNotFoundError:
         return not path.is_symlink()
     return text.startswith(_MARK) or (not text and not path.is_symlink())  # a power failure leaves it empty
-
-
-def _entries(directory: Path) -> Iterable[Path]:
-    return directory.iterdir()

@@ -1,9 +1,9 @@
 """DNS over UDP: reads and answers queries.
 
 Clients ignore a reply that does not come from the address that they have asked. So the kernel returns the
-destination of each query (``IP_PKTINFO``), and gets it again with the reply. If the socket is bound to one
-address, also the interface: packets from the address for containers are routed to these, but containers on
-other bridges can send queries to it, too.
+destination of each query (``IP_PKTINFO``), and gets it again with the reply. A socket that is bound to one
+address also replies through the interface of the query. The routing table would send every packet from that
+address to tulle's bridge, even if the client is on another bridge.
 """
 
 import asyncio

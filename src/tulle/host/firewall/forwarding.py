@@ -49,7 +49,7 @@ class Forwarding:
 
     def difference(self, rtnl: Rtnl) -> str:
         """See KernelObject."""
-        settings = [*map(_forwards, self._needed(rtnl)), ipv6_forwarding.SETTING]
+        settings = [*map(_sysctl_of, self._needed(rtnl)), ipv6_forwarding.SETTING]
         off = [setting for setting in settings if sysctl.read(setting) == "0"]
         return f"was turned off (net/{off[0]})" if off else ""
 
@@ -58,10 +58,10 @@ class Forwarding:
         links, lacks_ipv6 = self._needed(rtnl), sysctl.read(ipv6_forwarding.SETTING) == "0"
         if not is_router():  # otherwise another process owns the settings of the other links
             links = [link for link in os.listdir("/proc/sys/net/ipv4/conf") if link != "all"]
-            others = list(filter(self._is_of_others, links))
-            _keep_apart("ip", [link for link in others if sysctl.read(_forwards(link)) == "0"])
-            _keep_apart("ip6", others if lacks_ipv6 else ())
-        sysctl.write({setting: "1" for setting in map(_forwards, links) if sysctl.read(setting) == "0"})
+            others = list(filter(self._is_foreign, links))
+            _add_to_table("ip", [link for link in others if sysctl.read(_sysctl_of(link)) == "0"])
+            _add_to_table("ip6", others if lacks_ipv6 else ())
+        sysctl.write({setting: "1" for setting in map(_sysctl_of, links) if sysctl.read(setting) == "0"})
         if lacks_ipv6:
             ipv6_forwarding.turn_on()
 
@@ -71,7 +71,7 @@ class Forwarding:
         uplink = interfaces.name_of(route.get_attr("RTA_OIF") or 0) if route is not None else None
         return list(dict.fromkeys(filter(None, (self.link or self.bridge, uplink))))
 
-    def _is_of_others(self, link: str) -> bool:
+    def _is_foreign(self, link: str) -> bool:
         """Whether this is a link that tulle does not own. "default" is the template for new links."""
         return not (f"{link}-".startswith(f"{self.bridge}-") or is_container_veth(link) or link == "default")
 
@@ -91,7 +91,7 @@ class NoRouter:
         found = []
         for family, table in self._tables.items() if complete else ():
             if wrong := await asyncio.to_thread(self._difference, family):
-                restore = partial(asyncio.to_thread, _keep_apart, family, self._known[family], table)
+                restore = partial(asyncio.to_thread, _add_to_table, family, self._known[family], table)
                 found.append(Difference("firewall", str(table), wrong, restore))
         return found
 
@@ -100,7 +100,7 @@ class NoRouter:
         if is_router():
             table.remove()
             known.clear()
-        elif added := _kept_apart(family) - known:  # by ``Forwarding``, possibly in a previous daemon
+        elif added := _links_in_table(family) - known:  # by ``Forwarding``, possibly in a previous daemon
             known |= added
             table.expect(_commands(family, known))
         return table.difference()
@@ -109,9 +109,10 @@ class NoRouter:
 def turn_off() -> None:
     """Undo ``Forwarding``, unless others forward by now. Blocking. Raises OSError and UserError."""
     for family in _FAMILIES:
-        if links := _kept_apart(family):
-            settings = map(_forwards, [*links, "default"]) if family == "ip" else [ipv6_forwarding.SETTING]
-            sysctl.write({} if is_router() else dict.fromkeys(settings, "0"))
+        if links := _links_in_table(family):
+            settings = map(_sysctl_of, [*links, "default"]) if family == "ip" else [ipv6_forwarding.SETTING]
+            if not is_router():
+                sysctl.write(dict.fromkeys(settings, "0"))
             OwnedTable(TABLE, family).remove()
     if ipv6_forwarding.is_only_ours() and not _has_ipv6_bridge():
         sysctl.write({ipv6_forwarding.SETTING: "0"})
@@ -128,17 +129,16 @@ def is_router() -> bool:
     return sysctl.read(_GLOBAL) != "0"
 
 
-def _forwards(link: str) -> str:
+def _sysctl_of(link: str) -> str:
     return f"ipv4/conf/{link}/forwarding"
 
 
-def _kept_apart(family: str) -> set[str]:
+def _links_in_table(family: str) -> set[str]:
     return {text_of(key_of(member)) for member in OwnedTable(TABLE, family).members(_LINKS)}
 
 
-def _keep_apart(family: str, more: Iterable[str], table: OwnedTable | None = None) -> None:
-    """Add links to a table."""
-    if links := _kept_apart(family).union(more):
+def _add_to_table(family: str, more: Iterable[str], table: OwnedTable | None = None) -> None:
+    if links := _links_in_table(family).union(more):
         (table or OwnedTable(TABLE, family)).write(_commands(family, links))
 
 

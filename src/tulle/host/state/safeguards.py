@@ -42,6 +42,7 @@ def _is_of_service(state_dir: str) -> bool:
     """Whether /etc/default/tulle gives the service this state directory. Its files are then in /etc/tulle
     too: a place beside the directory could be lost with the same disk.
     """
+    # TULLE_STATE_DIR=PATH, or --state-dir PATH among the options, outside of a comment.
     setting = rf"""^[^#\n]*state[-_]dir[= \t"']+{re.escape(state_dir)}/*(?![^\s"'])"""
     try:
         settings = _SETTINGS.read_text(errors="replace")

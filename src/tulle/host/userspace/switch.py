@@ -38,6 +38,7 @@ _LINK_CONTROL = b"\x01\x80\xc2\x00\x00"
 _ICMP6, _ROUTER_ADVERT, _REDIRECT6 = 58, 134, 137
 _ICMP, _REDIRECT4 = 1, 5
 _HEADER_AT = VNET.size
+_IPV4_PROTOCOL_AT, _IPV6_NEXT_HEADER_AT, _IPV6_PAYLOAD_AT = ETHERNET + 9, ETHERNET + 6, ETHERNET + 40
 
 Copy = Callable[[memoryview | bytes], memoryview]
 """Copies a frame to a buffer that the sleeve may overwrite."""
@@ -74,36 +75,36 @@ class Switch:
         """The frames to send to other hosts for a frame from the bridge, whose tap header is still empty."""
         dst, src = bytes(frame[PREFIX : PREFIX + 6]), bytes(frame[PREFIX + 6 : PREFIX + 12])
         own = self.tables.self_id
-        refused = self._refused(frame)
-        if refused is not None or own is None or _is_isolated(src) or not self._learn(src, None):
-            return self._drop(refused or Counter.DROP_LOOP)
-        place = None if dst[0] & 1 else self._find(dst)
-        if place is None:
+        reason = self._drop_reason(frame)
+        if reason is not None or own is None or _is_isolated(src) or not self._learn(src, None):
+            return self._drop(reason or Counter.DROP_LOOP)
+        entry = None if dst[0] & 1 else self._find(dst)
+        if entry is None:
             tree = self.tables.trees.get(own)
             self.counters[Counter.FLOODED] += 1
-            return list(self._spread(frame, tree.children if tree else (), own, HOPS, copy))
-        if place.peer is None:
+            return list(self._flood(frame, tree.children if tree else (), own, HOPS, copy))
+        if entry.peer is None:
             return self._drop(Counter.DROP_LOCAL)
         self._count_pair(frame)
-        return self._send(frame, own, place.peer, HOPS, None)
+        return self._send(frame, own, entry.peer, HOPS, None)
 
     def from_wire(self, frame: memoryview | bytes, copy: Copy) -> tuple[bool, list[memoryview]]:
         """Whether a frame from the sleeve is for this host's bridge, and the copies to forward to other
         hosts."""
         _, hops_left, *ids, _ = TAP_HEADER.unpack_from(frame, _HEADER_AT)
-        came = _Arrival(hops_left, *map(ShortId, ids))
+        arrival = _Arrival(hops_left, *map(ShortId, ids))
         own, source = self.tables.self_id, bytes(frame[PREFIX + 6 : PREFIX + 12])
         self.counters[Counter.SLEEVE_IN] += 1
         if len(frame) < PREFIX + ETHERNET or source[0] & 1:
             return False, self._drop(Counter.DROP_MALFORMED)
-        if came.src == own or not any(source):
-            return False, self._drop(Counter.DROP_OWN_ID if came.src == own else Counter.DROP_CONTROL)
-        if came.dst != own:
-            return False, self._relay(frame, came, copy)
-        refused = self._refused(frame)
-        if refused is not None:
-            return False, self._drop(refused)
-        here, copies = self._deliver(frame, came, source, copy)
+        if arrival.src == own or not any(source):
+            return False, self._drop(Counter.DROP_OWN_ID if arrival.src == own else Counter.DROP_CONTROL)
+        if arrival.dst != own:
+            return False, self._relay(frame, arrival, copy)
+        reason = self._drop_reason(frame)
+        if reason is not None:
+            return False, self._drop(reason)
+        here, copies = self._deliver(frame, arrival, source, copy)
         return here and not _is_isolated(source), copies
 
     def places(self) -> dict[bytes, _MacEntry]:
@@ -112,7 +113,7 @@ class Switch:
 
     def forget(self, chosen: Callable[[bytes, ShortId | None], bool]) -> int:
         """Remove the chosen MAC addresses; returns their number."""
-        gone = [mac for mac, place in self._macs.items() if chosen(mac, place.peer)]
+        gone = [mac for mac, entry in self._macs.items() if chosen(mac, entry.peer)]
         for mac in gone:
             del self._macs[mac]
         return len(gone)
@@ -132,32 +133,32 @@ class Switch:
     # -- inside --------------------------------------------------------------------------------------------
 
     def _deliver(
-        self, frame: memoryview | bytes, came: _Arrival, source: bytes, copy: Copy
+        self, frame: memoryview | bytes, arrival: _Arrival, source: bytes, copy: Copy
     ) -> tuple[bool, list[memoryview]]:
         dst = bytes(frame[PREFIX : PREFIX + 6])
         group = bool(dst[0] & 1)
-        tree = self.tables.trees.get(came.src)
-        from_parent = self.tables.accepts(came.src, came.via, self._clock())
+        tree = self.tables.trees.get(arrival.src)
+        from_parent = self.tables.accepts(arrival.src, arrival.via, self._clock())
         if group and not from_parent:
             return False, self._drop(Counter.DROP_NOT_PARENT if tree else Counter.DROP_NO_TREE)
-        if not self._learn(source, came.src):
+        if not self._learn(source, arrival.src):
             return False, self._drop(Counter.DROP_LOOP)
-        self._count(came.src, received=len(frame) - PREFIX)
+        self._count(arrival.src, received=len(frame) - PREFIX)
         if not group:
             self._count_pair(frame)
-            self.peer_use[came.src] = PeerUse.OWN_UNICAST
+            self.peer_use[arrival.src] = PeerUse.OWN_UNICAST
         # Only floods go on: multicast, and unicast to an unknown MAC address.
         if tree is None or not from_parent or not (group or self._find(dst) is None):
             return True, []
-        if came.hops_left <= 1:
+        if arrival.hops_left <= 1:
             return True, self._drop(Counter.DROP_HOPS) if tree.children else []
-        return True, list(self._spread(frame, tree.children, came.src, came.hops_left - 1, copy))
+        return True, list(self._flood(frame, tree.children, arrival.src, arrival.hops_left - 1, copy))
 
-    def _relay(self, frame: memoryview | bytes, came: _Arrival, copy: Copy) -> list[memoryview]:
-        if came.hops_left <= 1:
+    def _relay(self, frame: memoryview | bytes, arrival: _Arrival, copy: Copy) -> list[memoryview]:
+        if arrival.hops_left <= 1:
             return self._drop(Counter.DROP_HOPS)
         self.counters[Counter.RELAYED] += 1
-        return self._send(copy(frame), came.src, came.dst, came.hops_left - 1, came.via)
+        return self._send(copy(frame), arrival.src, arrival.dst, arrival.hops_left - 1, arrival.via)
 
     def _send(
         self, frame: memoryview, src: ShortId, dst: ShortId, hops_left: int, via: ShortId | None
@@ -168,12 +169,12 @@ class Switch:
             return self._drop(Counter.DROP_NO_ROUTE)
         if hop.peer == via:
             return self._drop(Counter.DROP_LOOP)
-        self._address(frame, src, dst, hop, hops_left)
+        self._write_header(frame, src, dst, hop, hops_left)
         if src == self.tables.self_id:
             self.peer_use[dst] = PeerUse.OWN_UNICAST
         return [frame]
 
-    def _spread(
+    def _flood(
         self,
         frame: memoryview | bytes,
         children: Collection[tuple[ShortId, Hop]],
@@ -184,11 +185,11 @@ class Switch:
         for child, hop in children:
             if _by_sleeve(hop):
                 copied = copy(frame)
-                self._address(copied, src, child, hop, hops_left)
+                self._write_header(copied, src, child, hop, hops_left)
                 self.counters[Counter.COPIES] += 1
                 yield copied
 
-    def _address(self, frame: memoryview, src: ShortId, dst: ShortId, hop: Hop, hops_left: int) -> None:
+    def _write_header(self, frame: memoryview, src: ShortId, dst: ShortId, hop: Hop, hops_left: int) -> None:
         TAP_HEADER.pack_into(frame, _HEADER_AT, DATA, hops_left, dst, src, hop.peer, 0x0800)
         self.counters[Counter.SLEEVE_OUT] += 1
         self.peer_use.setdefault(dst, PeerUse.FORWARDED)
@@ -211,32 +212,32 @@ class Switch:
             self._pairs[macs] = PairTraffic(packets + 1, size + len(frame) - PREFIX, *addresses)
 
     def _find(self, mac: bytes) -> _MacEntry | None:
-        place = self._macs.get(mac)
-        silent = place is not None and place.peer is None and self._clock() - place.seen >= LOCAL_MAC_TIME
-        return None if silent else place
+        entry = self._macs.get(mac)
+        silent = entry is not None and entry.peer is None and self._clock() - entry.seen >= LOCAL_MAC_TIME
+        return None if silent else entry
 
     def _learn(self, mac: bytes, peer: ShortId | None) -> bool:
         """Learn the peer of a MAC address (None: this host). Returns False if it was just seen on the other
         side."""
-        place, now = self._macs.pop(mac, None), self._clock()
-        moved = place is not None and place.peer != peer
-        if place is not None and moved and None in (place.peer, peer) and now - place.seen <= MOVE_PAUSE:
-            self._macs[mac] = place
+        entry, now = self._macs.pop(mac, None), self._clock()
+        moved = entry is not None and entry.peer != peer
+        if entry is not None and moved and None in (entry.peer, peer) and now - entry.seen <= MOVE_PAUSE:
+            self._macs[mac] = entry
             return False
         if len(self._macs) >= MAX_MACS:
             del self._macs[next(iter(self._macs))]  # the entry without frames for the longest time
-        if place is None or moved:
+        if entry is None or moved:
             self.counters[Counter.LEARNED] += 1
         self._macs[mac] = _MacEntry(peer, now)
         return True
 
-    def _refused(self, frame: memoryview | bytes) -> Counter | None:
+    def _drop_reason(self, frame: memoryview | bytes) -> Counter | None:
         """Why a frame must not be exchanged between hosts; None if it may."""
         body = frame[PREFIX:]
         kind = bytes(body[12:14])
         if bytes(body[:5]) == _LINK_CONTROL and body[5] < 16:
             return Counter.DROP_LINK_CONTROL
-        if kind == _ARP and self.resolver and self.resolver in (bytes(body[28:32]), bytes(body[38:42])):
+        if kind == _ARP and self.resolver and self.resolver in _addresses(body):
             return Counter.DROP_RESOLVER_ARP
         if _routing_message(kind, body):
             return Counter.DROP_ROUTER_ADVERT
@@ -267,9 +268,9 @@ def _by_sleeve(hop: Hop) -> bool:
 
 def _routing_message(kind: bytes, body: memoryview | bytes) -> bool:
     """Whether this is a router advertisement or redirect. Each host is the router of its own containers."""
-    if kind == _IPV6 and len(body) > 54:
-        return body[20] == _ICMP6 and body[54] in (_ROUTER_ADVERT, _REDIRECT6)
-    if kind == _IPV4 and len(body) > 34 and body[23] == _ICMP:
-        header = 14 + (body[14] & 15) * 4
-        return len(body) > header and body[header] == _REDIRECT4
+    if kind == _IPV6 and len(body) > _IPV6_PAYLOAD_AT:
+        return body[_IPV6_NEXT_HEADER_AT] == _ICMP6 and body[_IPV6_PAYLOAD_AT] in (_ROUTER_ADVERT, _REDIRECT6)
+    if kind == _IPV4 and len(body) > ETHERNET + 20 and body[_IPV4_PROTOCOL_AT] == _ICMP:
+        type_at = ETHERNET + (body[ETHERNET] & 15) * 4
+        return len(body) > type_at and body[type_at] == _REDIRECT4
     return False

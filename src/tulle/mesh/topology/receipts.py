@@ -11,8 +11,8 @@ from tulle.mesh.peername import PeerName
 
 
 class Receipts:
-    """Sets of neighbours are bits of integers, so this takes only some kilobytes with hundreds of peers and
-    neighbours.
+    """Which neighbours have each description. A set of neighbours is a bit mask, so hundreds of peers and
+    neighbours take only kilobytes.
     """
 
     def __init__(self) -> None:

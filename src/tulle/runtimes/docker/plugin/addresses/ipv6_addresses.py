@@ -17,6 +17,7 @@ takes the newest after a timeout.
 import asyncio
 import time
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import NamedTuple
 
 from tulle.errors import UserError
 from tulle.host.concurrency.waiting import wait_until
@@ -34,12 +35,18 @@ AMBIGUITY_TIMEOUT, PAUSE = 1.5, 0.02
 """Seconds to wait until only one address can be meant, and between two checks."""
 
 
+class _Creation(NamedTuple):
+    """A network that Docker is creating. Networks with other pools wait for it until the ``deadline``."""
+
+    ipv4_pool: Pool
+    deadline: float
+
+
 class Ipv6Addresses:
-    """The IPAM driver tells it of all IPv4 addresses and pools."""
+    """Matches IPv6 requests with the IPv4 pools and addresses that the IPAM driver reports to it."""
 
     def __init__(self) -> None:
-        self._creations: list[tuple[Pool, float]] = []
-        """The IPv4 pool of each network that Docker is creating, and until when other pools wait for it."""
+        self._creations: list[_Creation] = []
         self._starting: dict[IPv4Address, str] = {}
         """Addresses that have no endpoint yet, oldest first, with the id of their pool."""
 
@@ -49,20 +56,20 @@ class Ipv6Addresses:
         """
         while True:
             now = time.monotonic()
-            current = [(other, deadline) for other, deadline in self._creations if deadline > now]
-            if all(other == pool for other, _ in current):
-                self._creations = [*current, (pool, now + AMBIGUITY_TIMEOUT)]
+            current = [creation for creation in self._creations if creation.deadline > now]
+            if all(creation.ipv4_pool == pool for creation in current):
+                self._creations = [*current, _Creation(pool, now + AMBIGUITY_TIMEOUT)]
                 return
             await asyncio.sleep(PAUSE)
 
     def end_creation(self, subnet: IPv4Network) -> None:
         """Docker has all pools of a network."""
-        if self._creations and self._creations[0][0].subnet == subnet:
+        if self._creations and self._creations[0].ipv4_pool.subnet == subnet:
             del self._creations[0]
 
     async def release_pool(self, request: plugin_messages.PoolRelease) -> Response:
         """A failed creation ends its turn."""
-        if self._creations and self._creations[0][0].ident == request.pool_id:
+        if self._creations and self._creations[0].ipv4_pool.ident == request.pool_id:
             del self._creations[0]
         return {}
 
@@ -70,7 +77,7 @@ class Ipv6Addresses:
         """The IPv6 addresses of a new network. Raises UserError if the user chose others."""
         if not self._creations:
             raise UserError("Docker requested no IPv4 addresses for this network; create it again", 503)
-        pool, _ = self._creations[0]
+        pool = self._creations[0].ipv4_pool
         subnet = subnet_with_prefix(pool.subnet)
         chosen = plugin_messages.ipv6_subnet(wanted) if wanted else subnet
         if chosen != subnet and not pool.isolated:

@@ -43,7 +43,7 @@ class CopyPlanner:
         self._copies, self._merger = copies, merger
         self.pinned: set[str] = set()
         """The Docker IDs of copies that keep Docker's IPAM driver, because a container needs that ID."""
-        self._orphans: set[str] = set()
+        self._orphaned_before: set[str] = set()
         """The Docker IDs of the copies whose cluster network was already removed at the previous plan."""
         self._unstarted = GracePeriod(START_TIME)
 
@@ -60,7 +60,7 @@ class CopyPlanner:
         """
         channel = self._networks.channel
         copies = [self._compare(record, listed[ident]) for ident, record in records.items()]
-        self._orphans = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
+        self._orphaned_before = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
         containers = await self._engine.containers() if network_plan.depends_on_containers(copies) else []
         # A network mode that is no network's name is an ID, or a prefix of one.
         modes = {summary.host_config.network_mode for summary in containers}
@@ -89,7 +89,11 @@ class CopyPlanner:
     def _compare(self, record: NetworkRecord, listed: ListedNetwork) -> Copy:
         channel = self._networks.channel
         network = channel.live.get(record.network_id)
-        if network is None and record.ident not in self._orphans and channel.find(listed.name) is None:
+        if (
+            network is None
+            and record.ident not in self._orphaned_before
+            and channel.find(listed.name) is None
+        ):
             return Copy(record.ident, record.network_id, listed.name, State.JUST_REMOVED)
         state = self._state(record, listed.ip_ranges())
         if network is None or state is not State.CURRENT:
