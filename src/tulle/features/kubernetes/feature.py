@@ -68,11 +68,7 @@ _NOT_FOR_PODS = {
 
 
 class Kubernetes(Feature):
-    """Routes CNI calls to ``Pods``, runs the controllers for nodes, policies and migration, and collects
-    their problems.
-
-    ``restart`` stops the daemon and starts it again.
-    """
+    """``restart`` stops the daemon and starts it again."""
 
     def __init__(self, core: Core, restart: Callable[[], None]) -> None:
         options = core.options

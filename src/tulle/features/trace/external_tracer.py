@@ -27,11 +27,7 @@ SECONDS = 3.0
 
 
 class ExternalTracer:
-    """Collects the facts for a trace through a published port, from a host's process, or to an egress
-    gateway.
-
-    ``published`` returns the published ports, as this host knows them.
-    """
+    """``published`` returns the published ports, as this host knows them."""
 
     def __init__(self, rpc: TraceRpc, published: Callable[[], Sequence[PortStatus]]) -> None:
         self._rpc, self._published = rpc, published
