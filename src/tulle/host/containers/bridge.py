@@ -6,8 +6,6 @@ these addresses use their own routing table, which sends everything to the bridg
 reverse-path filtering. A Kubernetes node has a route to its pods instead.
 
 An existing bridge is taken over and corrected, so that containers stay connected while the daemon restarts.
-
-The code calls that address the *resolver*; by default it is 169.254.53.53.
 """
 
 import asyncio
