@@ -98,14 +98,13 @@ class End:
 
 @dataclass(frozen=True, kw_only=True)
 class TracedPath:
-    """The facts about one traced path, from which ``diagnosis`` draws its conclusions.
-
-    ``wanted_name``: the DNS name that the user gave for the destination. ``replies``: the replies to packets
-    from the source, or if its host could not be asked, to packets from the destination (``returned``); None:
-    nothing was sent. ``namesakes``: the addresses of other containers with this name, and their replies.
-    ``drops``: the chains on the hosts that may drop packets, if there is no direct path between the hosts.
-    ``join``: the next command to connect both ends to one network, if an engine has reported it; see
-    ``joining``. ``version``: the IP version that is tested; locations always have IPv4 addresses.
+    """``wanted_name``: the DNS name that the user gave for the destination. ``replies``: the replies to
+    packets from the source, or if its host could not be asked, to packets from the destination
+    (``returned``); None: nothing was sent. ``namesakes``: the addresses of other containers with this name,
+    and their replies. ``drops``: the chains on the hosts that may drop packets, if there is no direct path
+    between the hosts. ``join``: the next command to connect both ends to one network, if an engine has
+    reported it; see ``joining``. ``version``: the IP version that is tested; locations always have IPv4
+    addresses.
     """
 
     start: End
