@@ -1,4 +1,4 @@
-"""Networks to look at: the reports of their daemons, and what their other hosts tell."""
+"""Example clusters for the map: their daemons' reports, and the data of their other hosts."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -265,7 +265,7 @@ SERVICES = ("web", "api", "db", "cache", "worker", "search", "mail", "queue", "a
 
 
 def large(hosts: int = 100, containers: int = 2000) -> Example:
-    """A data centre where two hosts are away, and one has a firewall in the way of the fast transport."""
+    """A data centre where two hosts are away, and one has a firewall that blocks the fast transport."""
     boxes = [
         _large_box(number, number * 7 % hosts, 0 if number % 3 else 1 + number // 3 % 6)
         for number in range(containers)

@@ -1,4 +1,4 @@
-"""What programs do with docker-py, in a process of its own: that library leaves closing sockets to chance.
+"""Typical docker-py calls. They run in a separate process because that library leaves sockets open.
 
 docker_py_client.py URL IMAGE
 """

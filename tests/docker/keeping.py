@@ -1,4 +1,4 @@
-"""What is known of containers on a host, and in them."""
+"""Reads a container's addresses and names, from its host and from inside."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""docs/network-policy.md: labels say who may connect to containers of Docker and Podman."""
+"""docs/network-policy.md: labels set the allow rules of Docker and Podman containers."""
 
 import json
 import re
@@ -121,7 +121,7 @@ def test_labels_of_images_and_wrong_ones_open_nothing(engine: Engine) -> None:
     assert is_allowed(guest, address_of(engine, "kind"), 443)
     for name in ("greedy", "odd"):
         wait_until(lambda name=name: attempt(guest, address_of(engine, name), 443) == RESET)
-    for text in (  # a closed network refuses connections before the labels are read
+    for text in (  # a default-deny network refuses connections before the labels are read
         f"the label {LABEL} of greedy is inherited from the image, and is ignored",
         f"the rules of odd allow nobody, because its label {LABEL} is wrong: 'guest:https'",
         "Docker's -p or another network bypasses the policy of odd (eth",

@@ -1,4 +1,4 @@
-"""`tulle attach` and its like for containers of Docker: by id, beginning of the id, or name."""
+"""`tulle attach` and related commands for Docker containers, by ID, ID prefix or name."""
 
 import json
 from collections.abc import Iterator
@@ -142,7 +142,7 @@ def test_the_default_socket_is_the_one_of_docker() -> None:
 
 
 def test_what_scripts_hold_for_a_container_goes_with_it(engine_pair: list[Engine], name: str) -> None:
-    """Weave Net's own way: an address and a name under a full id, without any interface of ours."""
+    """As in Weave Net: an address and a name under a full id, without any interface of ours."""
     engine = engine_pair[0]
     ident = engine.run(name)
     status, address = engine.host.http("POST", f"/ip/{ident}?check-alive=true")

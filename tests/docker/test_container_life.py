@@ -1,4 +1,4 @@
-"""What containers have here follows their life in Docker, whoever ends or starts them."""
+"""A container's addresses and names follow its life cycle in Docker, however it stops or starts."""
 
 from collections.abc import Callable, Generator
 
@@ -11,7 +11,7 @@ from lab.engines import Engine, engines
 
 @pytest.fixture(scope="module")
 def engine() -> Generator[Engine]:
-    """An engine and a daemon on its host; whoever ends one of them starts it again."""
+    """An engine and a daemon on its host; a test that stops one of them starts it again."""
     with Lab() as lab:
         made = engines(lab, 1)[0]
         made.host.launch()

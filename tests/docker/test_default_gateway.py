@@ -1,4 +1,4 @@
-"""The way out of our networks with real engines: through the host, and not to containers of others."""
+"""Egress from tulle networks with real engines: through the host, and not to other networks' containers."""
 
 import contextlib
 import http.client
@@ -18,7 +18,7 @@ OUTSIDE, OUTSIDE_6 = "10.98.0.1", "2001:db8:98::1"
 
 @pytest.fixture(scope="module")
 def pair() -> Generator[list[Engine]]:
-    """Two engines; the first host's way to everywhere is the second, which answers as the world."""
+    """Two engines; the first host's default gateway is the second, which plays the internet."""
     with Lab(mode=Mode.ALWAYS_IPV6) as made:
         one, two = joined_engines(made, 2, "--ipalloc-default-subnet", "10.32.0.0/16")
         two.host.ip(f"address add {OUTSIDE}/32 dev lo", f"address add {OUTSIDE_6}/128 dev lo")
@@ -105,7 +105,7 @@ def test_containers_get_out_by_their_only_interface(one: Engine) -> None:
 
 
 def test_attached_containers_get_out_over_ipv6(one: Engine) -> None:
-    """Docker's own network leads them out over IPv4 only."""
+    """Docker's own network gives them egress over IPv4 only."""
     start(one, "guest", "bridge")
     assert not pings(one, "guest", OUTSIDE_6, wait=1)
     one.host.tulle("container", "attach", "guest")
@@ -210,7 +210,7 @@ def test_docker_starts_again(one: Engine) -> None:
 
 
 def test_docker_still_closes_ports_that_are_not_published(lab: Lab) -> None:
-    """It does so if it turns on forwarding itself, also when tulle starts first, as at boot."""
+    """It does so if it turns on forwarding itself, even when tulle starts first, as at boot."""
     (engine,) = engines(lab, 1)
     engine.stop()
     engine.host.nft("flush ruleset")

@@ -83,7 +83,7 @@ def add(hosts: Sequence[EngineHost]) -> None:
 
 
 def prepare(host: EngineHost, number: int) -> None:
-    """Give a host the address of the documentation, and folders of its own."""
+    """Give a host the address of the documentation, and directories of its own."""
     host.ip(f"address add 192.0.2.{number}/24 dev eth0")
     for place in OWN:
         host.run("sh", "-c", f"mkdir -p {place} && mount -t tmpfs tmpfs {place}")

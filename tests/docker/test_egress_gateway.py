@@ -11,7 +11,7 @@ SITE = "192.168.8.7"
 def test_a_site_behind_two_hosts() -> None:
     with Lab() as lab:
         one, two, three = joined_engines(lab, 3)
-        for engine in (two, three):  # each leads to a machine of its own with this address
+        for engine in (two, three):  # each routes to a machine of its own with this address
             site = lab.container(f"site{engine.host.number}")
             engine.host.ip(
                 f"link add site type veth peer name eth0 netns {site.name}",

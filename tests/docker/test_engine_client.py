@@ -1,4 +1,4 @@
-"""The client, and following what happens, with a real engine that comes and goes."""
+"""The Docker client and its event stream, with a real engine that stops and restarts."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence

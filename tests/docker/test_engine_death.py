@@ -1,4 +1,4 @@
-"""Engines and daemons that end in the middle of something: nothing is lost, nothing stays behind."""
+"""An engine or daemon that dies during an operation loses nothing and leaks nothing."""
 
 import signal
 from collections.abc import Generator

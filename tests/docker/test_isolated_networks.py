@@ -1,4 +1,4 @@
-"""Isolated networks with real engines: made on one host, there on all, and apart from each other."""
+"""Isolated networks with real engines: created on one host, available on all, and isolated."""
 
 import subprocess
 import sys
@@ -264,7 +264,7 @@ def test_a_project_moves_to_a_network_that_other_hosts_have(joined: list[Engine]
     two.docker("network", "connect", "shop.tulle", "app")
     wait_reached(two, "app", former)
 
-    # A program updates the container: it repeats the MAC address that tulle gave the former one.
+    # A tool updates the container: it repeats the MAC address that tulle gave the former one.
     given = one.inspect("db")["NetworkSettings"]["Networks"]["shop"]["MacAddress"]
     one.docker("rm", "--force", "db")
     other = start(one, "other", network="shop")
@@ -413,7 +413,7 @@ for to, name in itertools.product((everybody, group, *others), (own, *others)):
 
 
 def test_two_copies_of_a_compose_project_never_see_each_other(joined: list[Engine]) -> None:
-    """On three engines, without 'external:'; also when one sends packets of its own making."""
+    """On three engines, without 'external:'; even when one sends packets of its own making."""
     file = joined[0].host.directory / "docker-compose.yml"
     file.write_text(COMPOSE)
 
@@ -507,7 +507,7 @@ def wait_replaced(engine: Engine, name: str) -> None:
 
 
 def test_different_networks_with_one_name_from_both_sides_of_a_partition(joined: list[Engine]) -> None:
-    """Containers stay on theirs; whoever comes later joins the same one everywhere."""
+    """Containers stay on theirs; later containers join the same one everywhere."""
     one, two, three = joined
     lab = one.host.lab
     lab.partition([one.host], [two.host, three.host])

@@ -241,7 +241,7 @@ def test_a_running_container_is_connected_and_disconnected(joined: list[Engine])
 
 
 def end_of_power(engine: Engine) -> None:
-    """What a restart of the machine ends besides: whoever answers for the daemon, and its sockets."""
+    """What a restart of the machine ends besides: the daemon's responder, and its sockets."""
     for pid in engine.host.pids():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
             if b"responder.py" in Path(f"/proc/{pid}/cmdline").read_bytes():
@@ -311,7 +311,7 @@ def test_endpoints_outlive_the_daemon_and_a_crash_of_docker(joined: list[Engine]
 
 
 def test_what_runs_keeps_its_address_when_the_state_was_lost(joined: list[Engine]) -> None:
-    """The host has a new name then, and whoever removes the old one leaves it what its containers have."""
+    """The host has a new peer ID then. Removing the old ID leaves it the addresses of its containers."""
     one, two = joined
     kept, before = start(two, "kept"), two.host.report()["Router"]["Name"]
     two.host.kill()

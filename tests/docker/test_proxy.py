@@ -1,4 +1,4 @@
-"""The Docker API proxy with a real engine and the real command line: plain ``docker run`` is attached."""
+"""The Docker API proxy with a real engine and the real Docker CLI: plain ``docker run`` is attached."""
 
 import contextlib
 import hashlib

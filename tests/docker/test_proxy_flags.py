@@ -1,4 +1,4 @@
-"""The proxy as its flags want it: several listeners, TLS, host names, what is left alone, what is shown."""
+"""The proxy's flags: several listeners, TLS, host names, opt-in attachment, and ``inspect`` output."""
 
 from collections.abc import Generator
 from ipaddress import IPv4Address

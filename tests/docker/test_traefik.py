@@ -1,6 +1,6 @@
 """docs/reference/traefik.md: Traefik's HTTP provider serves the containers of all hosts, by their labels.
 
-If ``TRAEFIK`` names the program, or it is installed, the test runs it, too.
+If ``TRAEFIK`` names the executable, or it is installed, the test runs it, too.
 """
 
 import json

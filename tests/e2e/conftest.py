@@ -1,4 +1,4 @@
-"""Networks that several tests of a module share, when none of them breaks anything."""
+"""Clusters that several tests of a module share, when none of them breaks anything."""
 
 from collections.abc import Generator
 

@@ -1,4 +1,4 @@
-"""A program with a real multicast DNS stack: announces a service, or finds it and prints what it found.
+"""A process with a real multicast DNS stack: announces a service, or finds it and prints what it found.
 
 python mdns_service.py announce|find ADDRESS
 """

@@ -1,4 +1,4 @@
-"""What commands advise works when it is followed."""
+"""The advice that commands print works when it is followed."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""Laptops use the printed configuration with an ordinary WireGuard."""
+"""VPN clients use the printed configuration with an ordinary WireGuard."""
 
 import itertools
 import re

@@ -226,7 +226,7 @@ def test_published_ports(hosts: list[PluginHost]) -> None:
 
 
 def test_containers_that_the_runtime_has_lost(one: PluginHost) -> None:
-    """Each network cleans up its own containers, also if it is a user's copy under another name."""
+    """Each network cleans up its own containers, even if it is a user's copy under another name."""
     boxes = [one.container(name) for name in ("kept", "lost", "copied")]
     plugin = {**one.network()["plugins"][0], "cniVersion": "1.1.0", "name": "tulle"}
     copy = {**plugin, "name": "mine"}
@@ -280,7 +280,7 @@ def test_a_new_daemon_finds_containers_whatever_their_names_are(one: PluginHost)
 
 
 def test_a_mac_address_that_another_container_got_is_no_wish(one: PluginHost) -> None:
-    """Programs that replace a container repeat it, perhaps while the former one runs."""
+    """Tools that replace a container repeat it, perhaps while the former one runs."""
     former, box = one.container("former"), one.container("box")
     result = Runtime(one).call("ADD", former, "former")
     setting = one.run("cat", "/proc/sys/net/ipv4/conf/tulle/route_localnet").stdout

@@ -1,4 +1,4 @@
-"""The first hour with the nouns and verbs of the help, on hosts without systemd."""
+"""A new user's first commands, as the help spells them, on hosts without systemd."""
 
 import shlex
 from collections.abc import Iterator

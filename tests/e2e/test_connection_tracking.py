@@ -169,7 +169,7 @@ def test_a_floating_address_moves_with_its_udp_flows(site: Site) -> None:
 
 @pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
 def test_fragments_follow_their_flow(site: Site, ipv6: bool) -> None:
-    """Also while the same client has a flow through another host."""
+    """Even while the same client has a flow through another host."""
     with ExitStack() as stack:
         server, flows = stack.enter_context(bound(site.web, socket.SOCK_DGRAM, 4000, ipv6)), []
         for host in site.others:

@@ -96,7 +96,7 @@ def test_nobody_takes_the_address_of_another(pair: list[Host]) -> None:
 
 
 def test_others_are_told_of_an_address_that_moves(pair: list[Host]) -> None:
-    """Their neighbour tables would lead to the former container for half a minute."""
+    """Their neighbour tables would point to the former container for half a minute."""
     one, two = pair
     client, former, new = one.container("client8"), two.container("former"), two.container("new")
     one.attach(client)

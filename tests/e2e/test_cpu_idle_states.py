@@ -1,4 +1,4 @@
-"""Processors do not halt while a container waits for one small answer after another, by the sleeve."""
+"""CPUs stay out of idle states while a container exchanges small requests and replies over the sleeve."""
 
 import contextlib
 import os
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.skipif(not os.access(DEVICE, os.W_OK), reason="this ker
 
 
 def holds(host: Host) -> bool:
-    """Whether the daemon of this host keeps processors awake."""
+    """Whether the daemon of this host keeps CPUs awake."""
     assert host.process is not None
     for descriptor in Path(f"/proc/{host.process.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):  # closed meanwhile

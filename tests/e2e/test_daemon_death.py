@@ -1,4 +1,4 @@
-"""A daemon may end at any moment: containers keep talking, and the next daemon takes over what it finds."""
+"""A daemon may die at any moment: containers keep talking, and the next daemon takes over what it finds."""
 
 import socket
 import threading
@@ -100,7 +100,7 @@ def test_a_new_daemon_takes_over_without_losing_a_packet(lab: Lab) -> None:
     before = streams[0].replies
     wait_until(lambda: streams[0].replies > before + 20, what="answers by the new tables")
     for sent, answered in [stream.stop() for stream in streams]:
-        assert answered >= sent - 1  # the last one may be on its way
+        assert answered >= sent - 1  # the last one may be in flight
 
 
 def test_killed_in_the_middle_of_attaching(lab: Lab) -> None:

@@ -54,7 +54,7 @@ def site_behind(host: Host, servers: ExitStack) -> Container:
 
 
 def routed(host: Host, name: str, *options: str) -> Container:
-    """A container whose way out is tulle, as on the networks of Docker and Podman."""
+    """A container whose default gateway is tulle, as on the networks of Docker and Podman."""
     box = host.container(name)
     host.attach(box, "--hostname", name, *options)
     box.ip("route add default via 169.254.53.53 dev tulle0 onlink")

@@ -1,4 +1,4 @@
-"""The host itself in the network, and out again."""
+"""``tulle expose`` gives the host an address on the container network, and ``tulle hide`` removes it."""
 
 import subprocess
 

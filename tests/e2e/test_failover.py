@@ -34,7 +34,7 @@ def drained(host: Host) -> list[str]:
 
 
 def internet_gateway(host: Host) -> str:
-    """The active host; "" also while this host has not heard of the gateway."""
+    """The active host; "" even while this host has not heard of the gateway."""
     return str(gateways(host).get("internet", {}).get("through", ""))
 
 

@@ -1,4 +1,4 @@
-"""Whatever the graph of hosts that reach each other, if it is connected: all pairs talk, nothing doubles.
+"""In any connected graph of hosts, all pairs communicate and no frame is duplicated.
 
 Six hosts whose switch takes one shape after the other. In the random ones packets of some pairs pass one way
 only, which is of no use to anybody, and must do no harm.

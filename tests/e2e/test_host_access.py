@@ -1,4 +1,4 @@
-"""Programs of each host reach the containers of the shared network, and all else stays as it was."""
+"""Processes on each host reach the containers of the shared network, and all else stays as it was."""
 
 import socket
 from collections.abc import Iterator

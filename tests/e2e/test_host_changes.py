@@ -1,4 +1,4 @@
-"""What other programs change on a host is restored within seconds, said once, and counted."""
+"""What other processes change on a host is restored within seconds, logged once, and counted."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""A host of an existing network comes back after a restart, whatever has changed on the machine meanwhile."""
+"""A host of an existing cluster returns after a restart, whatever has changed on the machine meanwhile."""
 
 import contextlib
 import resource

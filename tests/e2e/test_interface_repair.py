@@ -1,4 +1,4 @@
-"""Interfaces that somebody removes under a running daemon, or while none runs, are made again."""
+"""Interfaces that are removed under a running daemon, or while none runs, are recreated."""
 
 import json
 
@@ -45,7 +45,7 @@ def test_a_bridge_removed_while_no_daemon_runs(lab: Lab) -> None:
 
 
 def test_interfaces_removed_while_no_daemon_runs(lab: Lab) -> None:
-    """A new container with the name of one that has ended gets none."""
+    """A new container with the name of one that has exited gets none."""
     one, two = lab.cluster(2)
     box, replaced, far = one.container("box"), one.container("replaced"), two.container("far")
     one.tulle("network", "create", "shop")

@@ -59,7 +59,7 @@ def test_when_one_family_fails_the_other_takes_over(lab: Lab) -> None:
 
 
 def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:
-    """Both firewalls let in only answers, so neither host can connect to the other.
+    """Both firewalls accept only replies, so neither host can connect to the other.
 
     They stand for routers. Without the ports, tulle would take the rule for a default deny, and open its own.
     """

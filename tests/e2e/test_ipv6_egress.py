@@ -69,7 +69,7 @@ def test_containers_get_out_over_ipv6(lab: Lab) -> None:
 
 @pytest.mark.parametrize("lab", ["6"], indirect=True)
 def test_attached_containers_get_out_after_a_restart(lab: Lab) -> None:
-    """Also if nothing else on the host needs a gateway."""
+    """Even if nothing else on the host needs a gateway."""
     one, world = lab.host(), lab.host()
     world.ip(f"address add {OUTSIDE}/128 dev lo")
     one.ip(f"route add default via {world.address}")
@@ -87,7 +87,7 @@ def test_attached_containers_get_out_after_a_restart(lab: Lab) -> None:
 
 @pytest.mark.parametrize("lab", ["6"], indirect=True)
 def test_a_route_that_comes_with_a_new_bridge_leads_out(lab: Lab) -> None:
-    """The container had no way out when it was attached, so the host was no gateway until then."""
+    """The container had no egress when it was attached, so the host was no gateway until then."""
     one, world = lab.host(), lab.host()
     world.ip(f"address add {OUTSIDE}/128 dev lo")
     one.ip(f"route add default via {world.address}")

@@ -1,4 +1,4 @@
-"""A new host joins by what `tulle invite` prints."""
+"""A new host joins with the join token that `tulle invite` prints."""
 
 import itertools
 import json
@@ -51,7 +51,7 @@ def test_an_invited_host_allocates_addresses_while_the_first_host_is_down(lab: L
 
 @pytest.mark.mode(Mode.UNAUTHENTICATED)  # for the host that is refused
 def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
-    """The network stays closed after a restart without any option, also if somebody deletes the password."""
+    """The cluster stays encrypted after a restart without any option, even if the password is deleted."""
     one, two, stranger = lab.make_hosts(3)
     assert "only hosts that you add or invite can join" in one.tulle(*INIT, "--mtu", "1300")
     assert "is in a cluster already" in str(one.refuses("init"))

@@ -1,4 +1,4 @@
-"""``tulle join`` moves a host that was launched alone to another network. Its containers stay connected."""
+"""``tulle join`` moves a host that was launched alone to another cluster. Its containers stay connected."""
 
 import time
 

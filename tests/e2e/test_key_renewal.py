@@ -98,7 +98,7 @@ class MessageStream:
                 continue
 
     def end(self) -> None:
-        """Say nothing more, and wait for what is on its way."""
+        """Stop sending, and wait for the datagrams in flight."""
         self._over.set()
         for thread in self._threads[:2]:
             thread.join()

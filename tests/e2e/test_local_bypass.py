@@ -256,7 +256,7 @@ def passes_veth(site: Site, connection: Connection) -> bool:
 
 
 def test_a_rate_limit_on_the_host_side_veth_applies(lab: Lab) -> None:
-    """As the CNI plugin ``bandwidth`` sets it; also if that happened while no daemon ran."""
+    """As the CNI plugin ``bandwidth`` sets it; even if that happened while no daemon ran."""
     site = make_site(lab.cluster(1)[0])
     host, veth = site.host, port_of(site.host, site.db)
     limit = f"qdisc add dev {veth} root tbf rate 1gbit burst 100k latency 1s".split()

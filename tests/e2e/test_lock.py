@@ -1,4 +1,4 @@
-"""``tulle lock`` closes an open network while it runs."""
+"""``tulle lock`` encrypts a running unauthenticated cluster."""
 
 import json
 import signal
@@ -103,7 +103,7 @@ def test_both_sides_of_a_partition(lab: Lab) -> None:
 
 @pytest.mark.parametrize("victim", [0, 1], ids=["the first host", "another host"])
 def test_a_daemon_is_killed_meanwhile(lab: Lab, victim: int) -> None:
-    """Either all stay in the open network, or all are in the closed one."""
+    """Either all stay in the unauthenticated cluster, or all are in the encrypted cluster."""
     hosts = lab.cluster(3)
     for host in hosts:
         host.attach(host.container("box"))

@@ -87,7 +87,7 @@ def line() -> Generator[Line]:
 
 
 def listeners(line: Line, host: Host, group: str) -> set[str]:
-    """The nicknames of the hosts that, as this one knows, listen to a group."""
+    """The names of the hosts that, according to this host, listen to a group."""
     router = host.report()["Router"]
     names = {peer["Name"]: peer["NickName"] for peer in router["Peers"]}
     return {names[one["Peer"]] for one in router["MulticastInterests"] if group in one["Groups"]}

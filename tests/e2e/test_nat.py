@@ -1,4 +1,4 @@
-"""Hosts behind routers of every kind, of which none can be reached from outside, and one host that can.
+"""Hosts behind every kind of NAT, which accept no inbound connections, and one public host.
 
 Each was launched with the address of that one host and nothing else.
 """
@@ -68,7 +68,7 @@ class Sites:
         return list(itertools.combinations(sorted(self.hosts), 2))
 
     def way(self, one: str, other: str) -> str:
-        """How one host sees its way to the other: "linked", or the state of the shortcut; "" if none."""
+        """How one host sees its path to the other: "linked", or the state of the direct path; "" if none."""
         router = self.hosts[one].report()["Router"]
         if any(link["state"] == "established" and f"({other})" in link["info"] for link in _lower(router)):
             return "linked"

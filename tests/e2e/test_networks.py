@@ -1,4 +1,4 @@
-"""Isolated networks for containers that are namespaces, and who may use which address of the shared one."""
+"""Isolated networks for containers that are namespaces, and address ownership on the shared network."""
 
 import json
 import socket

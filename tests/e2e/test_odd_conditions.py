@@ -1,4 +1,4 @@
-"""Equal short ids, clocks that jump, and a relay whose daemon stands still: rare, and survived."""
+"""Rare conditions: colliding short ids, clock jumps, and a relay whose daemon is frozen."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""What another program changes in an nftables table of tulle is restored."""
+"""What another process changes in an nftables table of tulle is restored."""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Packets of containers beside programs that recognize their own packets by marks."""
+"""Packets of containers beside processes that recognize their own packets by marks."""
 
 import json
 import shutil

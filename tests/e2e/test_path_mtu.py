@@ -1,4 +1,4 @@
-"""Two hosts with a router between them that lets only small packets through, and ever other ones.
+"""Two hosts on a low-MTU path whose MTU changes.
 
 What is too big is answered with ICMP, or vanishes; fragments pass, or vanish too. Containers notice little.
 """
@@ -172,5 +172,5 @@ def test_names_cross_a_path_that_drops_large_packets_without_icmp(pair: Pair) ->
 
 
 def told(box: Container, address: str) -> str:
-    """What the container's kernel knows of the way."""
+    """What the container's kernel knows of the path."""
     return box.run("ip", "route", "get", address).stdout

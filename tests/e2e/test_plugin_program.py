@@ -1,4 +1,4 @@
-"""The program that engines start, when the daemon behind its socket does not behave."""
+"""The plugin executable that engines start, when the daemon behind its socket misbehaves."""
 
 import contextlib
 import socketserver
@@ -19,7 +19,7 @@ Answering = Callable[[bytes], None]
 
 @pytest.fixture
 def host(lab: Lab) -> PluginHost:
-    """A host whose plugins were installed by a daemon that has ended."""
+    """A host whose plugins were installed by a daemon that has exited."""
     made = lab.host(kind=PluginHost)
     made.launch()
     made.stop()

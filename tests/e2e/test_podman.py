@@ -304,7 +304,7 @@ def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
 @pytest.mark.parametrize("lab", ["46"], indirect=True)
 @pytest.mark.mode(Mode.ALWAYS_IPV6)
 def test_published_ports_over_both_ip_versions(lab: Lab) -> None:
-    """At all addresses of the host or at one, also after another program has removed what they need."""
+    """At all addresses of the host or at one, even after another process has removed what they need."""
     one, two = lab.host(kind=NewPodmanHost), lab.host()
     one.launch()
     all_ports = ("-p", "8080:80", "-p", "[::1]:8081:80", "-p", "127.0.0.1:8082:80")

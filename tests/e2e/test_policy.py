@@ -1,4 +1,4 @@
-"""Each container says who may connect to it, and its own host enforces that."""
+"""Each container has its own allow rules, which its host enforces."""
 
 import ctypes
 import errno

@@ -185,7 +185,7 @@ def test_no_container_of_the_shared_network_poses_as_its_host(hosts: list[Host],
 
 @pytest.mark.parametrize("shared", [False, True], ids=["isolated", "shared"])
 def test_no_gateway_makes_a_container_somebody_outside(lab: Lab, shared: bool) -> None:
-    """Both hosts forward packets, and know the way to the target."""
+    """Both hosts forward packets, and have a route to the target."""
     hosts = one, two = lab.cluster(2)
     place, elsewhere = Place(hosts, shared=shared), Place(hosts)
     db = Member(*place.start(one, "db", "--allow", "outside"))

@@ -1,4 +1,4 @@
-"""Published ports with ranges, affinity and addresses, and what hosts with version 0.6 make of them."""
+"""Published ports with ranges, affinity and addresses, and how hosts with version 0.6 handle them."""
 
 import re
 import socket

@@ -54,7 +54,7 @@ class Answering:
             try:
                 _, client = self._sockets[1].recvfrom(100)
                 self._sockets[1].sendto(self._said(client), client)
-            except OSError:  # closed, no question, or no way to the client yet
+            except OSError:  # closed, no request, or no route to the client yet
                 continue
 
 
@@ -182,7 +182,7 @@ def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
     assert taken in hosts[0].tulle("port", "ls")
     own.close()
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("shop"))
-    for host in hosts:  # also for programs of the hosts
+    for host in hosts:  # also for processes on the hosts
         wait_until(lambda host=host: ask(host, "127.0.0.1", 8080).startswith("shop"))
     hosts[2].tulle("port", "rm", "8080")
     wait_until(lambda: not any(ask(client, host.address, 8080) for host in hosts))

@@ -1,4 +1,4 @@
-"""What must not work, and what is said about it."""
+"""Invalid set-ups are refused, and the error gives the reason."""
 
 import re
 from collections import Counter

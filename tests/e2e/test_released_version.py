@@ -1,4 +1,4 @@
-"""Hosts of the released version in one network with hosts of this one, and their upgrade."""
+"""Hosts of the released version in one cluster with hosts of this one, and their upgrade."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The upgrade from the previous release, and the way back, host by host and under traffic."""
+"""The upgrade from the previous release, and the downgrade, host by host and under traffic."""
 
 import pytest
 

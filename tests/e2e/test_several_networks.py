@@ -1,4 +1,4 @@
-"""Hosts that reach each other over more than one network."""
+"""Hosts that reach each other over more than one underlay."""
 
 from lab import Host, Lab, wait_until
 from lab.switch import Switch

@@ -1,4 +1,4 @@
-"""The state directory fails: nothing is handed out twice, nothing that runs stops, and the text says why."""
+"""State directory failures: nothing is allocated twice, nothing stops, and the error says why."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""`tulle trace` names every kind of fault, and blames no way that works."""
+"""`tulle trace` diagnoses every kind of failure, and blames no path that works."""
 
 import json
 import re
@@ -26,7 +26,7 @@ class Net:
     db_address: IPv4Interface
 
     def trace(self, start: str = "web", end: str = "db", at: int = 0, **query: object) -> Any:
-        """What this host says of a way."""
+        """What this host says of a path."""
         words = "".join(f"&{key}={value}" for key, value in query.items())
         status, text = self.hosts[at].http("GET", f"/trace?from={start}&to={end}{words}")
         assert status == 200, text
@@ -337,7 +337,7 @@ def test_faults(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> 
 
 
 def check(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
-    """The fault is named, and nothing is blamed when it is over. "": packets find another way."""
+    """The failure is reported, and nothing is blamed when it is over. "": packets find another path."""
 
     def named() -> bool:
         found = net.trace(**query)

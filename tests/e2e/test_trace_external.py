@@ -1,4 +1,4 @@
-"""`tulle trace` shows the ways from clients outside, from hosts, and through gateways."""
+"""`tulle trace` shows the paths from external clients, from hosts, and through gateways."""
 
 import re
 import socket

@@ -1,4 +1,4 @@
-"""Who talks to whom, as the API, the metrics and `tulle top` say it."""
+"""Traffic between containers, as the API, the metrics and `tulle top` report it."""
 
 import json
 from typing import Any
@@ -7,7 +7,7 @@ from lab import Host, Lab, wait_until
 
 
 def traffic(host: Host, everywhere: bool = True) -> dict[str, Any]:
-    """What the API says of each host, by nickname."""
+    """What the API says of each host, by host name."""
     status, text = host.http("GET", f"/traffic?all={str(everywhere).lower()}")
     assert status == 200, text
     return {one["nickname"]: one for one in json.loads(text)["hosts"]}

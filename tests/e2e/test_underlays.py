@@ -1,4 +1,4 @@
-"""A network in which few hosts reach each other, not all by the same transport, and what happens as it
+"""A cluster in which few hosts reach each other, not all by the same transport, and what happens as it
 changes.
 
 Eight hosts, two rings that share a side:

@@ -1,4 +1,4 @@
-"""Hosts that really lack eBPF, each in another way, take part all the same."""
+"""Hosts that lack eBPF, each for a different reason, use the userspace data path."""
 
 import sys
 from pathlib import Path

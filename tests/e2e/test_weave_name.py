@@ -1,4 +1,4 @@
-"""The program under its other name: a script for Weave Net, line by line, on two hosts."""
+"""The executable under the name `weave`: a Weave Net script, line by line, on two hosts."""
 
 import json
 import os

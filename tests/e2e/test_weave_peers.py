@@ -1,4 +1,4 @@
-"""Peers of Weave Net's kind among ours: a second implementation of theirs, in ``weave_peer``, judges."""
+"""Weave Net peers in a tulle cluster, played by the independent implementation in ``weave_peer``."""
 
 import socket
 from collections.abc import Generator
@@ -35,7 +35,7 @@ def dialled(peer: WeavePeer, place: Host, target: Host) -> None:
 
 
 def connection(host: Host) -> str:
-    """What the host says of its connection to the original."""
+    """What the host says of its connection to the Weave Net peer."""
     return "\n".join(line for line in host.view("connections").splitlines() if "original" in line)
 
 
@@ -70,7 +70,7 @@ def test_a_peer_of_the_original_kind(lab: Lab, password: str, mtu: int) -> None:
 
 
 def everybody_is_heard_once(peer: WeavePeer, box: Container, far: Container, network: IPv4Network) -> None:
-    """Broadcasts of our containers, near and behind a relay, reach the original once each."""
+    """Broadcasts of our containers, near and behind a relay, reach the Weave Net peer once each."""
     for container, word in ((box, b"from near"), (far, b"from far")):
         with container.socket() as out:
             out.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)

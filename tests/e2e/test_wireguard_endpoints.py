@@ -31,7 +31,7 @@ def test_busy_traffic_moves_to_the_private_network(lab: Lab, prefix: str, suffix
     for host in hosts:
         private.plug(host, "eth1", host.switch_port)
         host.ip(f"address add {prefix}{host.number}{suffix} dev eth1")
-        for switch in (lab.switch, private):  # so that packets are always under way
+        for switch in (lab.switch, private):  # so that packets are always in flight
             switch.run("tc", "qdisc", "add", "dev", host.switch_port, "root", "netem", "delay", "40ms")
     lab.form_cluster(hosts)
     address, client = one.attach(one.container("db")).ip, two.container("web")

@@ -1,4 +1,4 @@
-"""A peer of Weave Net's kind for tests, written a second time: from the notes on the protocol and recorded
+"""A Weave Net peer for tests, written a second time: from the notes on the protocol and recorded
 bytes, with nothing of tulle's.
 
 It speaks version 2 over TCP, offers the sleeve, gossips a topology, answers what a sleeve is asked, and has
@@ -227,7 +227,7 @@ class WeavePeer:
         self._thread.start()
 
     def close(self) -> None:
-        """End, as the original does: with a reset."""
+        """Close, as Weave Net does: with a reset."""
         self._running = False
         if self._thread.is_alive():
             self._thread.join()

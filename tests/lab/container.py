@@ -22,7 +22,7 @@ _ANSWER = re.compile(r"^\d+ bytes from .*icmp_seq=(\d+)", re.MULTILINE)
 
 
 class Container(Namespace):
-    """Programs run inside by ``ip netns exec``, which also gives them the container's resolv.conf."""
+    """Commands run inside by ``ip netns exec``, which also gives them the container's resolv.conf."""
 
     @property
     def reference(self) -> str:
@@ -65,7 +65,7 @@ class Container(Namespace):
         return IPv4Address(found[1]) if found else None
 
     def resolve(self, name: str) -> list[IPv4Address]:
-        """The addresses that a program in the container gets for a name, sorted; empty if there are none."""
+        """The addresses that a process in the container gets for a name, sorted; empty if there are none."""
         done = self.run("getent", "ahostsv4", name, check=False, timeout=30)
         return sorted({IPv4Address(line.split()[0]) for line in done.stdout.splitlines()})
 
@@ -132,7 +132,7 @@ class PingStream:
 
     @property
     def lost(self) -> int:
-        """How many were not answered. Those after the last answer may be on their way, and do not count."""
+        """How many were not answered. Those after the last reply may be in flight, and are ignored."""
         sent, answered = count_replies(self._log.read_text())
         return sent - answered
 
@@ -140,7 +140,7 @@ class PingStream:
         """How many were sent, and how many of them were answered.
 
         Waits for an answer, and leaves out what was sent after the last one: on a busy machine several pings
-        are on their way at any time.
+        are in flight at any time.
         """
         before = self.replies
         wait_until(lambda: self.replies > before, what="another answer")

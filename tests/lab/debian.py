@@ -1,7 +1,7 @@
 """A host of the lab with a Debian system of its own, started by systemd, in namespaces of this machine.
 
 Its files are a fresh root file system made by debootstrap, kept in build/roots; changes go to a layer that is
-thrown away. It has no way to the internet.
+thrown away. It has no route to the internet.
 """
 
 import errno
@@ -139,7 +139,7 @@ class Debian:
         return process.returncode, said
 
     def put(self, file: Path) -> str:
-        """Copy a file or folder to this machine; its path there."""
+        """Copy a file or directory to this machine; its path there."""
         pack = ["tar", "-C", file.parent, "-c", file.name]
         with subprocess.Popen(pack, stdout=subprocess.PIPE) as packed:
             subprocess.run(self.words("tar", "-C", "/mnt", "-x"), stdin=packed.stdout, check=True)

@@ -174,10 +174,10 @@ class KubeadmCluster(Cluster):
         self._tls.load_cert_chain(self._write("admin.pem", "".join(parts)))
 
     def _image(self, name: str, programs: Iterable[str]) -> Path:
-        """An image with these programs of the machine, and their libraries."""
+        """An image with these executables of the machine, and their libraries."""
         layer, search_path = io.BytesIO(), self.first.environment()["PATH"]
         paths = {program: shutil.which(program, path=search_path) or program for program in programs}
-        linked = ["/bin/true"]  # it needs the loader, as the programs of Kubernetes do
+        linked = ["/bin/true"]  # it needs the loader, as the Kubernetes executables do
         extensions = list(map(str, Path("/usr/lib").glob("*/xtables/*.so")))
         files = []
         if "iptables" in paths:

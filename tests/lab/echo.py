@@ -1,4 +1,4 @@
-"""Servers and clients inside namespaces, as sockets of this process: starting a program for each is too slow.
+"""Servers and clients inside namespaces, as sockets of this process: starting a process for each is too slow.
 
 A server greets each client with its own name and the source address that it sees.
 """

@@ -195,7 +195,7 @@ class EngineHost(Host):
         return self.directory / "mounts" / place.lstrip("/").replace("/", "-")
 
     def environment(self) -> dict[str, str]:
-        """As any host's, and what Docker's programs need."""
+        """As any host's, and what Docker's executables need."""
         kept = super().environment()
         del kept["TULLE_RESOLV_CONF"]  # it is mounted at the usual path
         return {
@@ -257,7 +257,7 @@ class Engine:
         wait_until(lambda: self.api("GET", f"/networks/{name}")[0] == 200, what=f"the network {name}")
 
     def answers(self) -> bool:
-        """Whether it answers; RuntimeError when it has ended by itself."""
+        """Whether it responds; RuntimeError when it has exited by itself."""
         if self._process is not None and self._process.poll() is not None:
             raise RuntimeError(f"the engine of {self.host.short} ended:\n{self.log.read_text()[-4000:]}")
         try:
@@ -323,7 +323,7 @@ class Engine:
     def run(self, name: str, *command: object, options: Sequence[object] = ()) -> str:
         """``docker run --detach``: the id of a container that runs. Without a command it only sleeps.
 
-        Whoever stops it need not wait, though its first process heeds no SIGTERM.
+        It stops without a delay, although its first process ignores SIGTERM.
         """
         words = command or ("sleep", "infinity")
         how = ("--detach", "--name", name, "--stop-signal", "KILL", *options)

@@ -1,6 +1,6 @@
 """ufw, firewalld, fail2ban and systemd-networkd on hosts of the lab, with their default rules.
 
-The programs are the real ones, from the directory that ``scripts/unpack-firewalls`` prints. Each host has its
+The tools are the real ones, from the directory that ``scripts/unpack-firewalls`` prints. Each host has its
 own configuration, and the machine's is not changed.
 """
 
@@ -25,7 +25,7 @@ _NETWORK = "[Match]\nName=spare\n[Network]\nAddress=198.51.100.1/24\n"
 
 
 def unpack() -> Path:
-    """The directory with the programs."""
+    """The directory with the executables."""
     script = _SCRIPTS / "unpack-firewalls"
     return Path(subprocess.run([script], stdout=subprocess.PIPE, text=True, check=True).stdout.strip())
 

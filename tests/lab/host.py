@@ -1,4 +1,4 @@
-"""A host of the lab: a namespace with a cable to the switch, and a real daemon in it when it is launched."""
+"""A host of the lab: a namespace with a link to the switch, and a real daemon in it when it is launched."""
 
 import contextlib
 import http.client
@@ -35,7 +35,7 @@ READY = 90
 
 
 def tulle_program() -> list[str]:
-    """The command that starts tulle: the installed program, or the source tree when it is not installed."""
+    """The command that starts tulle: the installed script, or the source tree when it is not installed."""
     installed = Path(sys.executable).with_name("tulle")
     if installed.exists():
         return [str(installed)]
@@ -150,7 +150,7 @@ class Host(Namespace):
     def launch(self, *arguments: object, wait: bool = True) -> None:
         """Start the daemon; arguments as for ``tulle launch``, host objects count as their addresses.
 
-        It runs in the foreground of a process of ours, so that it can be killed by its pid. The nickname is
+        It runs in the foreground of a process of ours, so that it can be killed by its pid. The host name is
         the host's short name. The arguments take precedence over the lab's mode.
         """
         self.begin_launch(*arguments)
@@ -304,5 +304,5 @@ class Host(Namespace):
         return [transport for transport in in_use if transport != "sleeve"]
 
     def owners(self) -> set[str]:
-        """Whose the address range is, by nickname, as this host has heard."""
+        """The owners of the address range, by host name, as this host has heard."""
         return {entry["Nickname"] for entry in self.report()["IPAM"]["Entries"] or []}

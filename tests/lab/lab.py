@@ -101,7 +101,7 @@ class Lab:
         kind: type[H] = Host,
         families: str = "",
     ) -> H:
-        """A new host on the switch (or without a cable, for ``Nat.host``), without a daemon."""
+        """A new host on the switch (or without a link, for ``Nat.host``), without a daemon."""
         number = len(self.hosts) + 1
         both = {"4": IPv4Address("10.99.0.0") + number, "6": IPv6Address("fd99::") + number}
         addresses = [both[family] for family in families or self.families]

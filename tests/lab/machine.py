@@ -1,4 +1,4 @@
-"""What this machine can do, found out by trying it once."""
+"""Detects, once, which features this machine supports."""
 
 import functools
 import os

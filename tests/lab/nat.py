@@ -1,4 +1,4 @@
-"""Home routers and the like: namespaces that translate addresses, of each kind that NATs are told apart by.
+"""NAT routers as namespaces, one for each type of NAT.
 
 What such a router does with a host behind it is two questions. Which outside port does the host get: always
 the same (a *cone*), or another for each address that it talks to (*symmetric*)? And whose packets to that

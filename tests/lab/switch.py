@@ -33,7 +33,7 @@ class Switch(Namespace):
         self.nft(_RULES)
 
     def plug(self, namespace: Namespace, interface: str, port: str, mtu: int = 1500) -> None:
-        """A cable from an interface in a namespace to a port of this switch."""
+        """A link from an interface in a namespace to a port of this switch."""
         self.ip(
             f"link add {port} mtu {mtu} type veth peer name {interface} mtu {mtu} netns {namespace.name}",
             f"link set {port} master br0 up",

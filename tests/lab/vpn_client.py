@@ -1,4 +1,4 @@
-"""A laptop with `wg-quick`, and hosts that can be its gateways under every kernel."""
+"""A VPN client with `wg-quick`, and hosts that can be its VPN endpoints under every kernel."""
 
 import os
 import secrets
@@ -64,6 +64,6 @@ class VpnClient(Container):
             self._in_use = None
 
     def _wg_quick(self, verb: str, file: Path) -> None:
-        """It passes the DNS server to `resolvconf`: to a function here, never to the machine's program."""
+        """It passes the DNS server to `resolvconf`: to a function here, never to the machine's executable."""
         function = f'() {{ if [ "$1" = -a ]; then cat; fi >{self._resolv_conf}; }}'
         self.run("wg-quick", verb, file, env={**os.environ, "BASH_FUNC_resolvconf%%": function})

@@ -1,4 +1,4 @@
-"""Waiting for something to become true, which is how these tests meet a world that takes its time."""
+"""Polls until a condition holds."""
 
 import os
 import signal

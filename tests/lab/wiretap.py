@@ -1,4 +1,4 @@
-"""Everything that passes an interface, remembered."""
+"""Captures all packets on an interface."""
 
 import contextlib
 import socket

@@ -1,4 +1,4 @@
-"""The event loop of a daemon, for data paths that do things by themselves: a thread inside the host."""
+"""Runs a daemon's event loop in a thread inside a host, for data paths with background work."""
 
 import asyncio
 import threading

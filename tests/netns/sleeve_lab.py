@@ -1,4 +1,4 @@
-"""Hosts whose sleeves carry all frames between them, without a daemon; and somebody who sees the wire."""
+"""Hosts whose sleeves carry all frames between them, without a daemon; and a packet capture."""
 
 import asyncio
 import socket

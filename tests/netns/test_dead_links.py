@@ -1,4 +1,4 @@
-"""A connection whose other machine has vanished without a word ends, though nothing is sent over it."""
+"""An idle connection is closed when the remote machine has vanished silently."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""The DNS server as containers meet it: on port 53 of an address of the host, found by way of resolv.conf."""
+"""The DNS server as containers use it: on port 53 of a host address, configured in resolv.conf."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""DNS in containers that ask any server: ours answers what it knows, the other one everything else."""
+"""Redirected DNS queries: tulle answers for its own names, and the container's server for all others."""
 
 import asyncio
 import random
@@ -819,7 +819,7 @@ def test_what_keeps_containers_from_the_server_is_reported(
 def test_a_container_that_wants_no_dns_keeps_its_own(
     serve: Serve, container: Space, asks: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also when the daemon is started again, until it is detached, even if that is at once."""
+    """Even when the daemon restarts, until it is detached, even if that is immediately."""
 
     async def listed_late(bridge: str) -> list[Endpoint]:
         await asyncio.sleep(0.3)

@@ -1,4 +1,4 @@
-"""The host on its own network: addresses, standing in for others, and hiding again."""
+"""Exposing the host on a container network: addresses, masquerading, and hiding."""
 
 import asyncio
 import contextlib
@@ -96,7 +96,7 @@ def test_snat_rules_of_others_take_precedence(
 
 
 def test_others_reach_containers_through_the_host(inside: Space, outside: Space, exposing: With) -> None:
-    """The container has no way back to them, so the host stands in."""
+    """The container has no route back to them, so the host masquerades."""
     inside.ip("route del 192.168.7.0/24")
     outside.ip("route add 10.32.0.0/12 via 192.168.7.1")
     exposing(lambda exposure: exposure.expose(HERE))

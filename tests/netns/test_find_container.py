@@ -1,4 +1,4 @@
-"""Finding containers, and telling one from another."""
+"""Finding and identifying containers."""
 
 import os
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Tables of other programs, which may be written by any version of nft and owned by their process."""
+"""Tables of other software, which may be written by any version of nft and owned by their process."""
 
 import struct
 import subprocess

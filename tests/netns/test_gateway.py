@@ -1,4 +1,4 @@
-"""The host as the gateway of networks: who gets out through it, and who gets nowhere by it."""
+"""The host as the default gateway of networks: which traffic it forwards, and which it blocks."""
 
 import socket
 import sys
@@ -156,7 +156,7 @@ def test_no_way_leads_from_network_to_network(
 
 
 def test_the_way_around_by_somebody_else_is_none_either(run: Run, boxes: Boxes, host: Namespace) -> None:
-    """A router outside may know a way to all our networks."""
+    """A router outside may have a route to all our networks."""
     serve(run)
     boxes["outside"].ip("addr add 10.40.3.1/32 dev lo", "addr add 10.60.0.1/32 dev lo")
     assert boxes["front"].pings("10.60.0.1")
@@ -230,7 +230,7 @@ def test_published_ports_are_reached_although_a_rule_leads_elsewhere(
 def test_ports_of_containers_can_be_published(
     host: Namespace, run: Run, boxes: Boxes, make_container: Callable[[], Space]
 ) -> None:
-    """By any program, to clients anywhere. The host has no route to the container."""
+    """By any process, to clients anywhere. The host has no route to the container."""
     host.nft("""
         table ip nat { chain ports {
             type nat hook prerouting priority dstnat;
@@ -272,7 +272,7 @@ def test_a_published_port_can_lead_to_another_host(
 
 
 def publish(run: Run, address: str, routed: Routed = ROUTED) -> None:
-    """Lead the UDP port 8080 of all hosts to port 80 at an address, and leave that in place."""
+    """Forward the UDP port 8080 of all hosts to port 80 at an address, and leave that in place."""
     ports = {Port("udp", 8080): frozenset({Backend(IPv4Address(address), 80)})}
     serve(run, routed, lambda firewall: PublishedPortsTable(firewall, "tulle").publish(ports, {}))
 
@@ -368,7 +368,7 @@ def test_only_containers_with_a_way_out_are_clients_of_published_ports(
 def test_containers_reach_the_ports_of_others_at_an_exposed_address(
     host: Namespace, run: Run, bridge: Bridge, boxes: Boxes, make_container: Callable[[], Space]
 ) -> None:
-    """Also if the host is the gateway only of another network."""
+    """Even if the host is the gateway only of another network."""
     with box_of_others(host, make_container()) as others, others.socket() as listening:
         host.nft("""
             add rule ip filter FORWARD oifname "docker0" udp dport 80 accept
@@ -515,7 +515,7 @@ asyncio.run(serve())
 def test_connections_continue_while_the_host_is_upgraded(
     host: Namespace, run: Run, boxes: Boxes, tmp_path: Path, version: str
 ) -> None:
-    """Also where the forward chain of another program has accept rules of the released version."""
+    """Even where the forward chain of other software has accept rules of the released version."""
     source = released_source(version)
     host.ip("rule flush", "rule add pref 32766 table main", "rule add pref 32767 table default")
     host.run(sys.executable, "-c", SERVE_AS_RELEASED, source, MAC, *RELEASED[version])

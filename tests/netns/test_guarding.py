@@ -1,4 +1,4 @@
-"""The host's own table: what containers and strangers reach, and that it cannot be flushed away."""
+"""tulle's nftables table: what containers and unauthenticated hosts reach, and its repair after a flush."""
 
 import asyncio
 import socket
@@ -193,7 +193,7 @@ def test_containers_do_not_reach_the_host_over_ipv6(host: Namespace, run: Run, i
 
 
 def test_routers_among_containers_do_not_reach_the_host(host: Namespace, run: Run, inside: Space) -> None:
-    """Not even a program of its own that listens for them."""
+    """Not even a process of its own that listens for them."""
     guarded(run)
     inside.ip("addr add fe80::7/64 dev tulle0 nodad")
     advert = bytes([134, 0, 0, 0, 64, 0, 0x07, 0x08]) + bytes(8)
@@ -216,7 +216,7 @@ def test_routers_among_containers_do_not_reach_the_host(host: Namespace, run: Ru
 
 
 def test_redirects_do_not_reach_the_host(host: Namespace, run: Run, bridge: Bridge, inside: Space) -> None:
-    """Exposed or not: its own ways are none of the containers' business."""
+    """Exposed or not: its own routes are none of the containers' business."""
     redirect, timestamp = (summed(bytes([kind, 0, 0, 0]) + bytes(24), 2) for kind in (5, 14))
     for prepare in (lambda: guarded(run), lambda: expose(run, bridge)):
         prepare()

@@ -1,4 +1,4 @@
-"""The host as the gateway of containers over IPv6: the same networks get out as over IPv4."""
+"""The host as the gateway of containers over IPv6: the same networks have egress as over IPv4."""
 
 import errno
 import socket
@@ -52,7 +52,7 @@ Boxes = dict[str, Space]
 
 @pytest.fixture
 def boxes(run: Run, host: Namespace, wiring: VethConfig, make_container: Callable[[], Space]) -> Boxes:
-    """Containers on three networks; and outside, a machine beside the host. Only IPv6 leads there."""
+    """Containers on three networks; and outside, a machine beside the host. Only IPv6 reaches it."""
     made = {}
     config, routed = replace(wiring, ipv6=True), Wiring(engine=CNI)
     for name, address in ADDRESSES.items():

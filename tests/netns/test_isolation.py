@@ -1,4 +1,4 @@
-"""Containers hear only their own network, and can speak only in their own name."""
+"""Containers receive only their own network's frames, and cannot spoof addresses."""
 
 import socket
 import struct

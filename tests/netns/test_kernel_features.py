@@ -1,4 +1,4 @@
-"""The kernel_features of the machine, on this one and on ones that are made to lack something."""
+"""Detection of kernel features, on this machine and on simulated machines that lack one."""
 
 import ctypes
 import errno

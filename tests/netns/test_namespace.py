@@ -1,4 +1,4 @@
-"""Work in namespaces: who is moved, who is not, and what comes back."""
+"""Running functions in network namespaces: which thread enters, and how results and errors return."""
 
 import asyncio
 import contextlib

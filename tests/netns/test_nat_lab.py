@@ -1,4 +1,4 @@
-"""The lab's routers translate addresses as their kind says, so what is seen behind them proves something."""
+"""The lab's routers behave like their NAT type, which the tests of NAT traversal rely on."""
 
 import itertools
 import socket

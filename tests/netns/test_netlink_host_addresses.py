@@ -1,4 +1,4 @@
-"""What a host says of its own addresses, while they come and go."""
+"""The host's own addresses and their order, while they come and go."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ HOME, OFFICE = IPv4Interface("192.168.1.5/24"), IPv4Interface("172.16.4.5/16")
 
 @pytest.fixture
 def cables(host: Namespace) -> Namespace:
-    """A host with two interfaces, of which ``outer`` leads to the world."""
+    """A host with two interfaces, of which ``outer`` has the default route."""
     host.ip(
         "link add inner type veth peer name inner-end",
         "link add outer type veth peer name outer-end",

@@ -1,4 +1,4 @@
-"""Exchanges with the kernel: batches, refusals, dumps."""
+"""Netlink requests: batches, errors and dumps."""
 
 import errno
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network

@@ -1,4 +1,4 @@
-"""The kernel gets the same rules from tulle's encoder as from the program `nft`."""
+"""The kernel gets the same rules from tulle's encoder as from the `nft` command."""
 
 import json
 import socket

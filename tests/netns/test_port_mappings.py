@@ -199,7 +199,7 @@ def rules_of_ports(host: Namespace) -> dict[int, str]:
 def test_a_change_replaces_only_the_rules_of_its_ports(
     host: Namespace, run: Run, bridge: Bridge, damaged: bool
 ) -> None:
-    """Unless another program has changed the table: that must not become the state to keep."""
+    """Unless another process has changed the table: that must not become the state to keep."""
     stays, grows, ends, begins = (Port("tcp", number) for number in (8, 80, 81, 82))
     published, fresh = (
         published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
@@ -266,7 +266,7 @@ def test_a_new_daemon_keeps_the_rules_that_are_right(host: Namespace, run: Run, 
 def test_a_change_does_not_read_the_table(
     host: Namespace, run: Run, bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also while ports become a group, and leave it. The later comparison finds what was expected."""
+    """Even while ports become a group, and leave it. The later comparison finds what was expected."""
     published, fresh = (
         published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
         for _ in range(2)

@@ -1,4 +1,4 @@
-"""Nobody on the network can have a container send by another way than the one it was given."""
+"""ICMP redirects from the network cannot change a container's routes."""
 
 import socket
 import struct

@@ -1,4 +1,4 @@
-"""Completion in real shells: what stands on the line after the tab key was pressed."""
+"""Completion in real shells: the command line after the tab key."""
 
 import os
 import pty

@@ -101,7 +101,7 @@ def flip(datagram: bytes, bit: int) -> bytes:
 
 
 def test_a_flood_of_forgeries_during_a_transfer(lab: Lab) -> None:
-    """Half of the strangers know the path's index, as somebody who sees the wire does."""
+    """Half of the forgers know the path's index, as an eavesdropper does."""
     with SleeveLab(lab, 2) as sleeves:
         one, two = (node.container() for node in sleeves.nodes)
         assert one.pings("10.1.0.2")

@@ -1,4 +1,4 @@
-"""An interface that takes nothing any more."""
+"""The sleeve on an interface whose transmit queue has stalled."""
 
 import contextlib
 from collections.abc import Iterator

@@ -182,7 +182,7 @@ def test_attaching_again_brings_another_mtu(
 def test_removing_an_address_keeps_the_others(
     run: Run, container: Space, target: Container, wiring: VethConfig
 ) -> None:
-    """Also when the first goes, whose removal would take the rest of its subnet along."""
+    """Even when the first goes, whose removal would take the rest of its subnet along."""
     made = run(attach(target, [ONE, TWO], wiring))
     assert run(veth.remove_addresses(made, [ONE, OTHER], "tulle")) == replace(made, addresses=(TWO,))
     assert container.addresses() == [TWO]

@@ -93,7 +93,7 @@ def test_a_container_gets_another_mac_while_it_runs(life: Life, container: Space
 def test_an_address_that_a_container_may_have_counts_as_its_own(
     life: Life, container: Space, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was added before the error; whoever releases it must remove it first."""
+    """It was added before the error; it must be removed before it is released."""
 
     def fail(*_: object) -> None:
         raise OSError(errno.EMFILE, "too many open files")

@@ -101,7 +101,7 @@ def test_without_it_the_bridge_sees_all_and_the_next_daemon_may_think_otherwise(
 
 
 def test_ports_without_it_talk_with_ports_that_have_it(lab: Lab) -> None:
-    """Over a relay, one half of whose way is a sleeve; small and full-size."""
+    """Over a relay, one half of whose path is a sleeve; small and full-size."""
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)], sleeves=[(2, 3)])
     one, other = nodes[0].container(bypass=False), nodes[2].container()

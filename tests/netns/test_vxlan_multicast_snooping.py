@@ -1,4 +1,4 @@
-"""What a bridge has found out about listeners is known at once, and what it cannot know as well."""
+"""The bridge's multicast snooping: changes of listeners and snooping failures are reported immediately."""
 
 import asyncio
 import socket

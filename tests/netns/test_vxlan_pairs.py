@@ -82,7 +82,7 @@ def test_containers_of_one_host_and_the_host_itself(lab: Lab) -> None:
 
 
 def test_no_frame_is_lost_or_counted_twice_when_there_are_many_pairs(lab: Lab) -> None:
-    """They compete for the places in the processors' tables, while somebody reads."""
+    """They compete for the places in the per-CPU tables, while somebody reads."""
     (node,) = make_nodes(lab, 1)
     container = node.container()
     node.path.new_traffic()

@@ -1,4 +1,4 @@
-"""Underlays that are narrower than the overlay believes: containers learn it, nothing is fragmented."""
+"""Low-MTU paths in the underlay: containers learn the path MTU, and nothing is fragmented."""
 
 import re
 
@@ -119,7 +119,7 @@ def test_ipv6_learns_it_too(lab: Lab) -> None:
 
 
 def test_a_narrow_tunnel_behind_a_sleeve(lab: Lab) -> None:
-    """The relay's answer goes back the way that the packet came, by the other transport."""
+    """The relay's reply returns along the packet's path, by the other transport."""
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)], [(1, 2)])
     containers = [node.container() for node in nodes]

@@ -1,4 +1,4 @@
-"""The shipped object: the kernel takes it, its maps have the sizes Python writes and keep what they get."""
+"""The shipped eBPF object: the kernel loads it, and its maps have the sizes that Python writes."""
 
 import os
 from collections.abc import Iterator

@@ -118,7 +118,7 @@ def receive_frame(hearing: socket.socket, source: bytes) -> bytes:
 
 
 def test_neighbours_of_which_each_sends_by_another_transport_hear_each_other(lab: Lab) -> None:
-    """As after a cut, when the way that answers first is another at either end."""
+    """As after a cut, when the path that answers first is another at either end."""
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN[:2], [(1, 2)])
     by_sleeve = nodes[0].path.tables

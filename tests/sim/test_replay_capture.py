@@ -1,7 +1,7 @@
-"""A recorded cluster of the original, with us in the place of one host.
+"""A recorded Weave Net cluster, with tulle in the place of one host.
 
 We are given what h1 received, over TCP and over UDP, at the times it did, and what its operator did. What we
-then know must be what h1 reported: the others believed that they were talking to the original.
+then know must be what h1 reported: the others believed that they were talking to Weave Net.
 """
 
 from collections import defaultdict, deque

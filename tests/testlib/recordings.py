@@ -1,7 +1,7 @@
-"""What running routers of the original said to each other (tests/data/wire), as values for tests.
+"""Recorded messages between Weave Net routers (tests/data/wire), as values for tests.
 
 The byte streams were made from captures by ``tests/data/wire/extract.py``; ``vectors.jsonl`` holds results of
-the original's own functions.
+Weave Net's own functions.
 """
 
 import gzip
@@ -104,7 +104,7 @@ def story(name: str) -> dict[str, Any]:
 
 @cache
 def vectors(operation: str) -> tuple[dict[str, Any], ...]:
-    """The results of one function of the original: name, req, res."""
+    """The results of one Weave Net function: name, req, res."""
     lines = (json.loads(line) for line in (WIRE / "vectors.jsonl").read_text().splitlines())
     return tuple(vector for vector in lines if vector["req"]["Op"] == operation)
 

@@ -1,4 +1,4 @@
-"""What simulated hosts say of their networks."""
+"""Builds the network advertisements of simulated hosts."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network

@@ -1,4 +1,4 @@
-"""The comparison with a quorum store judges what it is told: a wrong network does not look good in it."""
+"""The benchmark against etcd checks its results, so a broken cluster cannot look fast."""
 
 from pathlib import Path
 from types import ModuleType

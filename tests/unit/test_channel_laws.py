@@ -1,4 +1,4 @@
-"""What every channel must do with what it hears, whoever says it, in whatever order and however often.
+"""Laws that every channel must obey for any sender, order and repetition of messages.
 
 For each kind there are *authors*, who say ever new things, and *readers*, who hear some of them, from the
 authors or from each other. Merging loses nothing and never goes back; what a reader has heard, alone or as
@@ -126,7 +126,7 @@ class Keys(OfChannel):
 
 
 class Networks(OfChannel):
-    """Networks that come and go, also while somebody has containers on them."""
+    """Networks that come and go, even while a host has containers on them."""
 
     def make(self, name: PeerName) -> NetworkChannel:
         made = NetworkChannel(name)
@@ -164,7 +164,7 @@ class Notes(OfChannel):
 
 
 class Versions(OfChannel):
-    """Versions of programs: an author may be replaced by another one in each of its lives."""
+    """Versions of tulle: an author may be replaced by another one in each of its lives."""
 
     def make(self, name: PeerName, version: str = "1") -> PeerVersions:
         made = PeerVersions(name, 7, version)

@@ -77,7 +77,7 @@ def test_the_gate_lists_only_tests_that_exist() -> None:
 
 @pytest.mark.slow
 def test_the_previous_release_unpacks_nothing_into_this_checkout(tmp_path: Path) -> None:
-    """Unpacked programs have absolute paths, which would lead into its deleted clone."""
+    """Unpacked tools have absolute paths, which would point into its deleted clone."""
     marker = Path("build") / tmp_path.name
     test = tmp_path / "test_unpacking.py"
     test.write_text(f"import os\ndef test_unpacking(): os.mkdir('{marker}')")

@@ -1,4 +1,4 @@
-"""Chance against the allocators: any order of requests, losses, partitions, crashes and restarts.
+"""Randomized test of the allocators: any order of requests, losses, partitions, crashes and restarts.
 
 What must always hold: no address is in use twice and no address has two owners, seen from anywhere. What must
 hold once everything is connected again: one ring, no lost addresses, no link ever dropped.

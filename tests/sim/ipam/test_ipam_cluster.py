@@ -1,4 +1,4 @@
-"""Several allocators and what they achieve together."""
+"""IPAM across several allocators: bootstrap, allocation, takeover and handover."""
 
 from ipaddress import IPv4Address, IPv4Interface
 

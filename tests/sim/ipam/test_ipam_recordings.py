@@ -1,4 +1,4 @@
-"""What routers of the original said about addresses, taken in by ours."""
+"""tulle's allocator processes recorded IPAM messages of Weave Net."""
 
 from collections.abc import Iterator
 from ipaddress import IPv4Network

@@ -1,7 +1,7 @@
-"""An opponent of the members: it has the key and the disk of a host, and says whatever it likes.
+"""An attacker that has the key and the disk of a member, and sends arbitrary statements.
 
-It makes keys, statements, invitations and revocations, joins where it can, takes names, and cuts cables. An
-administrator revokes the stolen host, and then whoever is unknown in ``status members`` or has revoked
+It makes keys, statements, join tokens and revocations, joins where it can, takes names, and cuts links. An
+administrator revokes the compromised host, then any that is unknown in ``status members`` or has revoked
 others. After that the hosts must agree on the members, and the opponent must know no password that was made
 since.
 
@@ -276,7 +276,7 @@ class Duel:
         self.run(self.rng.randrange(5))
 
     def _divide(self) -> None:
-        """Cut cables, or repair them; and a host restarts."""
+        """Cut links, or repair them; and a host restarts."""
         for number in self.machines:
             self.sides[number] = self.rng.choice((0, 0, 1))
         self.restart(self.rng.choice(self.honest))
@@ -332,7 +332,7 @@ class Duel:
     # -- the administrator ---------------------------------------------------------------------------------
 
     def defend(self) -> None:
-        """Revoke the stolen host on the first honest one, then all that are unknown or have revoked others.
+        """On the first honest host, revoke the compromised host, then unknown hosts and revokers.
 
         Some of these have left, and what they revoked may count only after an accomplice is revoked.
         """

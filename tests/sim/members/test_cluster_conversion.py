@@ -1,4 +1,4 @@
-"""An open network is closed while it runs: all hosts start again at once, with a password of their own."""
+"""A running unauthenticated cluster is encrypted: all hosts restart together, with a new password."""
 
 from collections.abc import Collection
 from random import Random
@@ -53,7 +53,7 @@ def wait(world: World, numbers: Collection[int], seconds: float) -> None:
 
 
 def opened(hosts: int, seed: str, links: int = 0) -> World:
-    """An open network whose hosts have met. ``links``: each connects to so many others, not to all."""
+    """A connected, unauthenticated cluster. ``links``: each host connects to so many others."""
     world = World(Settings(hosts=hosts, targets=3, links=links, discovery=not links), seed)
     for number in world.machines:
         world.start(number)

@@ -1,4 +1,4 @@
-"""What a daemon has in memory does not open container traffic of earlier epochs."""
+"""What a daemon has in memory cannot decrypt container traffic of earlier epochs."""
 
 import gc
 from collections.abc import Iterator

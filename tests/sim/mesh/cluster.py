@@ -266,6 +266,6 @@ class Cluster:
         return all(view == views[0] for view in views)
 
     def sees_all(self) -> bool:
-        """Whether frames find a way from everybody to everybody."""
+        """Whether frames pass between all pairs of hosts."""
         names = {host.name for host in self.hosts.values()}
         return all(set(host.mesh.routes.unicast) == names - {host.name} for host in self.hosts.values())

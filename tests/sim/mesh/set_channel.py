@@ -1,4 +1,4 @@
-"""The smallest channel there can be: a set that only grows. Each element is a payload of its own."""
+"""A minimal channel: a grow-only set. Each element is a separate payload."""
 
 from collections import Counter
 

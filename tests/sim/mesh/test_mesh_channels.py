@@ -1,4 +1,4 @@
-"""Channels over whole networks: states that become equal, broadcasts, messages over many hops, relays."""
+"""Channels over whole clusters: convergence, broadcasts, messages over many hops, relays."""
 
 from collections.abc import Mapping
 from random import Random

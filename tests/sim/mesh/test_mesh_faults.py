@@ -1,4 +1,4 @@
-"""Cuts, restarts and clashes: what is connected agrees, and comes back by itself."""
+"""Partitions, restarts and collisions: connected hosts converge, and reconnect by themselves."""
 
 from random import Random
 
@@ -247,7 +247,7 @@ def test_a_wrong_password_is_reported_and_retried_slowly() -> None:
 
 
 def test_link_up_is_only_reported_for_open_connections() -> None:
-    """The race of the original: state that transports keep by peer belonged to a link that was about to
+    """Weave Net's race: state that transports keep by peer belonged to a link that was about to
     die."""
     for seed in range(10):
         cluster = Cluster(seed, latency=0.01)

@@ -1,4 +1,4 @@
-"""The channel of multicast groups over whole networks: news travels at once, also through those who do not
+"""The channel of multicast groups over whole clusters: updates spread immediately, even via hosts that do not
 know the channel."""
 
 from ipaddress import IPv4Address

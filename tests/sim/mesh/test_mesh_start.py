@@ -1,4 +1,4 @@
-"""Many hosts started at once are one full mesh within seconds, and without drowning each other in gossip."""
+"""Many hosts that start together form a full mesh within seconds, without a flood of gossip."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""``host connect`` and ``host forget`` in an encrypted cluster, where h1 and h2 share two networks."""
+"""``host connect`` and ``host forget`` in an encrypted cluster, where h1 and h2 share two underlays."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Where a peer was that the mesh has lost."""
+"""The mesh remembers the address of a lost peer."""
 
 from sim.mesh.cluster import Cluster, ip_of
 from tulle.mesh.peername import PeerName

@@ -8,14 +8,14 @@ from tulle.sim.nat import Kind, Nat
 
 
 class Taker(Protocol):
-    """Whoever has an address in a network."""
+    """A host or router with an address in a network."""
 
     def take(self, data: object, source: UdpAddress, target: UdpAddress) -> None:
         """A datagram for one of its addresses."""
 
 
 class Network:
-    """Addresses, and a way out for all others, if there is one."""
+    """Addresses, and a default route for all others, if there is one."""
 
     def __init__(self) -> None:
         self.members: dict[str, Taker] = {}

@@ -1,4 +1,4 @@
-"""Hosts with a real sleeve and real direct paths, but a mesh that is only played."""
+"""Hosts with a real sleeve and real direct paths, but a fake mesh."""
 
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
@@ -134,7 +134,7 @@ class Host:
         self.direct_paths.addresses_changed(outside([IPv4Interface(f"{ip}/24")]), self._clock())
 
     def leave(self) -> None:
-        """Unplug the cable."""
+        """Disconnect the link."""
         del self.network.members[self.endpoint.ip]
 
     def know(self, *peers: PeerName) -> None:

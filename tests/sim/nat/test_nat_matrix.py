@@ -1,4 +1,4 @@
-"""Two hosts behind routers of every kind, on a virtual clock: who meets whom, and what becomes of it.
+"""NAT traversal between two hosts behind every type of NAT, on a virtual clock.
 
 A host in the open has links to both, and tells them at which addresses it sees them. Nothing else is known.
 """

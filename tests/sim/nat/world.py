@@ -16,7 +16,7 @@ HUB = PeerName(50)
 
 
 class World:
-    """One open network. ``hub`` is in it, and every host has a link to it."""
+    """One public network. ``hub`` is in it, and every host has a link to it."""
 
     def __init__(self) -> None:
         self.now = Instant(1000.0, 0.0)
@@ -27,7 +27,7 @@ class World:
         self.hosts[HUB] = self.hub
 
     def nat(self, kind: Kind, outer: Network | None = None, hairpin: bool = False) -> Router:
-        """A router with an outside address in ``outer`` (the open network)."""
+        """A router with an outside address in ``outer`` (the public network)."""
         self._nats += 1
         where = outer or self.internet
         outside = f"198.51.100.{self._nats}" if where is self.internet else f"192.168.100.{self._nats}"

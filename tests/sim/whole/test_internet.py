@@ -1,4 +1,4 @@
-"""Datagrams of the simulator: who gets them through which router, and what tracing says beforehand."""
+"""Simulated datagrams: delivery through NAT routers, and the path that tracing predicts."""
 
 import pytest
 

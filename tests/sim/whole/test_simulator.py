@@ -1,4 +1,4 @@
-"""The simulator itself: the same run is the same run, and what is wrong is found and said."""
+"""The simulator itself: runs are deterministic, and violations are reported."""
 
 import os
 import subprocess

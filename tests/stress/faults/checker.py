@@ -1,4 +1,4 @@
-"""Is all as it was promised? Asked of the kernel and of the containers, and only then of the daemons."""
+"""Checks the promises: first in the kernel and the containers, and only then in the daemons."""
 
 import contextlib
 import itertools

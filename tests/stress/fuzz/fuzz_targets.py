@@ -1,4 +1,4 @@
-"""Everything that takes bytes from the network, each as a function of bytes that must end quietly.
+"""Fuzz targets: each parser of network input, as a function of bytes that must not raise.
 
 A parser may raise BadMessage, and nothing else. A state machine may raise BadMessage from the call that takes
 the bytes in; afterwards it must still be able to tick and to encode its state.

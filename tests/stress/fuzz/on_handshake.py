@@ -1,4 +1,4 @@
-"""Fuzzing of the handshake between hosts with keys: the other end does as it should, then says anything."""
+"""Fuzzing of the handshake between hosts with keys: the other end starts correctly, then sends anything."""
 
 from contextlib import suppress
 

@@ -1,4 +1,4 @@
-"""Fuzzing of the sleeve: datagrams of strangers, of somebody who sees the wire, and of a hostile peer.
+"""Fuzzing of the sleeve: datagrams of unauthenticated hosts, an eavesdropper, and a hostile peer.
 
 The peer's datagrams are sealed as they must be, so that what is behind the seal is reached.
 """

@@ -66,7 +66,7 @@ def test_one_command_adds_and_upgrades_hosts(
     debian_packages: tuple[Path, Path],
     tmp_path: Path,
 ) -> None:
-    """With dpkg as root, and without it by sudo. The invitation is in no process list, and not kept."""
+    """With dpkg as root, and without it by sudo. The join token is in no process list, and not kept."""
     second, third = fresh(), fresh(user="alice")
     third.sh(f"{HIDE_DPKG}; echo 'alice ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/alice")
     hosts = f"root@{second.address} alice@{third.address}"

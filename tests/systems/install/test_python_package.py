@@ -1,6 +1,6 @@
 """The Python package on fresh systems: by pipx, uv and pip, from a file and from a git repository.
 
-The machines have no internet: pip and uv take what they need from a folder.
+The machines have no internet: pip and uv take what they need from a directory.
 """
 
 import shutil
@@ -35,7 +35,7 @@ FROM_FOLDER = f"{COLLECT}\nexport PIP_CONFIG_FILE=/dev/null\n{WITHOUT_INTERNET}"
 
 @pytest.fixture(scope="module")
 def versions(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    """Folders with a wheel and a git repository each: of this version, and of a later one."""
+    """Directories with a wheel and a git repository each: of this version, and of a later one."""
     return [make_version(tmp_path_factory.mktemp("version"), more) for more in ("", ".post1")]
 
 

@@ -1,4 +1,4 @@
-"""Programs of a host with systemd-resolved reach containers by their names."""
+"""Processes on a host with systemd-resolved reach containers by their names."""
 
 import re
 from pathlib import Path

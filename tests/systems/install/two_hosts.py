@@ -1,4 +1,4 @@
-"""What every way to install is tested with: containers of two machines, and a ping between them."""
+"""The check for every installation method: containers of two machines, and a ping between them."""
 
 import re
 from pathlib import Path

@@ -259,7 +259,7 @@ class ProtectedFirewalld(Firewalld):
         super().__init__(firewalls.unpack_firewalld_2())
 
     def lets_tulle_open_its_port(self, ruleset: Ruleset) -> bool:
-        """Not if the administrator chooses who may connect: see docs/host.md."""
+        """Not if the administrator restricts the senders: see docs/host.md."""
         has_allowlist = any(
             rule.verdict == "accept" and rule.port in (0, MESH_PORT) for rule in ruleset.input
         )

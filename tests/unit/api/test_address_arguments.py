@@ -1,4 +1,4 @@
-"""How users write addresses, containers, names, peers and places to listen."""
+"""Parsing of addresses, containers, names, peers and listen addresses."""
 
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address

@@ -1,4 +1,4 @@
-"""What users are told when the daemon cannot be asked."""
+"""The API client's errors when the daemon is unreachable."""
 
 import asyncio
 import os

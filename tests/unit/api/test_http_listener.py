@@ -1,4 +1,4 @@
-"""Clients that say nothing, say it slowly, or speak something else than HTTP."""
+"""HTTP clients that are idle, slow, or speak another protocol."""
 
 import asyncio
 import contextlib

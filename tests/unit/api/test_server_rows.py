@@ -1,4 +1,4 @@
-"""Every row of the API once: what the daemon is asked, and what the client gets."""
+"""Every API route once: the call to the daemon, and the response."""
 
 import json
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network

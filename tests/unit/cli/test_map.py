@@ -1,4 +1,4 @@
-"""How ``tulle map`` finds a browser, and the way to it from another machine."""
+"""How ``tulle map`` finds a browser, and how another machine reaches the page."""
 
 import os
 import tempfile

@@ -1,4 +1,4 @@
-"""The quick way of ``tulle status`` prints the same as the complete command line, and leaves errors to it."""
+"""The optimized ``tulle status`` prints the same as the complete command line, and leaves errors to it."""
 
 import subprocess
 import sys

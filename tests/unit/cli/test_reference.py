@@ -1,4 +1,4 @@
-"""The documentation of the commands: made from them, and everything else written about them works."""
+"""The command reference is generated from the commands, and all commands in the manual exist."""
 
 import re
 import shlex

@@ -220,7 +220,7 @@ def answering(text: str, failing: tuple[str, ...] = ()) -> Callable[..., object]
 def test_an_invited_host_needs_no_other_password(
     machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """What ``invite`` prints is all that a new host has to know, and the invitation is removed when used."""
+    """What ``invite`` prints is all that a new host has to know, and the join token is removed when used."""
     monkeypatch.setattr(systemctl, "SYSTEMD", machine)
     monkeypatch.setattr(systemctl, "run", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", list)

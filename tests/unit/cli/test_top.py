@@ -1,4 +1,4 @@
-"""What `tulle top` makes of the traffic of all hosts."""
+"""How `tulle top` presents the traffic of all hosts."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The page about Weave Net's commands is true: what it calls taken is taken, and nothing is left out."""
+"""The page about Weave Net's commands is complete, and the flags that it lists as accepted are accepted."""
 
 import re
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Flags and variables of Weave Net's script: each is taken, noted or refused, and none of them in silence."""
+"""Flags and variables of Weave Net's script: each is accepted, noted or refused, never silently ignored."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a machine shall look like, by the options of its daemon."""
+"""The desired kernel state for a daemon's options."""
 
 from dataclasses import replace
 from ipaddress import IPv4Network

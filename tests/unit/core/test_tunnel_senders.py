@@ -1,4 +1,4 @@
-"""Whose tunnelled frames the firewall lets in, as the tables change."""
+"""Which hosts' tunnelled frames the firewall accepts, as the tables change."""
 
 import asyncio
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The same thing said a thousand times is said ten times."""
+"""Repeated log messages are rate-limited."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""What the daemon keeps of itself: its name, its machine and its targets."""
+"""The daemon's stored identity: its peer ID, its machine and its targets."""
 
 from contextlib import closing
 from ipaddress import IPv4Network

@@ -1,4 +1,4 @@
-"""A shortage is said in one line; a mistake of ours with its traceback."""
+"""A resource shortage is logged in one line, and a bug with its traceback."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""A network of kernels played by the tables alone: who gets a broadcast, how often, and which way a frame
+"""A cluster of kernels, modelled by their tables: who gets a broadcast, how often, and which path a frame
 goes.
 
 The mesh's own graph and routes make the pictures, so that both parts are held to the same order.

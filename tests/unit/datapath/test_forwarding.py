@@ -1,4 +1,4 @@
-"""Tables of whole networks: frames arrive, broadcasts exactly once, also with vanished peers."""
+"""Tables of whole clusters: frames arrive, broadcasts exactly once, also with vanished peers."""
 
 import itertools
 from dataclasses import replace
@@ -112,7 +112,7 @@ def test_no_frame_circles_through_a_daemon_that_has_started_since_another_ended(
 
 
 def test_no_frame_circles_when_the_way_around_dead_daemons_ends_too() -> None:
-    """The last way to a host leads around those that ended before, as their neighbours' tables say, too."""
+    """The last route to a host goes around those that ended before, as their neighbours' tables say, too."""
     network = Network([(1, 4), (1, 8), (2, 3), (2, 4), (3, 7), (7, 8)])
     network.kill(1, 4)
     network.kill(2, 7)
@@ -172,7 +172,7 @@ def test_while_a_parent_changes_broadcasts_are_accepted_from_nobody() -> None:
 
 
 def test_the_last_parent_is_remembered_while_there_is_no_tree() -> None:
-    """The path to the parent fails before the mesh has found another way."""
+    """The path to the parent fails before the mesh has found another route."""
     network = Network([(1, 2), (2, 4), (1, 3), (3, 4)])
     forwarding, source, changed = network.nodes[4].forwarding, ShortId(1), network.now.mono
     only_other = replace(network.picture(4), hops={PeerName(3): network.hop(4, 3)})
@@ -305,7 +305,7 @@ def test_a_host_is_reached_through_the_kernel_of_its_only_neighbour() -> None:
 
 
 def test_a_relay_gets_no_frames_that_it_could_read() -> None:
-    """The daemon that would decrypt them has ended, and WireGuard encrypts only as far as the relay."""
+    """The daemon that would decrypt them has stopped, and WireGuard encrypts only as far as the relay."""
     network = Network([(1, 2), (2, 3)])
     relays = {PeerName(2): sleeve_hop(ShortId(2))}
     forwarding = network.nodes[1].forwarding

@@ -1,4 +1,4 @@
-"""Differences of tables: the smallest change, and that it leads where it should."""
+"""Differences between forwarding tables are minimal, and applying them gives the desired state."""
 
 from hypothesis import given
 from hypothesis import strategies as st

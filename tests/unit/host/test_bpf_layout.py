@@ -1,4 +1,4 @@
-"""The kernel's structures and their mirror in Python agree, and values survive the way there and back."""
+"""The kernel's structures and their mirror in Python agree, and values survive a round trip."""
 
 import re
 from importlib.resources import files

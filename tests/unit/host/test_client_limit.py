@@ -1,4 +1,4 @@
-"""Who has to go when there are too many clients, or too few files."""
+"""Which client is closed when there are too many clients, or too few file descriptors."""
 
 import os
 import resource

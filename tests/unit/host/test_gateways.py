@@ -1,4 +1,4 @@
-"""Keys of the map that says which host leads to an address."""
+"""Keys of the map that routes an address to a gateway host."""
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 

@@ -55,7 +55,7 @@ def test_a_directory_that_cannot_be_written_is_named(tmp_path: Path) -> None:
 
 
 def test_a_backup_is_complete_and_readable_for_its_owner_only(tmp_path: Path) -> None:
-    """Also if there is an earlier copy that others can read."""
+    """Even if there is an earlier copy that others can read."""
     key, saved, _ = own_key(tmp_path, [], Random(1))
     store = Store(tmp_path / "tulle.db")
     store.commit(saved)

@@ -1,4 +1,4 @@
-"""Turns: one at a time for each key, and nothing kept for keys that nobody wants."""
+"""A lock for each key, which keeps nothing for unused keys."""
 
 import asyncio
 

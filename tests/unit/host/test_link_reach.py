@@ -1,4 +1,4 @@
-"""Which interfaces lead to other hosts."""
+"""Which interfaces can reach other hosts."""
 
 import pytest
 

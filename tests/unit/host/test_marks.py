@@ -1,4 +1,4 @@
-"""Packet marks beside those of other programs, and of released versions."""
+"""Packet marks beside those of other software, and of released versions."""
 
 import pytest
 

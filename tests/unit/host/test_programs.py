@@ -1,4 +1,4 @@
-"""The static programs, as they are installed."""
+"""The static executables, as they are installed."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The short way of a small frame that comes while no others do: the same datagrams, the same refusals."""
+"""The shorter code path for a lone small frame sends and refuses the same datagrams as the general code."""
 
 import pytest
 
@@ -12,7 +12,7 @@ BOTH = pytest.mark.parametrize("keys", [None, KEYS])
 
 
 def opened(end: End, datagram: bytes) -> bytes | None:
-    """What the receiver's short way makes of a datagram."""
+    """What the receiver's shorter code path makes of a datagram."""
     path, sequence, kind, _, _, padding = HEADER.unpack_from(datagram)
     header, body = datagram[: HEADER.size], memoryview(datagram)[HEADER.size :]
     found = end.inward.open(Unit(path, sequence, kind, padding, header, body, 1))

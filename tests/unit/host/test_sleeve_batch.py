@@ -1,4 +1,4 @@
-"""Datagrams through sockets of the kernel, as many at once as it puts together."""
+"""Batched datagrams through real sockets."""
 
 import contextlib
 import errno

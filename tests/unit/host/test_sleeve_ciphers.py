@@ -1,4 +1,4 @@
-"""Keys: who opens what, and how they follow each other."""
+"""Sleeve ciphers: encryption, decryption and key renewal."""
 
 import pytest
 

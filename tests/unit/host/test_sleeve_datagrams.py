@@ -178,7 +178,7 @@ def test_nothing_of_a_frame_is_readable_with_keys() -> None:
 
 
 def test_keys_are_renewed_without_losing_a_frame() -> None:
-    """By time and by number, with datagrams of both keys under way at once."""
+    """By time and by number, with datagrams of both keys in flight together."""
     clock, wire = Clock(), Wire()
     outward, end = sender(wire, clock=clock), End(clock=clock)
     frames = [tap_frame(DATA[at : at + 3000]) for at in range(0, 30_000, 1000)]

@@ -1,4 +1,4 @@
-"""What reaches the kernel of what came by a path."""
+"""Delivery of received frames to the kernel."""
 
 from collections.abc import Iterator
 
@@ -115,7 +115,7 @@ def test_a_plain_frame_gets_its_source_and_destination(sleeve: Sleeve, tap: Tap)
 
 
 def test_frames_read_together_have_separate_buffers(sleeve: Sleeve, tap: Tap) -> None:
-    """Also when they are more than there is room for, since some came in parts in earlier turns."""
+    """Even when they are more than there is room for, since some came in parts in earlier turns."""
     opened = SealBuffers().opened
     frames = [tap_frame(bytes([number]) * 60_000) for number in range(2 * COUNT)]
     for frame in frames:

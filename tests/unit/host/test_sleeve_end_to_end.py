@@ -1,4 +1,4 @@
-"""Frames sealed for one host, packed into frames that others relay, and opened."""
+"""End-to-end encryption: frames are encrypted for one host, wrapped for relays, and decrypted."""
 
 import contextlib
 import random

@@ -1,4 +1,4 @@
-"""The loop that serves busy descriptors by itself does all that a loop does beside it."""
+"""The event loop that polls busy descriptors directly still runs timers, callbacks and other readers."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What keeps processors awake: frames that come alone, and nothing else."""
+"""Only frames that arrive alone keep CPUs awake."""
 
 import select
 import socket

@@ -131,7 +131,7 @@ def test_no_room_for_the_shared_memory_file_is_a_full_disk(store: Store) -> None
 
 
 def test_a_lack_of_memory_writes_nothing_and_heals(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also if there is not even memory to end the transaction."""
+    """Even if there is no memory to end the transaction."""
 
     def lack(*_: object) -> None:
         raise MemoryError

@@ -1,4 +1,4 @@
-"""Tasks of one owner: how many go on, and how they end."""
+"""A group of background tasks: counting, cancellation and errors."""
 
 import asyncio
 import gc

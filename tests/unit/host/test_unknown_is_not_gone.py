@@ -1,4 +1,4 @@
-"""Without files or threads to be had the daemon cannot look: it must not believe that containers are gone."""
+"""A lookup that fails for lack of files or threads must not be taken for a container that is gone."""
 
 import errno
 import os

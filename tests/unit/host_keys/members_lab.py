@@ -79,7 +79,7 @@ class Lab:
         return True
 
     def introduce(self) -> None:
-        """Everybody joins by way of the first host."""
+        """Everybody joins through the first host."""
         for number in self.seeds:
             if number > 1:
                 assert self.meet(1, number)

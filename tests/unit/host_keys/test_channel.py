@@ -116,7 +116,7 @@ def test_a_revoked_host_must_not_know_the_new_password() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_two_operators_on_two_sides(seed: int) -> None:
-    """Nobody is locked out by mistake, no revoked host gets back in, and no password in force is theirs.
+    """Nobody is expelled by mistake, no revoked host gets back in, and no password in force is theirs.
 
     What only hosts know that are revoked themselves does not count: nobody listens to them. Victims of hosts
     that somebody revokes at the same time may stay (``test_revoked_revokers``).

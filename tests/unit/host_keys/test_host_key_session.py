@@ -152,11 +152,11 @@ def test_a_lost_list_of_members_takes_the_password_to_come_back(password: bytes 
     connected(dialler(one), acceptor(two))
 
 
-# -- invitations --------------------------------------------------------------------------------------------
+# -- join tokens --------------------------------------------------------------------------------------------
 
 
 def invited(inviter: HostKey) -> tuple[Members, Invitation]:
-    """A new host that only has an invitation."""
+    """A new host that only has a join token."""
     members = Members(7, None)
     members.own_invitation = Invitation(PeerName(3), inviter.public, b"s" * 16)
     return members, members.own_invitation
@@ -179,7 +179,7 @@ def test_an_invited_host_needs_no_password_and_any_member_admits_it_once(dials: 
 
 
 def test_an_invited_host_joins_no_other_network_than_that_of_its_inviter() -> None:
-    """Somebody who has seen the invitation's public half cannot pretend to be the network."""
+    """Somebody who has seen the join token's public half cannot impersonate the cluster."""
     new, invitation = invited(HostKey.from_seed(b"\x03" * 32))
     false = Members(1)
     false.open[invitation.proof.public] = b"k" * 32
@@ -189,7 +189,7 @@ def test_an_invited_host_joins_no_other_network_than_that_of_its_inviter() -> No
 
 
 class Stolen(Invitation):
-    """The public half of an invitation, which all members hear."""
+    """The public half of a join token, which all members hear."""
 
     @property
     def proof(self) -> HostKey:

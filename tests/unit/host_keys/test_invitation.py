@@ -1,4 +1,4 @@
-"""Invitations as text: whole or refused."""
+"""Join tokens as text: complete or refused."""
 
 import pytest
 

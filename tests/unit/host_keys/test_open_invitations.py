@@ -1,4 +1,4 @@
-"""Invitations: any member accepts one, from one host, for a while, also after its own restart."""
+"""Join tokens: any member accepts one, from one host, for a while, even after its own restart."""
 
 import pytest
 

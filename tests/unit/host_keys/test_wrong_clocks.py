@@ -1,4 +1,4 @@
-"""Who joined first, and whose word counts, does not depend on the clocks of the hosts."""
+"""Who joined first, and whose statement takes precedence, does not depend on the clocks of the hosts."""
 
 import pytest
 
@@ -52,7 +52,7 @@ def test_who_joined_later_is_junior_whatever_its_clock_says(wrong: dict[int, flo
 
 
 def invited(lab: Lab, number: int) -> bool:
-    """Whether a host accepts an invitation that the first one makes now."""
+    """Whether a host accepts a join token that the first one makes now."""
     maker = lab.hosts[1]
     invitation = maker.invite(3600, lab.clock(1))
     there: MembersChannel = lab.hosts[number]

@@ -22,7 +22,7 @@ NOW = Instant(100.0, 1_700_000_000.0)
 
 
 def vectors(file: str, op: str = "") -> list[Any]:
-    """Recorded calls of the original: those of one operation, or all of a file."""
+    """Recorded calls of Weave Net: those of one operation, or all of a file."""
     lines = (DATA / f"{file}.jsonl").read_text().splitlines()
     rows = [json.loads(line) for line in lines]
     return [row for row in rows if row["req"]["Op"].startswith(op)]

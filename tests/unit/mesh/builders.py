@@ -18,7 +18,7 @@ def at(mono: float) -> Instant:
 
 
 def config(name: int = 1, **settings: object) -> MeshConfig:
-    """A peer's configuration: nickname and uid follow from the name."""
+    """A peer's configuration: host name and UID follow from the peer ID."""
     values = {"name": PeerName(name), "nickname": f"h{name}", "uid": 1000 + name, **settings}
     return MeshConfig(**values)  # type: ignore[arg-type]
 

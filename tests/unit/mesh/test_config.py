@@ -1,4 +1,4 @@
-"""What the mesh is told at the start."""
+"""The configuration of the mesh."""
 
 from ipaddress import ip_network
 

@@ -1,4 +1,4 @@
-"""Who has to go so that a host which nobody knows gets in."""
+"""Which link is closed to make room for a new host."""
 
 import hypothesis.strategies as st
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""The whole of one mesh: what it refuses, what it survives, what it shows."""
+"""A whole mesh instance: invalid input, floods, control messages and views."""
 
 from random import Random
 

@@ -180,7 +180,7 @@ def test_an_overloaded_daemon_reads_what_waits_before_it_closes_links() -> None:
     stage.mesh.set_established(link, True, stage.now)
     stage.mesh.set_established(link, False, stage.now)
     stage.mesh.collect()
-    stage.mono += 20  # without processor time
+    stage.mono += 20  # without CPU time
     stage.mesh.tick(stage.now)
     assert ups(stage.mesh.collect()) == []
     stage.give(link, Heartbeat())

@@ -1,4 +1,4 @@
-"""Two hosts that reach each other over several networks: the one that a user has named, or another one."""
+"""Two hosts that reach each other over several underlays: the one that a user specified, or a fallback."""
 
 import pytest
 

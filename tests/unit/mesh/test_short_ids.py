@@ -1,4 +1,4 @@
-"""Twelve bits for each peer, and who keeps them in a clash."""
+"""Twelve-bit short ids, and which peer keeps one after a collision."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""What links do to the topology that we tell."""
+"""How links change the topology that a host gossips."""
 
 import pytest
 

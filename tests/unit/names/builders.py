@@ -18,7 +18,7 @@ VECTORS = Path(__file__).parents[2] / "data" / "names" / "vectors.jsonl"
 
 
 def vectors(operation: str) -> list[dict[str, Any]]:
-    """What the original answered to requests of this kind."""
+    """What Weave Net answered to requests of this kind."""
     found = [json.loads(line) for line in VECTORS.read_text().splitlines()]
     return [vector for vector in found if vector["req"]["Op"] == operation]
 

@@ -1,4 +1,4 @@
-"""Clocks that differ are said once."""
+"""Clock skew is logged once."""
 
 from names.builders import OTHER, THIRD
 from tulle.names.clock_skew import TOLERATED_SKEW, ClockSkew

@@ -1,4 +1,4 @@
-"""The short way for names that do not exist gives what the long way gives."""
+"""The shorter code path for names that do not exist gives the same answers as the general code."""
 
 import random
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""What people call containers."""
+"""The names under which containers are shown to users."""
 
 import pytest
 

@@ -284,7 +284,7 @@ def test_the_host_whose_engine_allocates_knows_the_addresses_of_others() -> None
 
 
 def test_the_end_of_an_overlap_is_a_change() -> None:
-    """Also if it was the reason to follow what others use."""
+    """Even if it was the reason to follow what others use."""
     one, two = hosts()
     one.create(shop(subnet="10.1.0.0/24", engine="1"), NOW)
     theirs = one.create(Network(name="blog", subnet="10.1.0.0/16", engine="2"), NOW)

@@ -1,4 +1,4 @@
-"""Hosts that have left the network."""
+"""Hosts that have left the cluster."""
 
 import pytest
 

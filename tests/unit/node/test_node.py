@@ -1,4 +1,4 @@
-"""A node as a whole: its parts hear of each other, and the disk leads the wire."""
+"""A whole node: its parts are connected, and state is written to disk before it is sent."""
 
 from ipaddress import IPv4Address
 from types import SimpleNamespace
@@ -161,7 +161,7 @@ def test_a_peer_that_was_removed_is_sent_nothing() -> None:
 
 
 def test_a_peer_that_was_removed_elsewhere_is_sent_nothing_either() -> None:
-    """Also if only an earlier daemon's tables speak of it."""
+    """Even if only an earlier daemon's tables speak of it."""
     world = World()
     one, two, three = (world.add(number) for number in (1, 2, 3))
     for other in (two, three):

@@ -1,4 +1,4 @@
-"""Questions between two nodes: answers, errors, limits, and what is said if no answer comes."""
+"""RPC between two nodes: responses, errors, limits and timeouts."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Whole nodes with both transports: the better one is used, the other stands by, and all is said."""
+"""Whole nodes with both transports: the better one is used, the other stands by, and both are reported."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""WireGuard's ways to peers without a link, against their kernels played by the test."""
+"""WireGuard's direct paths to peers without a link, against their kernels played by the test."""
 
 from random import Random
 

@@ -14,7 +14,7 @@ DATA = Path(__file__).parents[2] / "data" / "api"
 
 
 def recorded(name: str) -> Report:
-    """A report that the original made. Its nulls stand for empty lists and absent parts."""
+    """A report that Weave Net made. Its nulls stand for empty lists and absent parts."""
     report = msgspec.convert(_without_null(json.loads((DATA / f"report-{name}.json").read_text())), Report)
     return with_problems(report)
 

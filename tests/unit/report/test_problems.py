@@ -1,4 +1,4 @@
-"""What people in trouble are told."""
+"""The problems that ``status`` reports, and their remedies."""
 
 from typing import Any
 
@@ -222,7 +222,7 @@ def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> Non
     ],
 )
 def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) -> None:
-    """Whoever was locked out would remove all others."""
+    """A revoked host would remove all others."""
     report = recorded("peer-dead")
     gone = "02:00:00:00:00:03"
     down = lost(gone, failure, "it says so")

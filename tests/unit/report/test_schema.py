@@ -1,4 +1,4 @@
-"""The report keeps the original's shape, so that what was written for it goes on working."""
+"""The report keeps Weave Net's schema, so that tools written for Weave Net keep working."""
 
 import json
 from typing import Any
@@ -19,7 +19,7 @@ NOT_OURS = {
 
 
 def missing(theirs: Any, ours: Any, path: str = "") -> list[str]:
-    """Keys and values of the original's report that ours lacks. Its null is our empty list or no part."""
+    """Keys and values of Weave Net's report that ours lacks. Its null is our empty list or no part."""
     if path in NOT_OURS:
         return []
     if isinstance(theirs, dict) and isinstance(ours, dict):

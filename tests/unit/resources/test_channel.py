@@ -1,4 +1,4 @@
-"""What users set on all hosts at once."""
+"""The channel of cluster-wide settings."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Rules of who may connect to a container."""
+"""Allow rules: parsing, storing and matching."""
 
 from ipaddress import IPv4Address, IPv4Interface
 

@@ -1,4 +1,4 @@
-"""What is concluded from facts: each fault has its name, and a path that works is never blamed."""
+"""What is concluded from facts: each failure is identified, and a path that works is never blamed."""
 
 from dataclasses import replace
 from typing import Any

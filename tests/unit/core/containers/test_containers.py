@@ -1,4 +1,4 @@
-"""Attach and detach as a whole: all of it or nothing, and what was forgotten is found again."""
+"""Attach and detach are atomic, and reconciliation recovers what was lost."""
 
 import asyncio
 import runpy

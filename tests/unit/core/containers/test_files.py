@@ -1,4 +1,4 @@
-"""The files that a named namespace finds names by."""
+"""The resolv.conf and hosts files of a named namespace."""
 
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path

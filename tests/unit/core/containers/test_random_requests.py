@@ -1,4 +1,4 @@
-"""Random requests at once, cancelled at any step, while containers end and the daemon is killed.
+"""Concurrent random requests, cancelled at any step, while containers exit and the daemon is killed.
 
 At every moment, no address has two owners. When all is quiet, nothing is left of what failed or ended, and a
 restart changes nothing. Only a container that still runs may keep an address from a request that was killed.

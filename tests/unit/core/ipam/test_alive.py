@@ -1,4 +1,4 @@
-"""Work for a container, given up when the container goes."""
+"""Work for a container is cancelled when the container exits."""
 
 import asyncio
 

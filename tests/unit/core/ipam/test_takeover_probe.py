@@ -1,4 +1,4 @@
-"""A lost peer's addresses are taken by force only; whoever tries without hears what its machine says."""
+"""A lost peer's addresses are taken over only by force. Without force, the error has the probe's result."""
 
 from types import SimpleNamespace
 from typing import cast

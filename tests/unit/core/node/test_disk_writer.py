@@ -1,4 +1,4 @@
-"""A disk that takes its time holds up only what rests on it."""
+"""A slow disk delays only the operations that depend on the write."""
 
 import asyncio
 import threading

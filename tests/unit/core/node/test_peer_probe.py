@@ -1,4 +1,4 @@
-"""Who is at home, and what that says to somebody who wants to give away their addresses."""
+"""Probing a lost peer's machine, and the advice for a user who wants to take over its addresses."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Requests that wait for an answer."""
+"""Requests that wait for a response."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The pump, and what the daemon asks of a node through it."""
+"""The runner, which drives a node and passes the daemon's requests to it."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""What peers want reaches all of them, whatever the order, and nobody is believed about another for long."""
+"""Multicast memberships converge in any order, and a peer corrects wrong records about itself."""
 
 from collections.abc import Sequence
 

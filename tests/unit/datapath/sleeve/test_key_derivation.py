@@ -1,4 +1,4 @@
-"""Both ends derive the same, and nobody else does."""
+"""Both ends of a path derive the same keys, which no other connection shares."""
 
 from dataclasses import replace
 

@@ -21,13 +21,13 @@ def linked(**options: bytes) -> Wire:
 
 
 def stand_by(wire: Wire) -> None:
-    """Both ends send frames by another way, or mean to."""
+    """Both ends send frames by another path, or mean to."""
     for end in wire.ends:
         end.transport.stand_by(LINK, True, wire.now)
 
 
 def spared() -> Wire:
-    """A new link of which another way was tried, and works: said once for each."""
+    """A new link of which another path was tried, and works: said once for each."""
     wire = Wire()
     wire.link()
     stand_by(wire)

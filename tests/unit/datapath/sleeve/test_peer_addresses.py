@@ -1,4 +1,4 @@
-"""Where the other end may be."""
+"""The candidate addresses of a peer."""
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.sleeve.peer_addresses import MAX_ANNOUNCED, MAX_SOURCES, PeerAddresses

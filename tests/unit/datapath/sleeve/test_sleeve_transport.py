@@ -1,4 +1,4 @@
-"""Which paths there are, and whose."""
+"""When the sleeve transport opens and closes paths."""
 
 from datapath.sleeve.wire import LINK, Wire
 from tulle.datapath.sleeve.commands import ClosePath, OpenPath, PathCounters, PathId, SendMessage, WeavePath
@@ -42,7 +42,7 @@ def test_a_path_is_open_in_the_step_in_which_its_link_is_settled() -> None:
 
 
 def test_a_link_that_replaces_another_has_a_path_of_its_own() -> None:
-    """The race that the original loses: both dial, and the loser ends after the winner has begun."""
+    """The race that Weave Net loses: both dial, and the loser ends after the winner has begun."""
     transport = SleeveTransport(PeerName(1), 1376, 6783)
     transport.link_up(neighbour(1, uid=5), NOW)
     transport.link_down(LinkId(1), NOW)

@@ -1,4 +1,4 @@
-"""Two conversations of the original's kind, joined by a path in memory."""
+"""Two ends of a sleeve path in Weave Net's format, joined in memory."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""The recorded clusters of the original, with our conversation as either end of each connection."""
+"""Recorded Weave Net clusters, with tulle as either end of each connection."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -137,7 +137,7 @@ class Replay:
                     self.acknowledge(event.message)
 
     def acknowledge(self, message: bytes) -> None:
-        """The original tests the MTU once, we for ever: it would go on to acknowledge, as it did before."""
+        """Weave Net tests the MTU once, we for ever: it would go on to acknowledge, as it did before."""
         if self.time > self.theirs.control[-1][0] and len(message) not in (
             HEARTBEAT_SIZE,
             FRAGMENTATION_TEST,

@@ -1,4 +1,4 @@
-"""Frames and paths, judged by dpkt's reading of what comes out."""
+"""Fitting frames to the MTU of a Weave Net path, checked with dpkt."""
 
 import dpkt
 import pytest

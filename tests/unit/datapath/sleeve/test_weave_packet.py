@@ -1,4 +1,4 @@
-"""Datagrams of the original's sleeve: those that its own functions made, and those that were recorded."""
+"""Datagrams of Weave Net's sleeve: those that its own functions made, and those that were recorded."""
 
 from typing import Any
 

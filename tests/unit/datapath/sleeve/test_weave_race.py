@@ -1,4 +1,4 @@
-"""Two ends that dial each other at once: the original then may lose the right sleeve for a minute."""
+"""Two ends that dial each other concurrently: Weave Net may then lose the right sleeve for a minute."""
 
 import pytest
 from mesh.stage import Stage

@@ -1,4 +1,4 @@
-"""What a host makes of the ports that all hosts publish."""
+"""How a host applies the ports that all hosts publish."""
 
 from collections.abc import Mapping
 from ipaddress import IPv4Address

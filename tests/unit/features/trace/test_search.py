@@ -1,4 +1,4 @@
-"""The ways in which people write the ends of a trace."""
+"""Parsing and finding the endpoints of a trace."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Who is behind a MAC address."""
+"""Which container or host has a MAC address."""
 
 from ipaddress import IPv4Address
 from types import SimpleNamespace

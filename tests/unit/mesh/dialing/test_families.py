@@ -117,7 +117,7 @@ def test_released_versions_and_weave_net_ignore_addresses_of_ipv6_in_gossip() ->
 
 
 def test_a_target_of_the_other_family_is_left_to_other_hosts() -> None:
-    """An invitation names the addresses of several hosts, and a bridge of Docker has IPv4 everywhere."""
+    """A join token lists the addresses of several hosts, and a bridge of Docker has IPv4 everywhere."""
     stage = Stage()
     stage.mesh.set_local_ips({"2001:db8::1", "172.17.0.1"}, stage.now, {"172.17.0.1"})
     stage.mesh.connect([SIX[0], "10.0.0.3"], False, stage.now)

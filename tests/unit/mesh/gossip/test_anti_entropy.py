@@ -1,4 +1,4 @@
-"""Digests of channels: little is said where nothing differs, and what is missing still arrives."""
+"""Anti-entropy with digests: equal states cost little, and missing records still arrive."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""News goes on at once; what follows it soon waits, and goes on together."""
+"""The first update is forwarded immediately; those that follow soon are batched."""
 
 from mesh.builders import at
 from tulle.mesh.channel import Keys

@@ -1,4 +1,4 @@
-"""One neighbour at a time brings the broadcasts of a source that go on."""
+"""The broadcasts of a source are forwarded from only one neighbour at a time."""
 
 from tulle.mesh.gossip.duplicates import HOLD_SECONDS, DuplicateFilter
 from tulle.mesh.peername import PeerName

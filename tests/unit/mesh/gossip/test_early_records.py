@@ -1,4 +1,4 @@
-"""What is said of peers whom nobody has introduced is kept for a while, and no more than so much of it."""
+"""Records of unknown peers are kept for a limited time, and up to a limit."""
 
 import math
 

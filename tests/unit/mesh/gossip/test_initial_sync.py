@@ -1,4 +1,4 @@
-"""When a new neighbour is told everything."""
+"""When a new neighbour gets the complete state."""
 
 import math
 

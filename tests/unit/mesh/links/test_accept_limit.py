@@ -1,4 +1,4 @@
-"""Who may connect while others connect too often."""
+"""The rate limit for inbound connections is fair to other hosts."""
 
 from collections.abc import Callable
 from random import Random

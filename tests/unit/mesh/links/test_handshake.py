@@ -1,4 +1,4 @@
-"""What two ends tell of themselves, and what makes them part."""
+"""The features that two ends exchange in the handshake, and which are refused."""
 
 from ipaddress import ip_network
 

@@ -1,4 +1,4 @@
-"""How much gossip of one host is worked through."""
+"""The limit on the gossip that is processed from one host."""
 
 import pytest
 

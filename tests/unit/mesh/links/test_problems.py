@@ -1,4 +1,4 @@
-"""Two hosts with one name: what is remembered of it."""
+"""How collisions of peer IDs are recorded."""
 
 from tulle.mesh.links.problems import MAX_REMEMBERED, MEMORY_SECONDS, RESTART_SECONDS, ProblemKind, Problems
 from tulle.mesh.peername import PeerName

@@ -1,4 +1,4 @@
-"""Digests of the topology: equal for those who know the same, answered when something is missing."""
+"""Topology digests: equal for equal topologies, and answered when a description is missing."""
 
 from dataclasses import replace
 

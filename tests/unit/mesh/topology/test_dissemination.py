@@ -1,4 +1,4 @@
-"""Who is told what of the topology, when, and that nobody is told twice."""
+"""Which neighbours get which topology updates, when, and without duplicates."""
 
 import pytest
 

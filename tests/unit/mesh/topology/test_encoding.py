@@ -1,4 +1,4 @@
-"""The short form of the topology: exact, lazy where nothing is new, and no worse for hostile bytes."""
+"""The compact topology encoding: exact, lazy for known descriptions, and safe against hostile bytes."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Whom we tell, and whom we leave to others."""
+"""Which neighbours this host sends an update to, and which it leaves to other hosts."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Connections as bits."""
+"""The topology graph as bit sets."""
 
 import pytest
 

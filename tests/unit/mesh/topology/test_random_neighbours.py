@@ -1,4 +1,4 @@
-"""Whom to gossip with."""
+"""The random choice of neighbours for gossip."""
 
 from collections import Counter
 from random import Random

@@ -1,4 +1,4 @@
-"""Asking for what is missing, and contradicting with patience."""
+"""Requests for missing descriptions, and corrections with back-off."""
 
 import math
 from itertools import pairwise

@@ -1,4 +1,4 @@
-"""The secrets of a direct path: alike at both ends, and at no others."""
+"""The secrets of a direct path are equal at both ends, and shared with no other path."""
 
 import hmac
 from hashlib import sha256

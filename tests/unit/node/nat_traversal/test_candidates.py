@@ -1,4 +1,4 @@
-"""Which addresses a host tells of itself, and which of another's it sends anything to."""
+"""Which candidate addresses a host announces, and which of a peer's candidates it tries."""
 
 from ipaddress import IPv4Interface, IPv4Network, IPv6Interface
 

@@ -1,4 +1,4 @@
-"""Arranging a meeting, on a virtual clock: who speaks when, how often, and what liars achieve."""
+"""The rendezvous for a direct path, on a virtual clock: timing, retries, and forged messages."""
 
 from collections.abc import Callable
 from ipaddress import IPv4Interface, IPv6Interface

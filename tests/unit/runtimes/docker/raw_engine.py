@@ -1,4 +1,4 @@
-"""An engine that is only a socket: a test says, byte by byte, what it answers, and sees what it was sent."""
+"""A fake engine on a raw socket: a test specifies its response byte by byte, and sees the request."""
 
 import asyncio
 import contextlib

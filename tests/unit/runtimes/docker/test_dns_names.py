@@ -1,4 +1,4 @@
-"""What containers are called by themselves."""
+"""The default DNS names of containers."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Following an engine that says strange things. Real engines are followed in tests/docker."""
+"""The event stream of a misbehaving engine. Real engines are tested in tests/docker."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""What becomes of a request to create a container."""
+"""How the proxy rewrites a request to create a container."""
 
 from dataclasses import replace
 from ipaddress import IPv4Address

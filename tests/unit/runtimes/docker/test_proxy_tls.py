@@ -1,4 +1,4 @@
-"""TLS towards clients: who may, and streams whose directions end on their own."""
+"""The proxy's TLS: client certificates, and half-closed streams."""
 
 import asyncio
 import ipaddress

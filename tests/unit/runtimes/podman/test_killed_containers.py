@@ -1,4 +1,4 @@
-"""Containers of Podman whose end nobody reports."""
+"""Podman containers whose exit is not reported."""
 
 from typing import Any, cast
 from unittest.mock import Mock

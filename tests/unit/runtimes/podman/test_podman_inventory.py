@@ -1,4 +1,4 @@
-"""Labels count only if whoever starts a container has set them."""
+"""Only a container's own labels apply; labels inherited from the image are ignored."""
 
 import json
 import sqlite3

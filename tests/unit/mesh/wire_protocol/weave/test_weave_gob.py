@@ -1,4 +1,4 @@
-"""gob: byte for byte what the original writes, every stream of its kind read, nothing else accepted."""
+"""gob: the output equals Weave Net's byte for byte, all its streams are read, and nothing else is."""
 
 from collections.abc import Iterator
 from contextlib import suppress

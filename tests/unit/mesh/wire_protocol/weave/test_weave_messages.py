@@ -1,4 +1,4 @@
-"""Message bodies equal those of the original, and odd ones are ignored or refused as they should be."""
+"""Message bodies equal Weave Net's, and odd ones are ignored or refused as they should be."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Packed messages: what is said twice costs little, and nothing hostile is unpacked."""
+"""Compressed messages: repetitions cost little, and hostile input is refused."""
 
 import zlib
 

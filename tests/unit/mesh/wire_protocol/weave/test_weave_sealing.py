@@ -1,4 +1,4 @@
-"""Keys and sealed messages equal those of the original."""
+"""Keys and sealed messages equal Weave Net's."""
 
 from typing import Any
 

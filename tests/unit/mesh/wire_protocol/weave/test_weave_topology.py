@@ -1,4 +1,4 @@
-"""The topology payload equals that of the original, and only sensible peers come out of it."""
+"""The topology payload equals Weave Net's, and only sensible peers come out of it."""
 
 from typing import Any
 

@@ -49,7 +49,7 @@ async def test_docker_is_told_a_mac_address_only_if_it_has_none(docker: Docker) 
 
 
 async def test_no_two_containers_have_one_mac_address(docker: Docker) -> None:
-    """Programs that update containers repeat the MAC address of the former one, which may still run."""
+    """Tools that update containers repeat the MAC address of the former one, which may still run."""
     await docker.network("n1")
     for ident, address in ((ONE, "10.32.0.1/16"), (TWO, "10.32.0.2/16")):
         given = {"Address": address, "MacAddress": "76:6f:00:07:00:01"}

@@ -5,7 +5,7 @@ is left in the end. Docker does not say which container asks, so a daemon that r
 containers that are starting with the same ``--ip``; that case is left out.
 
 Docker lists a container with its ``--ip`` until its ReleaseAddress call has returned. So that address is not
-allocated automatically while the release is on its way, even across a restart of the daemon.
+allocated automatically while the release is in flight, even across a restart of the daemon.
 """
 
 import asyncio

@@ -215,7 +215,7 @@ async def test_the_gateway_of_a_removed_network_stays_with_a_container_that_has_
 
 
 async def test_an_interface_outside_of_containers_keeps_no_address(docker: Docker) -> None:
-    """Its container has ended while no daemon ran."""
+    """Its container has exited while no daemon ran."""
     pool = await docker.network("all")
     address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
     await docker.endpoint("all", "a" * 64, address, "/run/docker/netns/a")

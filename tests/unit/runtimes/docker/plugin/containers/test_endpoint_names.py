@@ -336,7 +336,7 @@ def test_a_container_with_a_health_check_is_not_ready_before_it_has_begun() -> N
 
 
 async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, daemon: Any) -> None:
-    """Also if Docker describes the container before the network is known again, after the state was lost."""
+    """Even if Docker describes the container before the network is known again, after the state was lost."""
     address, endpoints = IPv4Interface(ADDRESSES["first"]), Endpoints()
     port, mac = veth_of(ENDPOINT_IDS["first"]), isolated_mac(7, address.ip)
     endpoint = Endpoint(NOBODY, SHARED, (address,), mac, "", port, 5, DOCKER_NETWORK)

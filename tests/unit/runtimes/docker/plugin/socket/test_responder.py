@@ -1,4 +1,4 @@
-"""Who answers Docker: the daemon while it lives, the responder when it has gone, however it went."""
+"""Who responds to Docker: the daemon while it runs, and the responder after any kind of exit."""
 
 import asyncio
 import http.client
