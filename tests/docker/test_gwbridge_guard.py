@@ -19,6 +19,9 @@ from lab.saved_firewall import assert_loads_at_boot
 VERSION_0_13 = "94bea55e"
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
 ETH_P_ALL, ETH_P_IP, ETH_P_ARP = 3, 0x800, 0x806
+NETLINK_NETFILTER = 12
+CONNTRACK_FLUSH = struct.pack("=IHHII4x", 20, 0x0102, 5, 1, 0)
+"""IPCTNL_MSG_CT_DELETE without a tuple, with a request for an acknowledgement."""
 
 
 def namespace_of(box: Box) -> Namespace:
@@ -75,6 +78,22 @@ def test_forged_frames_do_not_reach_the_bridge(engine: Engine) -> None:
             sender.send(frame)
         received = set(iter(lambda: bridge.recv(100), genuine))
     assert received.isdisjoint(forged)
+
+
+def test_a_local_client_hears_its_server_after_a_conntrack_flush(engine: Engine) -> None:
+    engine.docker("network", "create", "-d", "tulle", "flushed")
+    box = start(engine, "flushed", "-p", "127.0.0.1::80")
+    with box.inside(socket.socket) as listener, engine.host.socket(kind=socket.SOCK_STREAM) as client:
+        listener.bind(("", 80))
+        listener.listen()
+        client.settimeout(20)
+        client.connect(("127.0.0.1", box.published(80)))
+        with listener.accept()[0] as server:
+            with engine.host.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:
+                kernel.send(CONNTRACK_FLUSH)
+                assert kernel.recv(4096)[16:20] == bytes(4)
+            server.send(b"news")
+            assert client.recv(10) == b"news"
 
 
 def test_a_swarm_overlay_keeps_its_egress(engine: Engine) -> None:

@@ -26,6 +26,7 @@ from tulle.host.firewall.expressions import (
     NOT_TRANSLATED,
     RETURN,
     any_of,
+    bits,
     connection,
     field,
     match,
@@ -47,6 +48,7 @@ HOST_SOURCES_6 = IPv6Network((PREFIX[1 << 16], PREFIX.prefixlen + HOST_SOURCES.p
 ON_GWBRIDGE = match(meta("priority"), 0x74750000)
 """Match what containers of tulle networks send on docker_gwbridge: see ``containers.gwbridge_guard``. Unlike
 a mark, a priority is not overwritten by other firewalls, and earlier versions ignore it."""
+_SYN, _ACK = 0x02, 0x10
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +114,10 @@ def _marking(gateway: Gateway) -> list[Rule]:
     begun, reply = (match(connection("direction"), direction) for direction in ("original", "reply"))
     given = [marks.give(where, marks.ROUTED) for where in (marks.CONNECTION, marks.PACKET)]
     rules: list[Rule] = [("marked", "replies", [reply, RETURN])]  # for speed: no later rule marks them
+    # After a conntrack flush, a server may send first on a connection of Docker's proxy. The host's TCP stack
+    # resets such a segment unless it has the connection.
+    continues = match(bits(field("tcp", "flags"), _SYN | _ACK), _ACK)
+    rules.append(("marked", "open connections of this host", [ON_GWBRIDGE, continues, IS_LOCAL, RETURN]))
     rules.append(("marked", f"only replies on {GWBRIDGE}", [ON_GWBRIDGE, NOT_ESTABLISHED, DROP]))
     for protocol, own, routed, unrouted in (
         ("ip", gateway.address, ROUTED, UNROUTED),
