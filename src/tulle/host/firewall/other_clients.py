@@ -22,12 +22,15 @@ from tulle.host.firewall.expressions import (
     match,
     meta,
     tracked_source,
+    transport,
 )
 from tulle.host.firewall.nft import Rule
 from tulle.host.firewall.resolver_port import FOR_HOST
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 
 _DNS_CLIENTS = "dns_clients"
+_IS_VXLAN = match(transport(64, 32), 0x08000000)
+"""Match the header's first word (RFC 7348). Neither the kernel nor the fast path accepts any other value."""
 
 
 def dns_rules(resolver: IPv4Address, ports: Sequence[int], machine_bridges: Sequence[str]) -> Iterator[Rule]:
@@ -55,7 +58,8 @@ def tunnel_rules(port: int, peers: Mapping[int, str], other_bridges: Sequence[st
 
     A container has three means, and the rules drop each: a forged source from a raw socket, masquerading to
     this host's address, and a reply from a published port. A real host for which this host routes, such as a
-    VM, may be masqueraded too, so connected peers are exempt from that rule.
+    VM, may be masqueraded too, so connected peers are exempt from that rule. At other addresses than theirs,
+    that rule drops only VXLAN packets: a peer may have any address, but other services use the port too.
 
     ``peers``: the names of the nftables sets with their addresses, by IP version. ``other_bridges`` are not
     checked for forged sources: tulle's own bridge, and the bridges of a LAN or VMs.
@@ -72,7 +76,8 @@ def tunnel_rules(port: int, peers: Mapping[int, str], other_bridges: Sequence[st
         from_other = match(tracked_source(protocol, "original"), f"@{name}", "!=")
         to_peer = match(field(protocol, "daddr"), f"@{name}")
         masqueraded = [*forwarded, request, HAS_SNAT, of_version, from_other]
-        yield "leaving", f"tunnels with SNAT only from {name}", [*masqueraded, DROP]
+        yield "leaving", f"tunnels with SNAT only from {name}", [*masqueraded, to_peer, DROP]
+        yield "leaving", f"VXLAN with SNAT only from {name}", [*masqueraded, _IS_VXLAN, DROP]
         yield "leaving", f"no replies to tunnels of {name}", [*forwarded, reply, TRANSLATED, to_peer, DROP]
 
 
