@@ -217,7 +217,10 @@ class Kernel:
     def problems(self) -> list[Problem]:
         """What is wrong with tulle's kernel objects, the kernel's tables, or another firewall."""
         parts = self.reconciler, self.full_tables, self.firewall, self._mark_conflicts, self.relay_rules
-        return [problem for part in parts if part is not None for problem in part.problems()]
+        found = [problem for part in parts if part is not None for problem in part.problems()]
+        if self._plan.bypass and self.path.in_kernel:
+            found += self.firewall.foreign.obstacles.for_bypass(self.firewall.config.bridge)
+        return found
 
     @property
     def blocked_by(self) -> Sequence[str]:

@@ -70,9 +70,11 @@ class Obstacles:
     def has_drop_rules(self) -> bool:
         return bool(self._chains)
 
-    def of(self, flow: Flow) -> Iterator[Obstacle]:
+    def of(self, flow: Flow, family: str = "") -> Iterator[Obstacle]:
+        """``family``: of the tables, instead of those that see the packet's IP version."""
+        families = (family,) if family else FAMILIES_OF[flow.packet[Field.FAMILY]]
         for table, base, denies in self._chains:
-            if base.hook != flow.hook or table.family not in FAMILIES_OF[flow.packet[Field.FAMILY]]:
+            if base.hook != flow.hook or table.family not in families:
                 continue
             overridden = denies
             if flow.is_internal and denies:
@@ -87,6 +89,22 @@ class Obstacles:
         ipv4 = {**bridged, Field.FAMILY: "ipv4", **_in_range(config, Field.SOURCE, Field.DESTINATION)}
         packets: list[Packet] = [ipv4, {**bridged, Field.FAMILY: "ipv6"}] if has_ipv6 else [ipv4]
         return sorted({found for packet in packets for found in self.of(Flow("forward", packet, True))})
+
+    def for_bypass(self, bridge: str) -> list[Problem]:
+        """The rules of the family ``bridge`` that drop invalid TCP segments. The local bypass hides most
+        segments from conntrack, so the others seem to be outside of the window.
+        """
+        tcp: Packet = {Field.INCOMING_BRIDGE: bridge, Field.OUTGOING_BRIDGE: bridge, Field.PROTOCOL: "tcp"}
+        invalid, established = (
+            {found.rule for found in self.of(Flow("forward", {**tcp, Field.STATE: state}), "bridge")}
+            for state in ("invalid", "established")
+        )
+        remedy = f"exempt the bridge {bridge} from it, or run `tulle set --no-bypass`"
+        facts = "can stall TCP between the containers of this host"
+        return [
+            Problem(Code.FIREWALL_RULE_BLOCKS, f"{rule} {facts}", remedy)
+            for rule in sorted(invalid - established)
+        ]
 
     def between_hosts(self, port: int, peers: Sequence[str]) -> Iterator[tuple[str, Obstacle]]:
         """The rules that block the mesh port for these addresses, each with a description of that traffic."""
