@@ -587,6 +587,8 @@ def test_a_container_that_does_not_reach_our_server_asks_its_own_and_is_reported
                 lambda: "suspended" in container.run("nft", "list", "tables").stdout, "the bypass"
             )
             assert container.name in provoked_alone(Code.DNS_BYPASSED, probes.problems())
+            probes.has_full_table = lambda: True
+            assert not probes.problems(), "a full conntrack table fails the probes too"
 
     async def allow(_veths: Veths, queries: RedirectedQueries) -> None:
         await eventually(lambda: is_running(container, "alive"), "the new daemon's lease")

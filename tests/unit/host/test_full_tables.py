@@ -21,9 +21,11 @@ def test_packets_that_are_lost_from_now_on_are_reported_for_a_while(tmp_path: Pa
     assert "neighbour table is full" in problem
     assert "net.ipv4.neigh.default.gc_thresh3" in problem
     tables.check(2.0 + SHOWN_FOR - 1)
+    assert tables.has_overflow()
     assert list(map(str, tables.problems())) == [problem]
     tables.check(2.0 + SHOWN_FOR)
     assert tables.problems() == []
+    assert not tables.has_overflow()
 
 
 def test_kernels_without_statistics_have_no_problem(tmp_path: Path) -> None:

@@ -148,6 +148,7 @@ async def redirect_dns(
     probed = [port for port in (*server.ports, *(pair.udp for pair in ports)) if isinstance(port, UdpPort)]
     probes = ContainerProbes(redirects, probed, views.name_of, node.names.domain, is_unprivileged)
     kernel.veths.events.changed.subscribe(Subscriber.DNS_PROBES, probes.changed)
+    probes.has_full_table = kernel.full_tables.has_overflow
     server.probes = probes
     tasks.spawn(probes.run())
 

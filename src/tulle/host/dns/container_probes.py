@@ -101,6 +101,8 @@ class ContainerProbes:
         self._records: dict[str, _Record] = {}
         self._domain, self._is_unprivileged = domain, is_unprivileged
         self._direct_probes = self._direct_failures = 0
+        self.has_full_table: Callable[[], bool] = bool
+        """Whether a full kernel table explains failed probes, so that no firewall is blamed."""
         self._all_due = time.monotonic() + SHORT_INTERVAL
         self._check = Check("the probes of DNS in containers", self._probe_due, debounce=SHORT_INTERVAL)
 
@@ -136,7 +138,7 @@ class ContainerProbes:
                 f" {self._redirects.bridge}",
             )
             for record in self._records.values()
-            if record.failures >= TRIES and record.state is not State.REFUSED
+            if record.failures >= TRIES and record.state is not State.REFUSED and not self.has_full_table()
         ]
 
     def _address_for(self, endpoint: Endpoint) -> IPv4Address | IPv6Address:
@@ -211,7 +213,7 @@ class ContainerProbes:
             outcomes = await self._outcomes([(endpoint, server, False)], query)
         if outcomes != [None]:
             self._direct_failures = 0 if all(outcomes) else self._direct_failures + 1
-        if self._direct_failures < TRIES:
+        if self._direct_failures < TRIES or self.has_full_table():
             failures.cured((self, _DNS))
             return
         failures.report(

@@ -76,6 +76,10 @@ class FullTables:
         """One line for each table that was full within the last minute, with the remedy."""
         return list(self._full_until)
 
+    def has_overflow(self) -> bool:
+        """Whether ``problems`` reports a table of the kernel, which makes any probe fail."""
+        return any(problem != _CONNECTIONS_FULL for problem in self._full_until)
+
     def _limit(self, table: _Table) -> int:
         """0 if this namespace does not show it."""
         try:
