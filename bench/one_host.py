@@ -1,15 +1,21 @@
-"""The TCP paths of one Docker host: on a tulle network, against a bridge on a host without tulle."""
+"""The TCP paths of one Docker host: on a tulle network, against a bridge on a host without tulle.
+
+Then both hosts get a *bystander*, a second project on a Docker bridge, which shows what tulle costs others.
+"""
 
 from bench.load import PORT, Comparison
 from bench.paths import pause_firewall_check
 from bench.project import DRIVERS, Project
 from bench.rivals import docker_version, use_newest_docker
+from bench.swarm import DockerContainer
 from bench.turns import TcpPath, Turns
 from lab.host import Host
 from lab.lab import Lab
 from lab.mode import Mode
 
 rivals = docker_version
+_LOOPBACK_PORT, _BYSTANDER_PORT = PORT + 1, PORT + 2
+"""Docker's proxy has each published port."""
 
 
 def run() -> dict[str, Comparison]:
@@ -18,16 +24,31 @@ def run() -> dict[str, Comparison]:
     with Lab(mode=Mode.BARE) as lab:
         turns = Turns(lab.directory)
         projects = [Project(lab, driver) for driver in DRIVERS]
-        ours, theirs = (_paths(project, lab.host()) for project in projects)
-        pause_firewall_check([projects[0].host])
-        return {case: turns.compare(ours[case], theirs[case]) for case in ours}
+        outsiders = [lab.host() for _ in projects]
+
+        def compare(ours: dict[str, TcpPath], theirs: dict[str, TcpPath]) -> dict[str, Comparison]:
+            pause_firewall_check([projects[0].host])
+            return {case: turns.compare(ours[case], theirs[case]) for case in ours}
+
+        own = compare(*map(_own_paths, projects, outsiders))
+        bystanders = compare(*map(_bystander_paths, projects, outsiders))
+        return own | {f"bystander_{case}": found for case, found in bystanders.items()}
 
 
-def _paths(project: Project, outside: Host) -> dict[str, TcpPath]:
-    host, web, db = project.host, project.web, project.db
+def _own_paths(project: Project, outside: Host) -> dict[str, TcpPath]:
+    loopback = TcpPath(project.host, project.host, "127.0.0.1", _LOOPBACK_PORT)
+    return _paths(project.host, project.web, project.db, outside, PORT) | {"loopback": loopback}
+
+
+def _bystander_paths(project: Project, outside: Host) -> dict[str, TcpPath]:
+    return _paths(project.host, *project.add_bystander(_BYSTANDER_PORT), outside, _BYSTANDER_PORT)
+
+
+def _paths(
+    host: Host, web: DockerContainer, db: DockerContainer, outside: Host, port: int
+) -> dict[str, TcpPath]:
     return {
-        "containers": TcpPath(web, db, db.address, PORT),
-        "egress": TcpPath(db, outside, outside.address, PORT),
-        "ports": TcpPath(outside, web, host.address, PORT),
-        "loopback": TcpPath(host, host, "127.0.0.1", PORT + 1),  # Docker's proxy has the other port
+        "containers": TcpPath(web, db, db.address, port),
+        "egress": TcpPath(db, outside, outside.address, port),
+        "ports": TcpPath(outside, web, host.address, port),
     }

@@ -31,7 +31,8 @@ about two.
 ## One host
 
 A Docker host with a small project: a client with `ports:`, and a server with an allow rule. The rival is the
-same project on a user-defined bridge, on a host without tulle. Client and server share one CPU. The
+same project on a user-defined bridge, on a host without tulle. The *bystander* is a second project, on a
+bridge on both hosts. These begin without `br_netfilter`, as Debian does. Client and server share one CPU. The
 *added time*, here and in the README, is the difference between the reciprocals of the two rates.
 
 {one_host}

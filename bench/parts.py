@@ -17,7 +17,7 @@ PARTS = {
     "kernel_relay": 40,
     "swarm_partitions": 10,
     "overlay": 5,
-    "one_host": 4,
+    "one_host": 7,
     "applications": 8,
     "published": 5,
     "dns_in_containers": 4,

@@ -12,12 +12,11 @@ _BRIDGE_FILTERS = "net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-ca
 class Project:
     """``web`` has ``ports:``. On tulle, ``db`` has an allow rule, like the README's database.
 
-    The host begins without ``br_netfilter``. Docker 28 leaves it off for a bridge, but turns it on for the
-    first ``ports:`` on a tulle network.
+    The host begins without ``br_netfilter``, like a stock Debian.
     """
 
     def __init__(self, lab: Lab, driver: str) -> None:
-        engine = Engine(lab)
+        self._engine = engine = Engine(lab)
         self.host = engine.host
         self.host.run("sysctl", "-qw", *(f"{setting}=0" for setting in _BRIDGE_FILTERS))
         engine.start()
@@ -28,3 +27,9 @@ class Project:
         self.db = DockerContainer(engine, "db", "shop", ["--label", "tulle.allow=web"])
         self.web = DockerContainer(engine, "web", "shop", ["--publish", f"{PORT}:{PORT}"])
         self.web.run("ping", "-c1", "-w50", self.db.address)  # until the allow rule applies
+
+    def add_bystander(self, port: int) -> tuple[DockerContainer, DockerContainer]:
+        """Start another project on a Docker bridge. Returns its client with ``ports:``, and its server."""
+        self._engine.docker("network", "create", "bystander")
+        web = DockerContainer(self._engine, "bystander-web", "bystander", ["--publish", f"{port}:{port}"])
+        return web, DockerContainer(self._engine, "bystander-db", "bystander")

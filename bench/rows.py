@@ -21,6 +21,9 @@ _ONE_HOST = {
     "egress": "From a container to another machine",
     "ports": "From another machine to `ports:`",
     "loopback": "The host's loopback",
+    "bystander_containers": "Bystander: between two containers",
+    "bystander_egress": "Bystander: to another machine",
+    "bystander_ports": "Bystander: from another machine to `ports:`",
 }
 _APPLICATIONS = {
     "redis": "Redis",
@@ -82,7 +85,8 @@ def unencrypted(figures: Figures) -> Iterator[Row]:
 def one_host(figures: Figures) -> Iterator[Row]:
     if paths := figures.get("one_host"):
         for path, case in _ONE_HOST.items():
-            yield _with_added_time(case, paths[path])
+            if path in paths:  # older results have no bystander
+                yield _with_added_time(case, paths[path])
 
 
 def applications(figures: Figures) -> Iterator[Row]:

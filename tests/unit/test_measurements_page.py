@@ -142,6 +142,13 @@ def test_one_host_shows_the_time_that_is_added_to_a_round_trip() -> None:
     assert "| The host's loopback | **0.80×** (40,000/s) | 5.0 µs |" in page({"one_host": entry(paths)})
 
 
+def test_a_project_that_stays_on_dockers_bridge_has_its_rows() -> None:
+    trips = {"round_trips": {"ratio": 0.8, "tulle": 40_000, "rival": 50_000}}
+    paths = ("containers", "egress", "ports", "loopback")
+    measured = dict.fromkeys((*paths, *(f"bystander_{path}" for path in paths[:3])), trips)
+    assert page({"one_host": entry(measured)}).count("| Bystander: ") == 3
+
+
 def test_applications_are_on_the_page_and_in_the_readme() -> None:
     rates = {"bridge": ratios(redis=1.01, nginx_connections=0.9), "overlay": ratios(redis=1.5)}
     entries = {"applications": entry(rates)}
