@@ -156,10 +156,18 @@ test-kubernetes: ## tulle as the network of a real Kubernetes cluster; CASES=cor
 	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
 	  PATH="$$programs:$$PATH" $(VENV_PYTHON) -m pytest -q tests/systems/kubernetes $(if $(CASES),-m '$(CASES)')
 
-test-kubernetes-faults: ## random changes and faults on a real Kubernetes cluster, checked against NetworkPolicy; STEPS=100 SEED=1 (as root)
+test-kubernetes-faults: ## random changes and faults on a real Kubernetes cluster, checked against NetworkPolicy; STEPS=100 SEED=1 BUG= (as root)
 	@scripts/setup systems
 	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
-	  PATH="$$programs:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m stress.kubernetes $(if $(STEPS),--steps $(STEPS)) $(if $(SEED),--seed $(SEED))
+	  PATH="$$programs:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m stress.kubernetes \
+	  $(if $(STEPS),--steps $(STEPS)) $(if $(SEED),--seed $(SEED)) $(if $(BUG),--bug $(BUG))
+
+test-kubernetes-cgroup-v2: ## one real node with cgroup v2, in user-mode Linux: the manifest, and the chart without privileges (as root)
+	@scripts/setup systems
+	@scripts/helm version >/dev/null && scripts/docker-engine sid >/dev/null # the guest has no network
+	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
+	  PATH="$$programs:$$PATH" MEMORY=5000 TIMEOUT=2700 scripts/wireguard-kernel \
+	  $(VENV_PYTHON) -m pytest -q tests/systems/kubernetes/cgroup_v2.py
 
 test-kubernetes-wireguard: ## Services and a NetworkPolicy between nodes with kernel WireGuard, under Linux 5.10
 	@scripts/setup systems
