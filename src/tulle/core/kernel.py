@@ -87,8 +87,6 @@ NO_WIREGUARD = WireguardUse(None, "", False)
 
 
 class Kernel:
-    """Bridge, data path, firewall, host-side veths and host addresses of one daemon."""
-
     def __init__(
         self,
         plan: "Plan",
