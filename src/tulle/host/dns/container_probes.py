@@ -107,7 +107,6 @@ class ContainerProbes:
         self._check = Check("the probes of DNS in containers", self._probe_due, debounce=SHORT_INTERVAL)
 
     async def run(self) -> None:
-        """Probe forever."""
         await self._check.run()
 
     def changed(self, change: Change) -> None:

@@ -54,9 +54,7 @@ class Obstacle(NamedTuple):
 
 
 class Obstacles:
-    """Evaluates sample packets against the other firewalls' tables, and returns the rules that certainly drop
-    them.
-    """
+    """Evaluates sample packets against the other firewalls' tables."""
 
     def __init__(self, tables: Sequence[ForeignTable]) -> None:
         self._chains = [
