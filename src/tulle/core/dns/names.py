@@ -59,7 +59,7 @@ def start_sync_timeout(runner: NodeRunner) -> None:
 
 
 class Names:
-    """It wraps the node's nameserver. With ``--no-dns``, most calls do nothing."""
+    """Wraps the node's nameserver. With ``--no-dns``, most calls do nothing."""
 
     def __init__(
         self, runner: NodeRunner, is_ready: Callable[[str, IPv4Address], bool] = lambda holder, address: True
