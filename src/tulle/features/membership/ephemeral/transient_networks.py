@@ -20,8 +20,8 @@ GRACE = 10.0
 
 
 class TransientNetworks(Feature):
-    """Finds and removes abandoned networks. A *transient* network, one that an ephemeral host created, is
-    abandoned when its creator's lease has ended, and no host has containers on it.
+    """Finds and removes abandoned networks. A transient network is abandoned when its creator's lease has
+    ended, and no host has containers on it.
 
     Each permanent host decides for itself. A host that still needs a removed network restores it.
     """
