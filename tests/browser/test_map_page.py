@@ -41,7 +41,7 @@ def click(selector: str, text: str) -> str:
     )
 
 
-def test_rules_and_what_they_refuse(browser: Browser, serve: Serve) -> None:
+def test_allow_rules_and_refused_connections_are_shown(browser: Browser, serve: Serve) -> None:
     example = small()
     example.boxes.append(Box("vault", 1, "10.32.0.99", allow=["web:5432", "backup"], refused=12))
     browser.open(serve(example)[0])
@@ -60,7 +60,7 @@ def test_a_trace_has_a_verdict_and_marks_the_hop_that_failed(browser: Browser, s
     assert ["Failed" in hop for hop in hops] == [False, False, False, True]
 
 
-def test_the_ways_in_and_out(browser: Browser, serve: Serve) -> None:
+def test_published_ports_gateways_and_vpn_clients_are_shown(browser: Browser, serve: Serve) -> None:
     address, daemon = serve(small())
     web = next(box for box in small().boxes if box.name == "web")
     daemon.publishing.known = [PortReport("443/tcp", "web", [f"{web.address}:8443"], "")]
@@ -85,7 +85,7 @@ def test_the_ways_in_and_out(browser: Browser, serve: Serve) -> None:
     assert browser.console == []
 
 
-def test_a_network_with_problems_and_strange_names(browser: Browser, serve: Serve) -> None:
+def test_a_cluster_with_problems_and_strange_names(browser: Browser, serve: Serve) -> None:
     """Names are text, whatever they contain; problems come with commands; changes appear by themselves."""
     boxes = [
         *small().boxes,
@@ -165,7 +165,7 @@ def test_unhealthy_and_unreachable_containers_with_long_names(browser: Browser, 
 
 
 @pytest.mark.slow
-def test_a_large_network(browser: Browser, serve: Serve) -> None:
+def test_a_large_cluster_is_shown(browser: Browser, serve: Serve) -> None:
     """A hundred hosts with 2,000 containers are grouped, and everything can be found."""
     address, _ = serve(large())
     browser.open(address)
@@ -184,7 +184,7 @@ def test_a_large_network(browser: Browser, serve: Serve) -> None:
 
 
 @pytest.mark.slow
-def test_with_the_keyboard(browser: Browser, serve: Serve) -> None:
+def test_the_page_works_with_the_keyboard(browser: Browser, serve: Serve) -> None:
     """The focus stays where it is when something changes."""
     address, daemon = serve(small())
     browser.open(address)
@@ -208,7 +208,7 @@ def test_with_the_keyboard(browser: Browser, serve: Serve) -> None:
 
 
 @pytest.mark.slow
-def test_on_a_phone(browser: Browser, serve: Serve) -> None:
+def test_the_page_works_on_a_phone(browser: Browser, serve: Serve) -> None:
     """Nothing is wider than the screen."""
     address, _ = serve(large())
     browser.screen(360, 740, phone=True)
@@ -220,7 +220,7 @@ def test_on_a_phone(browser: Browser, serve: Serve) -> None:
 
 
 @pytest.mark.slow
-def test_while_the_daemon_does_not_answer(browser: Browser, serve: Serve) -> None:
+def test_the_page_reports_an_unreachable_daemon(browser: Browser, serve: Serve) -> None:
     """The page shows what was known, says so, and continues by itself."""
     address, daemon = serve(small())
     browser.open(address)

@@ -106,7 +106,7 @@ def test_a_proxy_two_sites_and_a_database(lab: Lab) -> None:
     assert_healthy(docker.host, podman, plain)
 
 
-def test_labels_of_images_and_wrong_ones_open_nothing(engine: Engine) -> None:
+def test_image_labels_and_invalid_labels_open_nothing(engine: Engine) -> None:
     host, closed = engine.host, ("--network", "closed")
     engine.docker("network", "create", "-d", "tulle", "-o", "tulle.closed=true", "closed")
     engine.docker("create", "--name", "base", IMAGE, "true")
@@ -196,7 +196,7 @@ def test_rules_last_until_the_container_is_removed(engine: Engine) -> None:
     assert is_allowed(other, address_of(engine, "db"), 5432)
 
 
-def test_an_open_network_does_not_pass_for_a_closed_one(lab: Lab) -> None:
+def test_a_network_that_is_not_default_deny_is_reported(lab: Lab) -> None:
     (engine,), other = joined_engines(lab, 1), lab.host()
     other.launch(engine.host)
     other.tulle("network", "create", "shop")
@@ -213,7 +213,7 @@ def test_an_open_network_does_not_pass_for_a_closed_one(lab: Lab) -> None:
     wait_until(lambda: "is not default-deny" not in engine.host.view("status"))
 
 
-def test_the_rules_of_attach_also_count_on_networks_of_docker(engine: Engine) -> None:
+def test_the_rules_of_attach_also_apply_on_docker_networks(engine: Engine) -> None:
     engine.docker("network", "create", "-d", "tulle", "--ipam-driver", "tulle", "both")
     engine.run("twice", options=["--network", "both", "--stop-timeout", "0"])
     engine.run("beside", options=["--network", "both", "--stop-timeout", "0"])

@@ -40,7 +40,7 @@ def attached(engine: Engine, container: str) -> list[str]:
     return printed
 
 
-def test_containers_of_two_hosts_meet_by_name(engine_pair: list[Engine], name: str) -> None:
+def test_containers_of_two_hosts_reach_each_other_by_name(engine_pair: list[Engine], name: str) -> None:
     one, two = engine_pair
     resolver = one.host.tulle("proxy", "dns-args").split()
     one.run(f"{name}-a", options=resolver)
@@ -89,7 +89,7 @@ def test_names_are_added_and_removed_by_docker_name(engine_pair: list[Engine], n
         (["--hostname", "elsewhere.example.com"], None),  # its container name
     ],
 )
-def test_the_host_name_counts_if_somebody_chose_it(
+def test_a_chosen_host_name_becomes_a_dns_name(
     engine_pair: list[Engine], name: str, options: list[str], name_in_dns: str | None
 ) -> None:
     engine = engine_pair[0]
@@ -99,7 +99,7 @@ def test_the_host_name_counts_if_somebody_chose_it(
     assert row["Names"] == [f"{name_in_dns or name}.tulle.internal."]
 
 
-def test_what_cannot_be_attached_is_said_in_one_line(engine_pair: list[Engine], name: str) -> None:
+def test_a_refused_attach_gives_a_one_line_error(engine_pair: list[Engine], name: str) -> None:
     host, engine = engine_pair[0].host, engine_pair[0]
     assert "has no container 'nosuch'" in host.refuses("container", "attach", "nosuch").stderr
     engine.docker("create", "--name", f"{name}-created", engine.image, "true")
@@ -131,7 +131,7 @@ def test_ps_lists_who_shares_a_network_until_its_owner_has_a_new_one(
     wait_until(lambda: listed() == [True, False], what="the owner alone is attached again")
 
 
-def test_a_container_without_any_network_gets_this_one(engine_pair: list[Engine], name: str) -> None:
+def test_a_container_without_any_network_can_be_attached(engine_pair: list[Engine], name: str) -> None:
     engine = engine_pair[0]
     engine.run(name, options=["--net", "none"])
     assert attached(engine, name)
@@ -141,7 +141,9 @@ def test_the_default_socket_is_the_one_of_docker() -> None:
     assert DEFAULT_SOCKET == "/var/run/docker.sock"
 
 
-def test_what_scripts_hold_for_a_container_goes_with_it(engine_pair: list[Engine], name: str) -> None:
+def test_addresses_that_scripts_allocated_are_released_with_the_container(
+    engine_pair: list[Engine], name: str
+) -> None:
     """As in Weave Net: an address and a name under a full id, without any interface of ours."""
     engine = engine_pair[0]
     ident = engine.run(name)
@@ -155,7 +157,7 @@ def test_what_scripts_hold_for_a_container_goes_with_it(engine_pair: list[Engine
     wait_until(lambda: not held(engine) and not engine.host.knows("scripted"), what="both are gone")
 
 
-def test_its_hosts_file_says_what_was_asked_for(engine_pair: list[Engine], name: str) -> None:
+def test_the_hosts_file_has_the_requested_entries(engine_pair: list[Engine], name: str) -> None:
     engine = engine_pair[0]
     engine.run(name, options=["--hostname", "box"])
     address = engine.host.tulle(
@@ -169,7 +171,7 @@ def test_its_hosts_file_says_what_was_asked_for(engine_pair: list[Engine], name:
         wait_until(lambda: "10.1.2.3" in engine.inside(name, "cat", "/etc/hosts"), what="it is written again")
 
 
-def test_docker_can_be_left_alone(lab: Lab) -> None:
+def test_the_docker_integration_can_be_turned_off(lab: Lab) -> None:
     host = lab.host()
     host.launch("--docker-api", "")
     failed = host.refuses("container", "attach", "web")

@@ -97,7 +97,7 @@ def compare(
     check(site("second host", 3, "tulle", second, first), on_second)
 
 
-def test_docker(lab: Lab) -> None:
+def test_docker_containers_behave_as_on_a_bridge(lab: Lab) -> None:
     engines = joined_engines(lab, 2)
     outside = add_outside(lab, lab.hosts)
     is_current = int(engines[0].api("GET", "/version")[1]["Version"].partition(".")[0]) >= 28
@@ -115,7 +115,7 @@ def test_docker(lab: Lab) -> None:
 
 
 @pytest.mark.skipif(bool(podman.missing()), reason=podman.missing())
-def test_podman(lab: Lab) -> None:
+def test_podman_containers_behave_as_on_a_bridge(lab: Lab) -> None:
     hosts = [lab.host(kind=podman.NewPodmanHost) for _ in range(2)]
     outside = add_outside(lab, hosts)
     hosts[0].launch()

@@ -26,7 +26,7 @@ ENDS: dict[str, Callable[[Engine, str], object]] = {
 }
 
 
-def test_whatever_ends_containers_their_addresses_and_names_are_free(engine: Engine, box: str) -> None:
+def test_addresses_and_names_are_released_however_a_container_exits(engine: Engine, box: str) -> None:
     there = {end: f"{box}-{end}" for end in ENDS}
     for name in there.values():
         attach(engine, name)
@@ -54,7 +54,7 @@ def test_a_container_that_is_started_again_has_its_address_and_names_again(engin
     wait_until(lambda: engine.host.knows(f"{box}-alias"), what="so is the name that was added")
 
 
-def test_another_address_will_do_when_somebody_has_taken_the_old_one(engine: Engine, box: str) -> None:
+def test_a_restarted_container_gets_another_address_if_its_own_is_taken(engine: Engine, box: str) -> None:
     ident, address = attach(engine, box)
     engine.docker("kill", box)
     wait_until(lambda: nothing_left(engine, ident, box), what="all is free")
@@ -82,7 +82,7 @@ def test_a_chosen_address_and_name_come_back(engine: Engine, box: str) -> None:
     assert not engine.host.knows(box)
 
 
-def test_what_was_detached_stays_away(engine: Engine, box: str) -> None:
+def test_a_detached_container_stays_detached(engine: Engine, box: str) -> None:
     _, address = attach(engine, box)
     engine.host.tulle("container", "attach", "10.9.2.7/24", box)
     assert engine.host.tulle("container", "detach", box) == address
@@ -96,7 +96,7 @@ def test_what_was_detached_stays_away(engine: Engine, box: str) -> None:
     assert on_interface(engine, box) == ""
 
 
-def test_a_restart_policy_brings_it_back(engine: Engine, box: str) -> None:
+def test_a_restart_policy_reattaches_the_container(engine: Engine, box: str) -> None:
     _, address = attach(engine, box, "--restart", "always")
     for _ in range(2):
         pid = engine.pid(box)
@@ -115,7 +115,7 @@ def test_a_paused_container_stays_attached(engine: Engine, box: str) -> None:
     engine.docker("rm", "--force", other)
 
 
-def test_its_name_follows_a_rename(engine: Engine, box: str) -> None:
+def test_the_dns_name_follows_a_rename(engine: Engine, box: str) -> None:
     ident, address = attach(engine, box)
     engine.host.tulle("dns", "add", box, "-h", f"{box}-alias")
     engine.docker("rename", box, f"{box}-new")
@@ -126,7 +126,7 @@ def test_its_name_follows_a_rename(engine: Engine, box: str) -> None:
     assert held(engine, ident)
 
 
-def test_hundreds_of_events_a_second_lead_to_what_is(engine: Engine, box: str) -> None:
+def test_the_state_converges_after_hundreds_of_events_a_second(engine: Engine, box: str) -> None:
     ident, _ = attach(engine, box)
     for number in range(200):
         assert engine.api("POST", f"/containers/{ident}/rename?name={box}-{number}")[0] == 204

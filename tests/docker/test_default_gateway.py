@@ -94,7 +94,7 @@ def is_published(engine: Engine, port: int) -> bool:
     return False
 
 
-def test_containers_get_out_by_their_only_interface(one: Engine) -> None:
+def test_containers_have_egress_through_their_only_interface(one: Engine) -> None:
     start(one, "near", "tulle")
     start(one, "deep", "front")
     for name in ("near", "deep"):
@@ -104,7 +104,7 @@ def test_containers_get_out_by_their_only_interface(one: Engine) -> None:
         assert pings(one, name, one.host.address)
 
 
-def test_attached_containers_get_out_over_ipv6(one: Engine) -> None:
+def test_attached_containers_have_egress_over_ipv6(one: Engine) -> None:
     """Docker's own network gives them egress over IPv4 only."""
     start(one, "guest", "bridge")
     assert not pings(one, "guest", OUTSIDE_6, wait=1)
@@ -122,7 +122,7 @@ def test_attached_containers_get_out_over_ipv6(one: Engine) -> None:
     assert sent.returncode, "nor with its address of tulle as the source"
 
 
-def test_a_network_without_a_way_out_has_none(one: Engine) -> None:
+def test_an_internal_network_has_no_egress(one: Engine) -> None:
     start(one, "closed", "inner")
     assert not pings(one, "closed", OUTSIDE, wait=1)
     one.run("sly", options=["--network", "inner", "--cap-add", "NET_ADMIN"])
@@ -182,7 +182,7 @@ def test_connecting_disturbs_neither_ports_nor_connections(one: Engine, first: s
     assert reads(one, "guest", address(one, "shop", "tulle"))
 
 
-def test_without_a_daemon_and_after_it(one: Engine) -> None:
+def test_egress_works_without_a_daemon_and_after_its_return(one: Engine) -> None:
     start(one, "near", "tulle")
     one.host.kill()
     assert pings(one, "near", OUTSIDE)
@@ -196,7 +196,7 @@ def test_without_a_daemon_and_after_it(one: Engine) -> None:
     assert pings(one, "next", OUTSIDE)
 
 
-def test_docker_starts_again(one: Engine) -> None:
+def test_egress_survives_a_docker_restart(one: Engine) -> None:
     """It puts its rules before ours; and the names of the world are asked through the host."""
     start(one, "near", "tulle", "--restart", "always")
     one.stop()

@@ -67,19 +67,19 @@ async def test_containers_are_found_by_id_prefix_and_name(engine: Engine, client
     assert refused.value.status == 404
 
 
-async def test_names_cannot_leave_their_place_in_a_path(client: DockerClient) -> None:
+async def test_names_are_escaped_in_request_paths(client: DockerClient) -> None:
     with pytest.raises(EngineRefused):
         await client.inspect("../images/json?x=")
 
 
-async def test_an_engine_that_is_not_there_is_said_at_once() -> None:
+async def test_a_missing_engine_is_reported_immediately() -> None:
     client = DockerClient("/nonexistent/docker.sock")
     with pytest.raises(EngineUnreachable, match="on /nonexistent/docker"):
         await client.containers()
     await client.close()
 
 
-async def test_an_engine_that_does_not_answer_holds_nobody_up_for_ever(engine: Engine) -> None:
+async def test_requests_to_a_hung_engine_time_out(engine: Engine) -> None:
     client = DockerClient(str(engine.socket))
     engine.freeze()
     try:
@@ -90,7 +90,7 @@ async def test_an_engine_that_does_not_answer_holds_nobody_up_for_ever(engine: E
         await client.close()
 
 
-async def test_what_happens_is_heard_through_the_death_of_the_engine() -> None:
+async def test_events_are_followed_across_an_engine_restart() -> None:
     with Lab() as lab:
         engine = engines(lab, 1)[0]
         client, heard = DockerClient(str(engine.socket)), Heard()

@@ -44,7 +44,7 @@ def test_a_restarted_engine_starts_what_it_should(engine: Engine, box: str) -> N
     engine.docker("rm", "--force", f"{box}-once")
 
 
-def test_an_engine_that_spares_its_containers_may_come_and_go(
+def test_an_engine_with_live_restore_may_restart(
     engine: Engine,
     live_restore: None,
     box: str,
@@ -63,7 +63,7 @@ def test_an_engine_that_spares_its_containers_may_come_and_go(
     engine.docker("rm", "--force", f"{box}-other")
 
 
-def test_a_daemon_finds_out_what_happened_without_it(engine: Engine, box: str) -> None:
+def test_a_daemon_catches_up_on_events_that_it_missed(engine: Engine, box: str) -> None:
     dead, _ = attach(engine, f"{box}-dead")
     _, address = attach(engine, box)
     pid = engine.pid(box)

@@ -7,7 +7,7 @@ from lab import Lab, wait_until
 from lab.engines import Engine, engines, groups_of
 
 
-def test_two_engines_know_nothing_of_each_other_and_leave_nothing() -> None:
+def test_two_engines_are_independent_and_leave_nothing() -> None:
     with Lab() as lab:
         one, two = engines(lab, 2)
         ident = one.run("only")
@@ -25,7 +25,7 @@ def test_two_engines_know_nothing_of_each_other_and_leave_nothing() -> None:
     assert ident not in subprocess.run(["ps", "axww"], capture_output=True, text=True, check=True).stdout
 
 
-def test_the_daemon_of_a_host_lives_among_the_mounts_of_its_engine(engine: Engine) -> None:
+def test_the_daemon_shares_the_mounts_of_its_engine(engine: Engine) -> None:
     engine.host.lab.forks = False
     engine.host.launch()
     daemon, keeper = (Path(f"/proc/{pid}/ns/mnt").readlink() for pid in (engine.host.process.pid, "self"))

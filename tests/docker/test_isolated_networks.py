@@ -68,7 +68,7 @@ def remove(engine: Engine, name: str) -> None:
     engine.docker("network", "rm", name)
 
 
-def test_a_network_made_on_one_host_is_there_on_all(joined: list[Engine]) -> None:
+def test_a_network_created_on_one_host_exists_on_all(joined: list[Engine]) -> None:
     one, two, three = joined
     one.docker("network", "create", "-d", "tulle", "shop")
     three.docker("network", "create", "-d", "tulle", "blog")
@@ -103,7 +103,7 @@ def test_a_network_made_on_one_host_is_there_on_all(joined: list[Engine]) -> Non
     wait_reached(one, "app", again)
 
 
-def test_options_and_addresses_as_docker_has_them(joined: list[Engine]) -> None:
+def test_options_and_addresses_behave_as_in_docker(joined: list[Engine]) -> None:
     one, two, three = joined
     one.docker("network", "create", "-d", "tulle", "--internal", "--subnet", "10.98.1.0/24", "inner")
     two.docker(
@@ -304,7 +304,7 @@ def test_networks_with_one_subnet_from_both_sides_of_a_partition_are_reported(jo
         wait_until(lambda: said in engine.host.view("status"), 60, what="what to do is said")  # noqa: B023
 
 
-def test_what_runs_keeps_its_name_and_address_when_the_state_was_lost(joined: list[Engine]) -> None:
+def test_running_containers_keep_names_and_addresses_when_the_state_was_lost(joined: list[Engine]) -> None:
     """Before and after somebody removes the old name of the host."""
     one, two, _ = joined
     one.docker("network", "create", "-d", "tulle", "kept")
@@ -332,7 +332,7 @@ def test_what_runs_keeps_its_name_and_address_when_the_state_was_lost(joined: li
     wait_resolved(one, "asker", "db", there)
 
 
-def test_unhealthy_and_ended_containers_are_not_found(joined: list[Engine]) -> None:
+def test_unhealthy_and_exited_containers_are_not_found(joined: list[Engine]) -> None:
     one, two, _ = joined
     one.docker("network", "create", "-d", "tulle", "fit")
     wait_until(lambda: all("fit" in networks(engine) for engine in joined))

@@ -10,7 +10,7 @@ from testlib.isolation.site import LISTENERS, Site
 pytestmark = pytest.mark.mode(Mode.VXLAN)
 
 
-def test_no_address_breaks_a_promise(lab: Lab) -> None:
+def test_isolation_holds_at_every_address(lab: Lab) -> None:
     engine, far = Engine(lab), lab.host()
     near = engine.host
     site = Site(lab, [near, far])

@@ -46,7 +46,7 @@ def build(directory: Path) -> Path:
 
 @pytest.mark.long
 @pytest.mark.skipif(not (POSTGRES and shutil.which("npm")), reason="needs the packages npm and postgresql")
-def test_it_serves_a_row_of_its_database(lab: Lab, tmp_path: Path) -> None:
+def test_nextjs_serves_a_row_of_its_database(lab: Lab, tmp_path: Path) -> None:
     application = build(tmp_path)
     first, second = joined_engines(lab, 2)
     first.docker("network", "create", "-d", "tulle", "shop")

@@ -161,7 +161,7 @@ def test_stopped_containers_survive_the_loss_of_their_network(joined: list[Engin
     wait_until(lambda: two.host.knows("shop") == {IPv4Address("10.32.77.8")}, what="it has its alias")
 
 
-def test_further_networks_are_apart(joined: list[Engine]) -> None:
+def test_further_networks_are_isolated(joined: list[Engine]) -> None:
     one, two = joined
     for engine in joined:
         create(engine, "front", "--subnet", "10.40.1.0/24", "--label", "a=b")
@@ -179,13 +179,13 @@ def test_further_networks_are_apart(joined: list[Engine]) -> None:
     assert "choose another --subnet" in said
 
 
-def test_a_network_that_cannot_be_is_refused_with_a_reason(joined: list[Engine]) -> None:
+def test_an_invalid_network_is_refused_with_a_reason(joined: list[Engine]) -> None:
     assert "not inside 10.32.0.0/12" in create(joined[0], "odd", "--subnet", "192.168.0.0/24", check=False)
     said = create(joined[0], "odd", "--subnet", "10.40.5.0/24", "--opt", "colour=blue", check=False)
     assert "no network option 'colour'" in said
 
 
-def test_a_network_whose_addresses_docker_deals_out_on_one_host(joined: list[Engine]) -> None:
+def test_a_network_whose_addresses_docker_allocates_on_one_host(joined: list[Engine]) -> None:
     """And tulle on the others, where the network is too."""
     one, two = joined
     one.docker("network", "create", "-d", "tulle", "--subnet", "10.41.0.0/24", "plain")
@@ -310,7 +310,7 @@ def test_endpoints_outlive_the_daemon_and_a_crash_of_docker(joined: list[Engine]
     assert start(one, "fixed", "--ip", kept) == kept
 
 
-def test_what_runs_keeps_its_address_when_the_state_was_lost(joined: list[Engine]) -> None:
+def test_running_containers_keep_their_addresses_when_the_state_was_lost(joined: list[Engine]) -> None:
     """The host has a new peer ID then. Removing the old ID leaves it the addresses of its containers."""
     one, two = joined
     kept, before = start(two, "kept"), two.host.report()["Router"]["Name"]

@@ -57,7 +57,7 @@ def wait_served(box: Box, client: Namespace, on: str = "") -> None:
         assert seen == str(client.address)
 
 
-def test_external_clients_arrive_at_its_own_address(box: Box, client: Namespace) -> None:
+def test_external_clients_arrive_at_the_containers_own_address(box: Box, client: Namespace) -> None:
     wait_served(box, client)
     assert f"0.0.0.0:{box.published(80)}" in box.engine.docker("port", box.name).stdout
     assert f"src {box.address()}" in box.engine.inside(box.name, "ip", "route", "get", "192.0.2.1")

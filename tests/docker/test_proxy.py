@@ -54,7 +54,7 @@ def test_a_container_has_address_name_and_resolver_before_its_command_runs(clien
     assert not re.search(r"^172\S+\s+early", said, re.MULTILINE)
 
 
-def test_commands_end_as_without_the_proxy(client: Client) -> None:
+def test_commands_exit_as_without_the_proxy(client: Client) -> None:
     lines = [["run", "--rm", client.engine.image, *words] for words in FORMS.values()]
     direct = [client.start(*line, url=f"unix://{client.engine.socket}") for line in lines]
     expected = dict(zip(FORMS, map(ended, direct), strict=True))
@@ -102,7 +102,7 @@ def test_nothing_is_needed_in_the_container(client: Client) -> None:
         (["--net", "none", "-e", "TULLE_CIDR=10.45.0.10/24"], ["10.45.0.10/24"]),
     ],
 )
-def test_the_environment_says_which_addresses(
+def test_the_environment_specifies_the_addresses(
     client: Client, options: list[str], expected: list[str]
 ) -> None:
     said = client("run", "--rm", *options, client.engine.image, "ip", "-4", "-o", "address")
@@ -117,7 +117,7 @@ def test_networks_of_others_are_left_alone(client: Client) -> None:
     client("rm", "--force", "base")
 
 
-def test_an_address_that_cannot_be_had_ends_the_start(client: Client) -> None:
+def test_an_unavailable_address_fails_the_start(client: Client) -> None:
     client.run("holder", "-e", "TULLE_CIDR=10.32.8.8/12")
     options = ["--name", "late", "-e", "TULLE_CIDR=10.32.8.8/12"]
     status, _, said = ended(client.start("run", *options, client.engine.image, "echo", "never"))
@@ -131,7 +131,7 @@ def test_an_address_that_cannot_be_had_ends_the_start(client: Client) -> None:
 # --- streams ------------------------------------------------------------------------------------------------
 
 
-def test_input_ends_and_output_goes_on(client: Client) -> None:
+def test_output_continues_after_the_input_ends(client: Client) -> None:
     text = "".join(f"line {number}\n" for number in range(100_000))
     script = "cat | md5sum; echo after"
     said = client("run", "--rm", "-i", client.engine.image, "sh", "-c", script, given=text)
@@ -262,7 +262,7 @@ def test_signals_reach_the_command(client: Client) -> None:
 
 
 @pytest.mark.parametrize("version", ["", "v1.24/", "v1.41/"])
-def test_api_versions(client: Client, version: str) -> None:
+def test_each_api_version_is_handled(client: Client, version: str) -> None:
     ident = _api(client, f"{version}containers/create", {"Image": client.engine.image, "Cmd": "tty"}, 201)[
         "Id"
     ]

@@ -33,7 +33,7 @@ def test_a_container_waits_for_a_daemon_that_is_dead(client: Client) -> None:
     client("rm", "--force", "patient")
 
 
-def test_who_waits_for_the_daemon_can_be_stopped(client: Client) -> None:
+def test_a_container_that_waits_for_the_daemon_can_be_stopped(client: Client) -> None:
     client("create", "--name", "stopped", client.engine.image, "sleep", "1000")
     client.engine.host.kill()
     client.engine.docker("start", "stopped")

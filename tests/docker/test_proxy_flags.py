@@ -43,14 +43,14 @@ def test_the_environment_is_the_unix_socket(client: Client, directory: Path) -> 
     assert client.engine.host.tulle("proxy", "flag") == f"-H=unix://{directory}/proxy.sock"
 
 
-def test_only_who_asks_is_attached(client: Client) -> None:
+def test_only_containers_that_opt_in_are_attached(client: Client) -> None:
     script = "ls /sys/class/net"
     assert "tulle0" not in client("run", "--rm", client.engine.image, "sh", "-c", script).split()
     asks = ["-e", "TULLE_CIDR=net:default"]
     assert "tulle0" in client("run", "--rm", *asks, client.engine.image, "sh", "-c", script).split()
 
 
-def test_names_hosts_and_what_is_shown(client: Client) -> None:
+def test_the_flags_set_the_host_name_and_the_inspect_output(client: Client) -> None:
     client.run("prod-web", "-e", "TULLE_CIDR=10.32.9.9/12")
     assert client("exec", "prod-web", "hostname", "-f") == "web.tulle.internal"
     assert client.engine.host.tulle("dns", "lookup", "web") == "10.32.9.9"

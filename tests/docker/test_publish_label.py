@@ -90,13 +90,13 @@ def test_the_label_of_an_image_opens_nothing(pair: list[Engine]) -> None:
     assert "8200/tcp" not in one.host.tulle("port", "ls")
 
 
-def test_a_label_that_cannot_be_read_is_named(pair: list[Engine]) -> None:
+def test_an_invalid_label_is_reported(pair: list[Engine]) -> None:
     one, _ = pair
     serve(one, "odd", "--label", f"{LABEL}=https")
     wait_until(lambda: "'https' is not a port to publish" in one.host.log.read_text())
 
 
-def test_a_port_that_two_names_want(pair: list[Engine]) -> None:
+def test_two_names_compete_for_a_port(pair: list[Engine]) -> None:
     one, two = pair
     serve(one, "tock", "--label", f"{LABEL}=8300:8080")
     wait_until(lambda: read(two.host, two.host, 8300) == "tock")
@@ -289,7 +289,7 @@ def test_replicas_keep_their_port_on_further_networks_and_lose_it_while_paused(p
         engine.docker("rm", "-f", f"shop-cart-{engine.host.number}")
 
 
-def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
+def test_labels_without_effect_are_reported(pair: list[Engine]) -> None:
     one, two = pair
     serve(one, "slip", "--label", "tulle.alow=web", "--label", f"{LABEL}=22")
     one.run("lonely", options=["--label", f"{LABEL}=8600"])

@@ -25,7 +25,7 @@ def test_the_advice_for_aliases_works(joined: list[Engine]) -> None:
         assert "finds the name db" in wait_until(lambda host=engine.host: host.tulle("trace", "web", "db"))
 
 
-def test_a_short_name_is_not_taken_for_the_beginning_of_an_id(joined: list[Engine]) -> None:
+def test_a_short_name_is_not_taken_for_an_id_prefix(joined: list[Engine]) -> None:
     """Docker takes `db` for a container whose ID begins so, which is one in 256."""
     one, two = joined
     one.run("client", options=["--network", "tulle"])

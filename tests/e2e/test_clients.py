@@ -69,7 +69,7 @@ def reach_each_other(laptop: VpnClient, name: str, box: Container, box_name: str
 
 
 @pytest.mark.mode(Mode.ALWAYS_IPV6)
-def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
+def test_a_vpn_client_reaches_containers_by_name(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     box, address = started(two, "web")
     one.tulle("network", "create", "--subnet", "10.33.0.0/24", "within")
@@ -99,7 +99,7 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
 
 
 @pytest.mark.mode(Mode.ALWAYS_IPV6)
-def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: Lab) -> None:
+def test_a_client_with_the_same_docker_subnet_and_an_unreachable_endpoint(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     one.tulle("network", "create", "--subnet", "172.18.0.0/16", "shop")
     box, address = started(one, "web", "--network", "shop")
@@ -134,7 +134,7 @@ def test_one_host_is_enough(lab: Lab) -> None:
     reach_each_other(laptop, "anna", box, "web", ipv6=False)
 
 
-def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
+def test_a_policy_allows_a_vpn_client_by_its_name_or_address(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     db, address = started(two, "db", "--allow", "anna:5432")
     laptop = VpnClient(lab)
@@ -149,7 +149,7 @@ def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
         assert is_allowed(laptop, address, 5433)
 
 
-def test_a_laptop_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> None:
+def test_a_vpn_client_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> None:
     one, two = hosts = closed_network(lab, GatewayHost, Host)
     started(one, "first")  # the hosts divide the addresses
     lab.partition([one], [two])
@@ -175,7 +175,7 @@ def test_a_laptop_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> Non
 
 
 @pytest.mark.mode(Mode.ALWAYS_IPV6)
-def test_a_laptop_changes_its_gateway(lab: Lab) -> None:
+def test_a_vpn_client_changes_its_endpoint(lab: Lab) -> None:
     one, two, three = hosts = closed_network(lab, GatewayHost, GatewayHost, Host)
     one.tulle("network", "create", "shop")
     for host in hosts:  # as Docker and careful distributions leave it
@@ -265,14 +265,14 @@ def test_revoking_a_host_revokes_its_clients(lab: Lab) -> None:
 
 
 @pytest.mark.mode(Mode.UNAUTHENTICATED)
-def test_an_open_network_has_no_clients(lab: Lab) -> None:
+def test_an_unauthenticated_cluster_has_no_vpn_clients(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     assert "`tulle cluster encrypt`" in one.refuses("client", "add", "anna").stderr
     assert "cannot be the name of a client" in one.refuses("client", "add", "anna.\n[Peer]").stderr
     assert "there is no client anna" in one.refuses("client", "rm", "anna").stderr
 
 
-def test_a_laptop_is_outside_for_the_rules_of_containers(lab: Lab) -> None:
+def test_a_vpn_client_is_external_for_allow_rules(lab: Lab) -> None:
     hosts = one, _ = closed_network(lab, GatewayHost, GatewayHost)
     laptop = VpnClient(lab)
     laptop.turn_on(add(one, "anna", "--through", "h1")["h1"])

@@ -279,7 +279,7 @@ def test_a_new_daemon_finds_containers_whatever_their_names_are(one: PluginHost)
     assert pod.addresses() == []
 
 
-def test_a_mac_address_that_another_container_got_is_no_wish(one: PluginHost) -> None:
+def test_a_repeated_mac_address_of_another_container_is_not_reused(one: PluginHost) -> None:
     """Tools that replace a container repeat it, perhaps while the former one runs."""
     former, box = one.container("former"), one.container("box")
     result = Runtime(one).call("ADD", former, "former")

@@ -78,7 +78,7 @@ def test_a_container_does_not_receive_its_own_announcement(pair: list[Host]) -> 
                 assert (frame[54], frame[62:78]) != (136, address.packed)
 
 
-def test_nobody_takes_the_address_of_another(pair: list[Host]) -> None:
+def test_no_container_can_take_the_address_of_another(pair: list[Host]) -> None:
     one, two = pair
     client, victim, thief = one.container("client7"), two.container("victim"), one.container("thief")
     client_address, own = ipv6(one.attach(client).ip), ipv6(one.attach(thief).ip)
@@ -110,7 +110,7 @@ def test_others_are_told_of_an_address_that_moves(pair: list[Host]) -> None:
     assert client.pings(ipv6(interface.ip))
 
 
-def test_isolated_networks_are_apart(pair: list[Host]) -> None:
+def test_isolated_networks_do_not_reach_each_other(pair: list[Host]) -> None:
     one, two = pair
     found = {}
     for network in ("shop6", "blog6"):

@@ -30,7 +30,7 @@ def boxes_of(hosts: list[Host]) -> tuple[Container, str]:
     return boxes[0], str(address)
 
 
-def test_processors_stay_awake_while_a_fast_ping_runs(lab: Lab) -> None:
+def test_cpus_avoid_idle_states_while_a_fast_ping_runs(lab: Lab) -> None:
     one, other = hosts = [lab.host(), lab.host()]
     one.launch("--no-fastdp")
     other.launch("--no-fastdp", "--no-pm-qos", one.address)

@@ -56,7 +56,7 @@ def all_listen(host: Host, group: str, hosts: list[Host]) -> bool:
     return bool(lines) and all(other.short in lines[0] for other in hosts)
 
 
-def test_no_multicast_is_lost_when_a_daemon_ends(lab: Lab) -> None:
+def test_no_multicast_is_lost_when_a_daemon_exits(lab: Lab) -> None:
     """Neither from its host nor to it, though its neighbours notice one after the other."""
     hosts = lab.cluster(3)
     boxes = [host.container("box") for host in hosts]
@@ -103,7 +103,7 @@ def test_a_new_daemon_takes_over_without_losing_a_packet(lab: Lab) -> None:
         assert answered >= sent - 1  # the last one may be in flight
 
 
-def test_killed_in_the_middle_of_attaching(lab: Lab) -> None:
+def test_a_daemon_is_killed_during_an_attach(lab: Lab) -> None:
     one, two = lab.cluster(2)
     others = {two.attach(two.container(f"other{number}")).ip for number in range(3)}
     boxes = [one.container(f"box{number}") for number in range(8)]
@@ -266,7 +266,7 @@ def test_resume_finds_the_peers_of_the_last_run(lab: Lab) -> None:
     lab.wait_connected([one, two])
 
 
-def test_hosts_that_are_told_of_nobody_find_each_other_again(lab: Lab) -> None:
+def test_hosts_without_configured_peers_find_each_other_again(lab: Lab) -> None:
     one, two = lab.cluster(2)
     for host in (one, two):
         wait_until(lambda: saved_peers(host) == 1, what="it has saved where the other one is")  # noqa: B023

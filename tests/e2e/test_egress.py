@@ -123,7 +123,7 @@ def test_an_isolated_network_leaves_through_one_host(lab: Lab, servers: ExitStac
 
 
 @pytest.mark.mode(Mode.ALWAYS_IPV6)
-def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack) -> None:
+def test_a_gateway_with_a_dead_uplink_fails_over(lab: Lab, servers: ExitStack) -> None:
     one, two, three = lab.cluster(3)
     sites = {host: site_behind(host, servers) for host in (two, three)}
     two.run("sysctl", "-qw", "net.ipv4.neigh.site.base_reachable_time_ms=500")  # else it takes 30 s
@@ -255,7 +255,7 @@ def test_new_hosts_do_not_inherit_the_gateways_of_their_namesakes(lab: Lab, serv
         leaves(box, FAR, host)
 
 
-def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:
+def test_invalid_gateways_are_refused_or_reported(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     one.tulle("network", "create", "--internal", "quiet")
     for words, said in (
@@ -311,7 +311,7 @@ def test_a_gateway_goes_back_to_an_older_version(lab: Lab, servers: ExitStack) -
     wait_until(lambda: "lookup 678" not in old.run("ip", "rule").stdout)
 
 
-def test_no_packet_leaves_otherwise_while_the_tunnel_is_restored(lab: Lab, servers: ExitStack) -> None:
+def test_no_packet_takes_another_route_while_the_tunnel_is_restored(lab: Lab, servers: ExitStack) -> None:
     one, two = lab.cluster(2)
     site, _ = (site_behind(host, servers) for host in (one, two))
     one.tulle("daemon", "expose")  # gives attached containers egress through their own host

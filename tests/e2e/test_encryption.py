@@ -66,7 +66,7 @@ def _is_udp(frame: bytes, port: int) -> bool:
     return (ethertype, protocol) == (b"\x08\x00", b"\x11") and struct.unpack_from(">H", frame, 36)[0] == port
 
 
-def test_status_says_how_frames_travel_and_why_not_better(line: list[Host]) -> None:
+def test_status_shows_the_transport_and_why_no_better_one_is_used(line: list[Host]) -> None:
     one = line[0]
     transport = "wireguard" if is_available() else "sleeve"
 
@@ -88,7 +88,7 @@ def test_trust_of_one_side_alone_changes_nothing(line: list[Host]) -> None:
         assert "unencrypted" not in host.view("connections")
 
 
-def test_the_password_is_nowhere_to_be_seen(line: list[Host]) -> None:
+def test_the_password_is_never_exposed(line: list[Host]) -> None:
     for host in line:
         said = [
             host.tulle("report"),

@@ -151,11 +151,11 @@ def assert_no_relay_can_read(line: Line) -> None:
     wait_until(remembered, what="that who may read it is found in this way")
 
 
-def test_no_relay_can_read_what_it_passes_on(line: Line) -> None:
+def test_no_relay_can_read_relayed_frames(line: Line) -> None:
     assert_no_relay_can_read(line)
 
 
-def test_everything_passes_as_without(line: Line) -> None:
+def test_large_packets_and_transfers_pass_end_to_end_encryption(line: Line) -> None:
     wait_until(lambda: line.near.pings(line.address["far"], size=10_000), what="a big ping")
     wait_until(lambda: line.near.pings(line.address["far"], size=1376 - 28, whole=True))
     before = [host.report()["Router"]["Counters"]["sleeve_dropped"] for host in line.hosts]
@@ -203,7 +203,7 @@ def test_a_container_cannot_send_frames_that_look_encrypted(line: Line) -> None:
     assert not to_daemon.heard(marker)
 
 
-def test_a_last_leg_in_tunnels_does_not_change_that(line: Line) -> None:
+def test_frames_stay_encrypted_when_the_last_hop_is_a_trusted_tunnel(line: Line) -> None:
     """The last two hosts trust the wire between them. The first seals for the last one all the same.
 
     Their daemons are new, and so are their keys.

@@ -212,7 +212,7 @@ def test_a_clone_joins_as_a_new_host_and_no_token_changes_its_role(lab: Lab) -> 
 
 
 @pytest.mark.mode(Mode.ALWAYS_IPV6)  # as with the old version
-def test_an_older_version_is_named(lab: Lab) -> None:
+def test_an_older_version_is_reported(lab: Lab) -> None:
     current, old = lab.host(), released_host(lab, VERSION_0_7)
     current.launch(*PASSWORD)
     token = invite(current)

@@ -1,4 +1,4 @@
-"""``tulle expose`` gives the host an address on the container network, and ``tulle hide`` removes it."""
+"""Exposing the host on the container network, and hiding it again."""
 
 import subprocess
 
@@ -61,7 +61,7 @@ def test_addresses_that_cannot_be_exposed(pair: list[Host]) -> None:
         assert str(address).partition("/")[0] in one.refuses("daemon", "expose", address).stderr
 
 
-def test_an_exposed_host_lets_containers_out(lab: Lab) -> None:
+def test_an_exposed_host_gives_containers_egress(lab: Lab) -> None:
     one, outside = lab.make_hosts(2)
     one.launch()
     one.run("sysctl", "-q", "-w", "net.ipv4.ip_forward=1")
@@ -72,7 +72,7 @@ def test_an_exposed_host_lets_containers_out(lab: Lab) -> None:
     assert wait_until(lambda: box.pings(outside.address), what="masqueraded out")
 
 
-def test_answers_may_arrive_by_several_interfaces(pair: list[Host], lab: Lab) -> None:
+def test_replies_may_arrive_by_several_interfaces(pair: list[Host], lab: Lab) -> None:
     one, two = pair
     one.run("sysctl", "-q", "-w", "net.ipv4.ip_forward=1")
     box, pings = two.container("traveller"), []

@@ -161,7 +161,7 @@ def test_a_drain_ends_when_its_keyless_host_is_removed(lab: Lab) -> None:
 
 
 @pytest.mark.mode(Mode.BARE)  # as with the old version
-def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
+def test_a_drain_lists_the_hosts_that_ignore_it(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, "f3a613d3")
     new.begin_launch()
     old.launch(new)

@@ -20,7 +20,7 @@ def test_detach_takes_an_interface_that_the_container_has_changed(pair: list[Hos
 
 
 @also_over_ipv6
-def test_two_commands_bring_up_a_network(lab: Lab) -> None:
+def test_two_commands_bring_up_a_cluster(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.tulle("daemon", "run")
     two.tulle("daemon", "run", one.address)
@@ -60,7 +60,7 @@ def test_full_size_packets_cross_whole(pair: list[Host]) -> None:
     assert here.pings(theirs.ip, size=mtu - 28, whole=True)
 
 
-def test_fixed_addresses_and_several_at_once(pair: list[Host]) -> None:
+def test_fixed_and_multiple_addresses_can_be_attached(pair: list[Host]) -> None:
     one, two = pair
     here, there = one.container("fixed-a"), two.container("fixed-b")
     one.attach(here, "10.9.9.1/24", "net:default")
@@ -80,7 +80,7 @@ def test_a_process_is_a_container_too(pair: list[Host]) -> None:
     process.wait()
 
 
-def test_status_tells_a_person_what_is_there(pair: list[Host]) -> None:
+def test_status_describes_the_cluster(pair: list[Host]) -> None:
     one, two = pair
     assert "10.32.0.0/12" in one.tulle("status")
     assert two.short in one.tulle("status", "peers")
@@ -115,7 +115,7 @@ def test_bad_arguments_get_one_line_and_status_2(pair: list[Host]) -> None:
     assert len(failed.stderr.strip().splitlines()) == 1
 
 
-def test_under_the_name_weave_it_uses_that_systems_names(lab: Lab) -> None:
+def test_under_the_name_weave_it_uses_weave_nets_names(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     weave = lab.directory / "weave"
     weave.symlink_to(Path(sys.executable).with_name("tulle"))
@@ -130,7 +130,7 @@ def test_under_the_name_weave_it_uses_that_systems_names(lab: Lab) -> None:
     assert "weave" not in one.run("ip", "-br", "link").stdout
 
 
-def test_leaving_gives_everything_back(lab: Lab) -> None:
+def test_leaving_removes_the_kernel_state_and_hands_over_the_addresses(lab: Lab) -> None:
     one, two = lab.cluster(2)
     box = two.container("box")
     one.attach(one.container("first"))

@@ -84,7 +84,7 @@ def assert_each_hears_each_once(network: Network) -> None:
 
 
 @pytest.mark.parametrize("name", SHAPES)
-def test_all_pairs_talk_and_hear_each_other_once(network: Network, name: str) -> None:
+def test_all_pairs_communicate_without_duplicates(network: Network, name: str) -> None:
     links, one_way = SHAPES[name]
     take_shape(network, (links, one_way))
     useless = {frozenset(pair) for pair in one_way}

@@ -87,7 +87,7 @@ def pair(lab: Lab) -> tuple[Host, Container, str]:
     return one, here, far
 
 
-def test_what_others_change_is_restored(pair: tuple[Host, Container, str]) -> None:
+def test_foreign_changes_are_repaired(pair: tuple[Host, Container, str]) -> None:
     one, here, far = pair
     port = json.loads(shell(one, "ip -j link show master tulle type veth"))[0]["ifname"]
     wait_until(
@@ -112,7 +112,7 @@ def test_what_others_change_is_restored(pair: tuple[Host, Container, str]) -> No
     assert "Traceback" not in one.log.read_text()
 
 
-def test_a_program_that_insists_is_reported_until_it_stops(lab: Lab) -> None:
+def test_a_process_that_keeps_undoing_repairs_is_reported_until_it_stops(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     insisting = "while :; do ip addr del 169.254.53.53/32 dev tulle 2>/dev/null; sleep 0.1; done"
     process = one.start("sh", "-c", insisting)

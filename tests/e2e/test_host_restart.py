@@ -42,7 +42,7 @@ def test_a_new_route_does_not_stop_a_host_that_has_no_container_yet(lab: Lab) ->
     lab.wait_connected([one, two])
 
 
-def test_a_route_prevents_a_new_network_but_not_that_a_host_joins_one(lab: Lab) -> None:
+def test_a_conflicting_route_prevents_a_new_cluster_but_not_a_join(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     two.ip(f"route add 10.0.0.0/8 via {one.address}")
     refused = str(two.refuses("daemon", "run"))
@@ -73,7 +73,7 @@ def test_a_daemon_works_again_after_a_shortage_of_memory(lab: Lab) -> None:
     host.attach(box)
 
 
-def test_a_host_without_its_state_does_not_divide_the_range_again(lab: Lab) -> None:
+def test_a_host_without_its_state_does_not_bootstrap_ipam_again(lab: Lab) -> None:
     """The first host was launched without a peer, and the others do not look for it. It has a VPN, too."""
     one, two = lab.cluster(2)
     here, there, new = one.container("here"), two.container("there"), one.container("new")
@@ -100,7 +100,7 @@ def test_a_host_without_its_state_does_not_divide_the_range_again(lab: Lab) -> N
     assert "the state of this host is lost" not in one.view("status")
 
 
-def test_the_only_host_that_is_left_may_divide_the_range_again(lab: Lab) -> None:
+def test_the_only_host_that_is_left_may_bootstrap_ipam_again(lab: Lab) -> None:
     one, two = lab.cluster(2)
     here = one.container("here")
     address = one.attach(here).ip

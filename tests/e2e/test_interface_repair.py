@@ -22,7 +22,7 @@ def reaches(host: Host, box: str, target: str) -> bool:
 
 
 @pytest.mark.parametrize("device", ["tulle-vx", "tulle-tap", "tulle"])
-def test_a_removed_interface_is_made_again(lab: Lab, device: str) -> None:
+def test_a_removed_interface_is_recreated(lab: Lab, device: str) -> None:
     one, two = two_boxes(lab)
     here, there = f"{one.name}-here", f"{two.name}-there"
     rows = one.view("ps")
@@ -67,7 +67,7 @@ def test_interfaces_removed_while_no_daemon_runs(lab: Lab) -> None:
     wait_until(lambda: [{**row, "MAC": ""} for row in one.json("ps")] == kept)
 
 
-def test_a_half_made_attachment_is_swept_away(lab: Lab) -> None:
+def test_a_partial_attachment_is_removed(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     box = one.container("half")
     one.kill()

@@ -82,7 +82,7 @@ def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:
 
 @pytest.mark.parametrize("program", ["ip6tables-nft", "ip6tables-legacy"])
 @pytest.mark.mode(Mode.KERNEL_PATH)
-def test_a_firewall_that_drops_by_default_lets_other_hosts_in(lab: Lab, program: str) -> None:
+def test_a_firewall_that_drops_by_default_accepts_other_hosts(lab: Lab, program: str) -> None:
     one, two = hosts = [lab.host(families="6") for _ in range(2)]
     if "Table does not exist" in one.run(program, "-S", check=False).stderr:
         pytest.skip(f"{probe.KERNEL_LACKS}{program}")

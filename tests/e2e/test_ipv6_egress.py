@@ -86,7 +86,7 @@ def test_attached_containers_get_out_after_a_restart(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("lab", ["6"], indirect=True)
-def test_a_route_that_comes_with_a_new_bridge_leads_out(lab: Lab) -> None:
+def test_a_route_that_comes_with_a_new_bridge_gives_egress(lab: Lab) -> None:
     """The container had no egress when it was attached, so the host was no gateway until then."""
     one, world = lab.host(), lab.host()
     world.ip(f"address add {OUTSIDE}/128 dev lo")

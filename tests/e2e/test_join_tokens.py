@@ -50,7 +50,7 @@ def test_an_invited_host_allocates_addresses_while_the_first_host_is_down(lab: L
 
 
 @pytest.mark.mode(Mode.UNAUTHENTICATED)  # for the host that is refused
-def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
+def test_the_first_host_of_an_encrypted_cluster(lab: Lab) -> None:
     """The cluster stays encrypted after a restart without any option, even if the password is deleted."""
     one, two, stranger = lab.make_hosts(3)
     assert "only hosts that you add or invite can join" in one.tulle(*INIT, "--mtu", "1300")
@@ -67,7 +67,7 @@ def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
     wait_until(lambda: " encrypted" in two.view("connections"), what="an encrypted connection")
 
 
-def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
+def test_the_peers_of_a_join_token_were_not_copied(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch("--invitation", Invitation(PeerName(1), bytes(32), bytes(16)).token())
     assert "`tulle host connect ADDRESS` connects it" in provoked(Code.NOT_JOINED, one.report())
@@ -76,13 +76,13 @@ def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
 
 
 @pytest.mark.mode(Mode.UNAUTHENTICATED)
-def test_without_a_password_nobody_needs_an_invitation(lab: Lab) -> None:
+def test_an_unauthenticated_cluster_needs_no_join_token(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch()
     assert "needs no join token" in str(one.refuses("invite"))
 
 
-def test_a_reusable_token_until_it_is_cancelled(lab: Lab) -> None:
+def test_a_reusable_token_works_until_it_is_cancelled(lab: Lab) -> None:
     one, two, three = lab.make_hosts(3)
     one.launch("--password", "correct horse")
     words = shlex.split(one.tulle("host", "invite", "--reusable"))[2:]
@@ -127,7 +127,7 @@ def test_a_host_that_joins_with_the_password_learns_the_options(lab: Lab) -> Non
 
 
 @pytest.mark.slow
-def test_every_way_of_joining_with_a_token_learns_the_options_or_refuses(lab: Lab) -> None:
+def test_every_form_of_join_with_a_token_learns_the_options_or_refuses(lab: Lab) -> None:
     one, two, three = lab.make_hosts(3)
     one.launch("--password", "correct horse", "--mtu", "1300")
     joining = ("--invitation", one.json("host", "invite")["invitation"], one.address)

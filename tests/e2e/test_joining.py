@@ -62,7 +62,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
 
 
 @pytest.mark.parametrize("delay", [0.5, 2.0])
-def test_a_killed_daemon_is_in_one_of_the_two_networks(lab: Lab, delay: float) -> None:
+def test_a_killed_daemon_is_in_one_of_the_two_clusters(lab: Lab, delay: float) -> None:
     one, two = lab.make_hosts(2)
     for host in (one, two):
         host.launch()
@@ -128,7 +128,7 @@ def test_a_network_that_both_sides_have_becomes_one(lab: Lab) -> None:
         wait_until(lambda name=name: containers["c0-h2"].pings(name, wait=1), what=f"h2 reaches {name}")
 
 
-def test_an_invitation_replaces_another_password(lab: Lab) -> None:
+def test_a_join_token_replaces_another_password(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--password", "first")
     two.launch("--password", "second")
@@ -145,7 +145,7 @@ def test_an_invitation_replaces_another_password(lab: Lab) -> None:
 
 
 @pytest.mark.mode(Mode.UNAUTHENTICATED)
-def test_nothing_changes_if_the_other_network_does_not_answer(lab: Lab) -> None:
+def test_nothing_changes_if_the_other_cluster_is_unreachable(lab: Lab) -> None:
     one, two, three = lab.make_hosts(3)
     one.launch()
     two.launch("--password", "secret")

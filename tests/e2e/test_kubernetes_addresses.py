@@ -98,7 +98,7 @@ def _summary(wrong: Iterable[Arrival]) -> str:
     return "\n".join(f"{counts[pair]} like: {arrival}" for pair, arrival in examples.items())
 
 
-def test_policies_hold_at_every_address(lab: Lab) -> None:
+def test_network_policies_hold_at_every_address(lab: Lab) -> None:
     with ApiServer(lab) as api:
         matrix = Matrix(lab, api, "--ip-families=ipv4,ipv6")
         first, second = matrix.nodes
@@ -110,7 +110,9 @@ def test_policies_hold_at_every_address(lab: Lab) -> None:
 
 @pytest.mark.parametrize("br_netfilter", [0, 1])
 @pytest.mark.parametrize("families", ["ipv4", "ipv4,ipv6"])
-def test_the_whole_matrix_also_without_daemons(lab: Lab, families: str, br_netfilter: int) -> None:
+def test_the_whole_policy_matrix_holds_even_without_daemons(
+    lab: Lab, families: str, br_netfilter: int
+) -> None:
     with ApiServer(lab) as api:
         matrix = Matrix(lab, api, f"--ip-families={families}", "--trusted-subnets=10.99.0.0/24")
         first, second = matrix.nodes

@@ -50,7 +50,7 @@ def can_be_read(host: Host, stream: PingStream) -> bool:
     return wire.heard(MARK)
 
 
-def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
+def test_a_cluster_is_encrypted_while_containers_communicate(lab: Lab) -> None:
     """Nobody else can join afterwards, and a host that was off follows."""
     hosts = one, two, off = lab.cluster(3)
     former = lab.host()
@@ -86,7 +86,7 @@ def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
     wait_until(lambda: boxes[2].pings(addresses[0]), what="a ping from the host that was off")
 
 
-def test_both_sides_of_a_partition(lab: Lab) -> None:
+def test_both_sides_of_a_partition_are_encrypted(lab: Lab) -> None:
     one, two, other = lab.cluster(3)
     for host in (one, two, other):
         host.attach(host.container("box"))
@@ -141,7 +141,7 @@ def are_open(hosts: list[Host]) -> bool:
 
 
 @pytest.mark.mode(Mode.BARE)  # as with the old version
-def test_a_host_that_cannot_be_a_member_is_named(lab: Lab) -> None:
+def test_a_host_that_cannot_be_a_member_is_reported(lab: Lab) -> None:
     """Without --force nothing happens. Somebody who is left out cannot follow."""
     one, two, guest = lab.make_hosts(3)
     old = released_host(lab)

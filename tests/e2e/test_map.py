@@ -25,7 +25,7 @@ def begin_map(host: Host, **variables: str) -> tuple[str, list[str], "subprocess
     return lines[0], lines[1:], process
 
 
-def test_the_page_follows_the_network(lab: Lab) -> None:
+def test_the_page_follows_the_cluster(lab: Lab) -> None:
     """Hosts tell of themselves, and one behind a partition is shown as such."""
     if program() is None:
         pytest.skip("there is no Chromium (apt-get install chromium-headless-shell)")

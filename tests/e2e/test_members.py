@@ -10,7 +10,7 @@ from lab import Lab, wait_until
 PASSWORD = "the-first-one"
 
 
-def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -> None:
+def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_cut_off(lab: Lab) -> None:
     one, two, three = lab.cluster(3, "--password", PASSWORD)
     boxes = [host.container("box") for host in (one, two, three)]
     addresses = [host.attach(box).ip for host, box in zip((one, two, three), boxes, strict=True)]
@@ -56,7 +56,7 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -
     assert answered >= sent - 1, "only the last answer may be on its way: new passwords interrupt nothing"
 
 
-def test_frames_of_a_revoked_host_are_refused_at_once_in_trusted_subnets(lab: Lab) -> None:
+def test_frames_of_a_revoked_host_are_refused_immediately_in_trusted_subnets(lab: Lab) -> None:
     """Its daemon does not hear of it, and its kernel goes on sending. Nothing there is encrypted."""
     hosts = one, two, stolen = lab.make_hosts(3)
     trusted = str(ipaddress.ip_interface(f"{one.address}/16").network)

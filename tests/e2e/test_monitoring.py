@@ -34,7 +34,7 @@ def scrape(host: Host) -> str:
     return host.run("curl", "-sf", f"http://{ADDRESS}/metrics").stdout
 
 
-def test_a_host_that_is_there_and_then_is_not(lab: Lab, programs: Path) -> None:
+def test_metrics_follow_a_host_that_fails(lab: Lab, programs: Path) -> None:
     one, two = lab.cluster(2, "--metrics-addr", ADDRESS, "--no-fastdp")  # it loses probes on a busy machine
     web, db = one.container("web"), two.container("db")
     one.attach(web)
@@ -62,7 +62,7 @@ def test_a_host_that_is_there_and_then_is_not(lab: Lab, programs: Path) -> None:
     check_alerts(promtool, page, {"TulleHostUnreachable", "TulleProblems"}, lab.directory)
 
 
-def test_alerts_for_everything_that_can_be_wrong(programs: Path, tmp_path: Path) -> None:
+def test_each_failure_raises_its_alert(programs: Path, tmp_path: Path) -> None:
     """All of them fire, if there is also no answer, much to repair, much loss, and hardly an address left."""
     report = troubled()
     links = [

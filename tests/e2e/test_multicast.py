@@ -189,13 +189,13 @@ def hears(sender: socket.socket, listener: socket.socket, group: str) -> bool:
 
 
 @pytest.mark.parametrize("group", ["224.0.0.77", "ff02::77"])
-def test_groups_of_the_link_go_to_every_host(line: Line, group: str) -> None:
+def test_link_local_groups_go_to_every_host(line: Line, group: str) -> None:
     with Tap(line.hosts[3]) as fourth:
         send(line.boxes[0], group, numbered("link", 3))
         assert fourth.frames(b"link-", 3) == 3
 
 
-def test_each_bridge_asks_its_own_containers_only(line: Line) -> None:
+def test_each_bridge_queries_its_own_containers_only(line: Line) -> None:
     """Reports and questions of one host would fill the tables of the others, and silence their bridges."""
     with line.boxes[0].join("239.7.7.7", PORT):
         wait_listeners(line, "239.7.7.7", 1)
@@ -310,7 +310,7 @@ def test_routers_are_not_advertised_across_hosts(line: Line) -> None:
     assert line.hosts[0].report()["Router"]["Counters"]["drop_router_advert"] > 0
 
 
-def test_leaves_are_known_soon_after_a_container_has_asked_who_listens(line: Line) -> None:
+def test_leaves_are_known_soon_after_a_container_has_sent_a_membership_query(line: Line) -> None:
     """Bridges that heard it would take it for a multicast router's, and leave it to that to notice leaves."""
     group, general_query = "239.8.8.7", bytes.fromhex("1164ee9b00000000")
     with line.boxes[2].socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IGMP) as asking:

@@ -144,7 +144,7 @@ def test_all_pairs_talk(sites: Sites) -> None:
         wait_until(lambda pair=(one, other): sites.ping(*pair), TIMEOUT, f"{one} reaches {other}")
 
 
-def test_directly_where_theory_allows_and_over_the_open_host_where_not(sites: Sites) -> None:
+def test_paths_are_direct_where_the_nat_types_allow_and_relayed_otherwise(sites: Sites) -> None:
     for one, other in sites.pairs():
         if {one, other} not in HOPELESS:
             wait_until(
@@ -157,20 +157,20 @@ def test_directly_where_theory_allows_and_over_the_open_host_where_not(sites: Si
         assert sites.way(one, other) in ("relayed", "trying")
 
 
-def test_hosts_in_one_network_make_a_link_of_their_own(sites: Sites) -> None:
+def test_hosts_on_one_lan_make_a_link_of_their_own(sites: Sites) -> None:
     wait_until(lambda: sites.way("home", "home2") == "linked", TIMEOUT, "home and home2 are linked")
 
 
 @pytest.mark.parametrize("pair", [("home", "deep"), ("cone", "sym1"), ("mild", "sym2")])
-def test_direct_frames_do_not_pass_the_open_host(sites: Sites, pair: tuple[str, str]) -> None:
+def test_direct_frames_do_not_pass_the_public_host(sites: Sites, pair: tuple[str, str]) -> None:
     wait_until(lambda: sites.talk(*pair) < PINGS, TIMEOUT, "frames take the direct path")
 
 
-def test_the_frames_of_hopeless_pairs_do(sites: Sites) -> None:
+def test_frames_without_a_direct_path_pass_the_public_host(sites: Sites) -> None:
     assert sites.talk("sym1", "sym2") >= PINGS
 
 
-def test_people_see_how_each_peer_is_reached(sites: Sites) -> None:
+def test_status_shows_how_each_peer_is_reached(sites: Sites) -> None:
     for other, ways in (("cone", ["direct"]), ("sym2", ["relayed", "trying"])):
         wait_until(lambda: sites.way("sym1", other) in ways, TIMEOUT, f"the path to {other}")  # noqa: B023
     lines = sites.hosts["sym1"].view("connections").splitlines()
@@ -185,7 +185,7 @@ def test_people_see_how_each_peer_is_reached(sites: Sites) -> None:
     assert "(cone)" in sites.hosts["sym1"].view("peers")
 
 
-def test_a_mapping_that_changes_under_way(sites: Sites) -> None:
+def test_a_mapping_that_changes_during_traffic(sites: Sites) -> None:
     """The routers of both ends of one path, one after the other."""
     with Echo(sites, "home", "cone") as echo:
         for name in ("cone", "home"):
@@ -194,7 +194,7 @@ def test_a_mapping_that_changes_under_way(sites: Sites) -> None:
         wait_until(lambda: sites.way("home", "cone") == "direct", TIMEOUT, "a direct path again")
 
 
-def test_a_router_that_forgets_everything(sites: Sites) -> None:
+def test_a_router_that_loses_all_mappings(sites: Sites) -> None:
     with Echo(sites, "sym1", "mild") as echo:
         sites.routers["sym1"].flush()
         echo.exchange()
@@ -222,7 +222,7 @@ def test_a_connection_that_a_router_drops_silently_is_replaced_before_it_times_o
     router.nft("delete table ip strict")
 
 
-def test_direct_paths_need_nobody_else(sites: Sites) -> None:
+def test_direct_paths_need_no_third_host(sites: Sites) -> None:
     """The daemon of the only host that all others know is killed, and comes back."""
     hub, stream = sites.hosts["hub"], sites.stream("home", "cone")
     hub.kill()

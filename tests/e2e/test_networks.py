@@ -11,7 +11,7 @@ from testlib.network_numbers import two_with_one_number
 
 
 @pytest.mark.mode(Mode.KERNEL_PATH)
-def test_a_network_is_there_on_all_hosts_and_apart_from_the_others(lab: Lab) -> None:
+def test_a_network_exists_on_all_hosts_and_is_isolated_from_the_others(lab: Lab) -> None:
     one, two = lab.cluster(2)
     one.ip("address add 10.77.0.1/16 dev lo")
     refused = one.refuses("network", "create", "--subnet", "10.77.3.0/24", "shop").stderr
@@ -145,7 +145,7 @@ def _mac(container: Container) -> str:
 
 
 @pytest.mark.mode(Mode.KERNEL_PATH)
-def test_on_the_shared_network_an_address_is_its_containers_alone(lab: Lab) -> None:
+def test_an_address_on_the_shared_network_belongs_to_one_container(lab: Lab) -> None:
     one, two = lab.cluster(2)
     db, client, thief = one.container("db"), two.container("client"), two.container("thief")
     address = one.attach(db).ip

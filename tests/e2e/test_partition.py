@@ -18,7 +18,7 @@ def live(host: Host, tag: str) -> set[IPv4Address]:
     return {allocated, attached}
 
 
-def test_one_of_five_is_cut_off_and_nothing_clashes(lab: Lab) -> None:
+def test_one_of_five_hosts_is_partitioned_without_address_conflicts(lab: Lab) -> None:
     hosts = lab.cluster(5, "--ipalloc-init", "consensus=5")
     found = [address for host in hosts for address in live(host, "before")]
     alone, rest = hosts[0], hosts[1:]
@@ -56,7 +56,7 @@ def test_a_container_reaches_its_side_during_and_all_after(lab: Lab) -> None:
     wait_until(lambda: boxes[one].pings(addresses[three]), 60, "the ping across is back")
 
 
-def test_an_address_that_changed_hands_behind_a_partition_is_told_after_the_heal(lab: Lab) -> None:
+def test_an_address_that_moved_during_a_partition_is_announced_after_the_heal(lab: Lab) -> None:
     """Without traffic a container would believe in the old MAC address for ever."""
     one, two = lab.cluster(2)
     near, before, after = two.container("near"), one.container("before"), one.container("after")

@@ -128,7 +128,7 @@ def test_init_says_which_mtu_fits_the_uplink(lab: Lab, options: tuple[str, ...],
     ("mtu", "rules"),
     [(1400, []), (1280, [NO_ICMP, NO_FRAGMENTS]), (700, [NO_ICMP, NO_FRAGMENTS]), (WIDEST, [NO_ICMP])],
 )
-def test_a_path_that_changes_under_way(pair: Pair, flow: Flow, mtu: int, rules: list[str]) -> None:
+def test_the_path_mtu_changes_during_traffic(pair: Pair, flow: Flow, mtu: int, rules: list[str]) -> None:
     flow.goes_on()
     pair.narrow(mtu, *rules)
     wait_until(lambda: pair.boxes[0].pings(pair.addresses[1].ip, size=10_000), 30, "a big ping passes")
@@ -137,13 +137,13 @@ def test_a_path_that_changes_under_way(pair: Pair, flow: Flow, mtu: int, rules: 
     assert f" path-mtu={mtu} " in pair.hosts[0].view("connections")
 
 
-def test_the_tunnel_is_used_again_when_the_path_is_wide_enough(pair: Pair, flow: Flow) -> None:
+def test_the_tunnel_is_used_again_when_the_path_mtu_suffices(pair: Pair, flow: Flow) -> None:
     """Though the kernel was told by ICMP that it is not, and would believe that for ten minutes."""
     wait_until(lambda: pair.connection().get("name") == "fastdp", 60, "frames go by the tunnel")
     flow.goes_on()
 
 
-def test_containers_soon_forget_that_it_was_narrow(pair: Pair, flow: Flow) -> None:
+def test_containers_soon_forget_a_low_path_mtu(pair: Pair, flow: Flow) -> None:
     """They are told while it is, by ICMP, and would believe it for ten minutes."""
     box, address = pair.boxes[0], str(pair.addresses[1].ip)
     pair.narrow(700)

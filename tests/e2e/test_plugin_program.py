@@ -49,7 +49,7 @@ def answer(host: PluginHost) -> Iterator[Answering]:
         server.shutdown()
 
 
-def test_answers_that_are_no_json(host: PluginHost, answer: Answering) -> None:
+def test_responses_that_are_not_json_are_an_error(host: PluginHost, answer: Answering) -> None:
     for said in (
         b"nonsense",
         b"HTTP/1.",
@@ -64,7 +64,7 @@ def test_answers_that_are_no_json(host: PluginHost, answer: Answering) -> None:
     assert host.cni_error("ADD", "{}", **ADD)["msg"] == 'no room in "C:\\data"'
 
 
-def test_a_daemon_that_never_answers(host: PluginHost, answer: Answering) -> None:
+def test_a_daemon_that_never_responds_times_out(host: PluginHost, answer: Answering) -> None:
     answer(b"")
     assert "in time" in host.cni_error("ADD", "{}", **ADD)["msg"]
 

@@ -60,7 +60,7 @@ def is_reset(client: Container | Host, address: object, port: int) -> bool:
     return wait_until(lambda: attempt(client, address, port) == RESET, what=f"a reset for {client}")
 
 
-def test_only_who_is_named_may_connect(hosts: list[Host]) -> None:
+def test_only_allowed_senders_can_connect(hosts: list[Host]) -> None:
     one, two = hosts
     place = Place(hosts)
     db, address = place.start(one, "db", "--allow", "web:5432", "--allow", "backup")
@@ -96,7 +96,7 @@ def test_only_who_is_named_may_connect(hosts: list[Host]) -> None:
     wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
 
 
-def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
+def test_a_default_deny_network_is_opened_step_by_step(hosts: list[Host]) -> None:
     one, two = hosts
     place = Place(hosts, "--closed")
     (db, address), (web, _) = place.start(one, "store"), place.start(two, "web")
@@ -203,7 +203,7 @@ def test_rules_come_and_go_while_packets_flow(hosts: list[Host], shared: bool) -
         wait_until(lambda: is_answered(0.2))
 
 
-def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
+def test_traffic_from_hosts_is_external(hosts: list[Host]) -> None:
     one, two = hosts
     place, client = Place(hosts, shared=True), one.lab.host()
     (site, address), (neighbour, _) = (
@@ -254,7 +254,7 @@ def test_groups_follow_the_same_rules(hosts: list[Host]) -> None:
     assert "REFUSED" not in one.tulle("policy", "ls", listener.reference)
 
 
-def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
+def test_status_reports_an_interface_that_bypasses_the_policy(hosts: list[Host]) -> None:
     one, _ = hosts
     place = Place(hosts)
     box, _ = place.start(one, "leaky", "--allow", "nobody")
@@ -353,7 +353,7 @@ def port_of(host: Host, box: Container) -> str:
 
 
 @pytest.mark.mode(Mode.BARE)  # for the old version
-def test_a_host_that_enforces_no_rules_is_named(lab: Lab) -> None:
+def test_a_host_that_enforces_no_rules_is_reported(lab: Lab) -> None:
     one, old = lab.host(), released_host(lab)
     one.launch()
     old.launch(one)

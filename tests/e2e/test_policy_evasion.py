@@ -141,7 +141,7 @@ def _hops(frame: bytes) -> int:
 
 
 @pytest.mark.parametrize("there", [0, 1], ids=["on one host", "on two hosts"])
-def test_no_frame_gets_around_the_rules(hosts: list[Host], there: int) -> None:
+def test_no_frame_bypasses_the_rules(hosts: list[Host], there: int) -> None:
     place, host = Place(hosts), hosts[there]
     db = Member(*place.start(hosts[0], "db", "--allow", f"web:{PORT}, outside, 203.0.113.0/24, thief:1"))
     web, thief = (Member(*place.start(host, name)) for name in ("web", "thief"))
@@ -184,7 +184,7 @@ def test_no_container_of_the_shared_network_poses_as_its_host(hosts: list[Host],
 
 
 @pytest.mark.parametrize("shared", [False, True], ids=["isolated", "shared"])
-def test_no_gateway_makes_a_container_somebody_outside(lab: Lab, shared: bool) -> None:
+def test_no_gateway_lets_a_container_pose_as_an_external_client(lab: Lab, shared: bool) -> None:
     """Both hosts forward packets, and have a route to the target."""
     hosts = one, two = lab.cluster(2)
     place, elsewhere = Place(hosts, shared=shared), Place(hosts)
@@ -209,7 +209,7 @@ def test_no_gateway_makes_a_container_somebody_outside(lab: Lab, shared: bool) -
             assert arrived(thief, db, frames, harmless) == set()
 
 
-def test_neither_names_nor_addresses_of_others_help(hosts: list[Host]) -> None:
+def test_spoofed_names_and_addresses_do_not_bypass_the_rules(hosts: list[Host]) -> None:
     one, two = hosts
     place, elsewhere = Place(hosts), Place(hosts)
     db, address = place.start(one, "db", "--allow", "web")

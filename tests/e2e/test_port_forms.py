@@ -67,7 +67,7 @@ def test_a_range_with_affinity_sends_a_client_to_one_backend(site: Site) -> None
     }
 
 
-def test_a_range_with_other_ports_inside_spares_a_program(site: Site) -> None:
+def test_a_range_with_other_ports_inside_spares_a_local_process(site: Site) -> None:
     host, _, _, client = site
     with serving(site, 9000, 9009), closing(Answering(host, "program", 8005)):
         host.tulle("port", "add", "8000-8009:9000-9009", "web")

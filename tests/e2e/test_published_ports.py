@@ -168,7 +168,7 @@ def test_ipv6_clients_reach_only_backends_with_ipv6(hosts: list[Host]) -> None:
         entry.tulle("port", "rm", port)
 
 
-def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
+def test_processes_on_a_host_keep_their_ports(hosts: list[Host]) -> None:
     client = hosts[0].client  # type: ignore[attr-defined]
     box = hosts[1].container("shop")
     hosts[1].attach(box, "--hostname", "shop")

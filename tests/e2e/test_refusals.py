@@ -26,7 +26,7 @@ def connection_lines(host: Host) -> str:
     ids=["wrong", "missing"],
 )
 @pytest.mark.mode(Mode.UNAUTHENTICATED)  # for the missing password
-def test_a_password_that_differs_is_the_reason_at_both_ends_each_time(
+def test_a_wrong_password_is_reported_at_both_ends_each_time(
     lab: Lab, theirs: tuple[str, ...], reasons: tuple[str, str]
 ) -> None:
     one, two = lab.make_hosts(2)
@@ -50,7 +50,7 @@ def test_a_password_that_differs_is_the_reason_at_both_ends_each_time(
     assert len(one.report()["Router"]["Peers"]) == 1
 
 
-def test_two_daemons_with_one_name(lab: Lab) -> None:
+def test_two_daemons_with_one_peer_id(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--name", "::7")
     two.launch("--name", "::7", one)
@@ -109,7 +109,7 @@ def test_a_port_in_use(lab: Lab) -> None:
     ("content", "reason", "verdict"),
     [(None, "No such file", "WARNING"), ("search lan", "names no DNS server", "OK")],
 )
-def test_a_wrong_file_of_dns_servers_is_named(
+def test_a_wrong_file_of_dns_servers_is_reported(
     lab: Lab, content: str | None, reason: str, verdict: str
 ) -> None:
     host = lab.host()
@@ -178,7 +178,7 @@ def test_containers_cannot_reach_the_mesh_port(lab: Lab) -> None:
     assert done.returncode != 0
 
 
-def test_connect_says_who_cannot_be_reached(lab: Lab) -> None:
+def test_connect_reports_unreachable_hosts(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch()
 

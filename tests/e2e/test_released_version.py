@@ -46,7 +46,7 @@ def unpack_release(host: Host, commit: str) -> None:
     (host.directory / "src").symlink_to(released_source(commit))
 
 
-def test_the_way_back_to_the_first_version(lab: Lab) -> None:
+def test_a_downgrade_to_the_first_version_works(lab: Lab) -> None:
     """With the documented commands, and a password, which that version has instead of keys."""
     page = (ROOT / "docs" / "reference" / "downgrades.md").read_text()
     (commands,) = re.findall(r"```sh\n(ip -o link .*?)```", page, re.DOTALL)

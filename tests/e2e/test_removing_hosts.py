@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 PASSWORD = ("--password", "a long enough password")
 
 
-def test_a_machine_that_responds_is_kept_and_tokens_are_named(lab: Lab) -> None:
+def test_a_machine_that_responds_is_kept_and_tokens_are_reported(lab: Lab) -> None:
     one, two = lab.cluster(2, *PASSWORD, "--no-fastdp")
     two.attach(two.container("db"))
     token = two.json("host", "invite", "--reusable")["id"]

@@ -153,7 +153,7 @@ def test_leaving_lists_the_containers_even_if_the_list_cannot_be_saved(lab: Lab,
     assert printed.count(f"tulle container attach {box.reference}") == 1
 
 
-def test_a_host_that_has_given_its_addresses_away_says_so(lab: Lab) -> None:
+def test_a_host_that_has_handed_over_its_addresses_reports_it(lab: Lab) -> None:
     one, _ = lab.cluster(2, "--ipalloc-init", "consensus=2")
     one.tulle("daemon", "wait")
     assert one.http("DELETE", "/peer")[0] < 300
@@ -182,7 +182,7 @@ def test_a_read_only_disk(lab: Lab) -> None:
 @pytest.mark.parametrize(
     ("damaged", "said"), [(b"this is no database\n" * 1000, "tulle.db.corrupt-1"), (b"", "tulle.db is empty")]
 )
-def test_the_host_keeps_its_name_without_its_database(lab: Lab, damaged: bytes, said: str) -> None:
+def test_the_host_keeps_its_peer_id_without_its_database(lab: Lab, damaged: bytes, said: str) -> None:
     one = lab.host()
     one.launch()
     box = one.container("kept")

@@ -68,7 +68,7 @@ def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab)
     assert one.tulle("drain", "h2") == "h2 is drained", "so that it gets no connections when it returns"
 
 
-def test_a_group_may_look_but_change_nothing(lab: Lab) -> None:
+def test_a_group_has_read_only_access(lab: Lab) -> None:
     lab.directory.chmod(0o711)
     host = lab.host()
 

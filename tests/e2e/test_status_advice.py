@@ -171,7 +171,7 @@ def cloned(lab: Lab) -> tuple[Host, Host, Host]:
 
 
 @pytest.mark.long
-def test_a_clone_that_dials_its_original(lab: Lab) -> None:
+def test_a_clone_that_dials_its_source_host(lab: Lab) -> None:
     one, original, clone = cloned(lab)
     lab.cut(one, clone)
     clone.launch("--nickname", socket.gethostname(), original)

@@ -31,7 +31,7 @@ def says(host: Host, *words: object, lines: list[str], reached: bool = False) ->
     wait_until(has_all, interval=1)  # hosts answer only some questions per second
 
 
-def test_from_a_client(hosts: list[Host]) -> None:
+def test_trace_from_an_external_client(hosts: list[Host]) -> None:
     one, two = hosts
     box = two.container("web")
     two.attach(box, "--hostname", "web")
@@ -52,7 +52,7 @@ def test_from_a_client(hosts: list[Host]) -> None:
     server.close()
 
 
-def test_it_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
+def test_the_trace_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
     one, _ = hosts
     one.ip("address add fd99::1/64 dev eth0 nodad")
     box = one.container("api")
@@ -72,7 +72,7 @@ def test_it_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
         says(one, "10.99.0.51", "api:8005", lines=["outside:9005"])
 
 
-def test_from_a_host(hosts: list[Host]) -> None:
+def test_trace_from_a_host(hosts: list[Host]) -> None:
     _, two = hosts
     box = two.container("db")
     two.attach(box, "--hostname", "db")
@@ -91,7 +91,7 @@ def test_from_a_host(hosts: list[Host]) -> None:
     says(two, "h1", "wine", lines=["hosts reach it only through published ports"])
 
 
-def test_through_a_gateway() -> None:
+def test_trace_through_a_gateway() -> None:
     with Lab() as lab:
         one, two = lab.cluster(2)
         box = one.container("box")
@@ -106,7 +106,7 @@ def test_through_a_gateway() -> None:
 
 
 @pytest.mark.mode(Mode.BARE)  # as with the old version
-def test_a_host_of_an_earlier_version_is_named(lab: Lab) -> None:
+def test_a_host_of_an_earlier_version_is_reported(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, WITHOUT_PUBLISHED_PORTS)
     new.launch()
     old.launch(new)

@@ -117,7 +117,7 @@ def test_a_blocked_port_moves_traffic_to_the_sleeve_and_back(lab: Lab) -> None:
     assert wrong == 0
 
 
-def test_a_peer_with_another_port_gets_the_sleeve_and_both_ends_say_why(lab: Lab) -> None:
+def test_a_peer_with_another_port_gets_the_sleeve_and_both_ends_report_why(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--port", "7000")
     two.launch(f"{one.address}:7000")
@@ -126,7 +126,7 @@ def test_a_peer_with_another_port_gets_the_sleeve_and_both_ends_say_why(lab: Lab
         wait_until(lambda: f"fastdp: the peer uses {ports}" in host.view("connections"))  # noqa: B023
 
 
-def test_a_transport_that_one_end_has_turned_off_is_named_at_both(lab: Lab) -> None:
+def test_a_transport_that_one_end_has_turned_off_is_reported_at_both(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--no-fastdp")
     two.launch(one)

@@ -202,7 +202,7 @@ def each_hears_each_once(network: Network, frames: int = 10) -> bool:
     return all(one.keys() == sent for one in heard)
 
 
-def test_all_pairs_talk_by_the_transports_there_are(network: Network) -> None:
+def test_all_pairs_communicate_over_the_available_transports(network: Network) -> None:
     wait_until(lambda: all_pairs_talk(network), 60, "all pairs ping")
     for link in LINKS:
         wanted = "sleeve" if link in SLEEVES else "fastdp"
@@ -231,7 +231,7 @@ def ride_out(network: Network, links: Iterable[Link], one_way: Iterable[Link], l
     [([(1, 2)], []), ([(2, 3)], []), ([], [(3, 4)]), ([(7, 8)], [(5, 4)])],
     ids=["a tunnel", "a sleeve", "one way", "one of each"],
 )
-def test_what_breaks_is_routed_around_and_nothing_is_doubled(
+def test_failures_are_routed_around_without_duplicates(
     network: Network, lost: list[Link], one_way: list[Link], tmp_path: Path
 ) -> None:
     """Broadcasts go on all the time. Some are lost; none may come twice, while routes change or later."""

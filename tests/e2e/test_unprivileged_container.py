@@ -44,7 +44,7 @@ class UnprivilegedHost(Host):
         return made
 
 
-def test_it_joins_with_the_userspace_data_path(lab: Lab) -> None:
+def test_an_unprivileged_container_joins_with_the_userspace_data_path(lab: Lab) -> None:
     ordinary, unprivileged = lab.host(), lab.host(kind=UnprivilegedHost)
     ordinary.launch("--password", "a-password-for-the-test")
     join = ordinary.tulle("host", "invite").split()

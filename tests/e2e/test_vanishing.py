@@ -110,7 +110,7 @@ def take_over(box: Container, address: str) -> None:
 
 
 @pytest.mark.mode(Mode.KERNEL_PATH)
-def test_whoever_may_still_have_containers_is_removed_only_by_force(lab: Lab) -> None:
+def test_a_host_that_may_still_have_containers_is_removed_only_by_force(lab: Lab) -> None:
     """Behind a cut, behind a firewall that answers in its place, and where only the daemon has stopped."""
     one, two, three = lab.cluster(3)
     one.attach(one.container("a"))

@@ -72,7 +72,7 @@ def test_the_names_are_those_of_weave_net(pair: tuple[WeaveHost, WeaveHost]) -> 
     assert box.resolve(f"{box.name}.weave.local") == box.resolve(box.name) != []
 
 
-def test_a_script_goes_through(pair: tuple[WeaveHost, WeaveHost]) -> None:
+def test_a_weave_net_script_runs_through(pair: tuple[WeaveHost, WeaveHost]) -> None:
     one, two = pair
     a, b = one.host.container("a"), two.host.container("b")
     one("prime")
@@ -96,7 +96,7 @@ def test_a_script_goes_through(pair: tuple[WeaveHost, WeaveHost]) -> None:
     assert one("--local status targets") == ""
 
 
-def test_what_is_gone_already_stops_no_script(pair: tuple[WeaveHost, WeaveHost]) -> None:
+def test_removing_what_is_already_gone_stops_no_script(pair: tuple[WeaveHost, WeaveHost]) -> None:
     """With ``set -e``."""
     one, _ = pair
     for line in (
@@ -127,7 +127,9 @@ def test_the_fast_path_can_be_turned_off(pair: tuple[WeaveHost, WeaveHost]) -> N
         ("launch", "a daemon is already running"),
     ],
 )
-def test_what_does_not_make_sense_says_so(pair: tuple[WeaveHost, WeaveHost], line: str, words: str) -> None:
+def test_unsupported_commands_give_a_one_line_error(
+    pair: tuple[WeaveHost, WeaveHost], line: str, words: str
+) -> None:
     done = pair[0].tried(line)
     assert done.returncode in (1, 2)
     assert words in done.stderr
@@ -142,7 +144,7 @@ def test_what_does_not_make_sense_says_so(pair: tuple[WeaveHost, WeaveHost], lin
     ],
     ids=["alone", "beside-others"],
 )
-def test_containers_that_weave_net_left_connected_are_told_of(lab: Lab, options: str) -> None:
+def test_containers_that_weave_net_left_connected_are_reported(lab: Lab, options: str) -> None:
     """Who replaces Weave Net without ``weave reset`` has them on the bridge, with addresses of the range.
 
     The other hosts still know the router that ran here as the owner of these addresses.

@@ -40,7 +40,7 @@ def connection(host: Host) -> str:
 
 
 @pytest.mark.parametrize(("password", "mtu"), [("", 1438), (PASSWORD, 1414)], ids=["plain", "encrypted"])
-def test_a_peer_of_the_original_kind(lab: Lab, password: str, mtu: int) -> None:
+def test_a_weave_net_peer_joins_the_cluster(lab: Lab, password: str, mtu: int) -> None:
     ours, behind, theirs = lab.make_hosts(3)
     words = ("--password", password) if password else ()
     ours.launch("--ipalloc-init", "consensus=1", *words)
@@ -93,7 +93,7 @@ def smaller_path(ours: Host, theirs: Host, box: Container, mtu: int) -> None:
     assert f"mtu = {mtu - 200}" in box.run(*command, check=False).stdout
 
 
-def test_one_that_we_dial_and_trust_and_whose_fast_path_fails(lab: Lab) -> None:
+def test_a_trusted_weave_net_peer_falls_back_to_the_sleeve(lab: Lab) -> None:
     ours, theirs = lab.make_hosts(2)
     listening = theirs.socket(kind=socket.SOCK_STREAM)
     listening.bind(("", 6783))
@@ -111,7 +111,7 @@ def test_one_that_we_dial_and_trust_and_whose_fast_path_fails(lab: Lab) -> None:
         assert box.pings(THEIR_CONTAINER)
 
 
-def test_two_of_them_with_one_of_ours_between(lab: Lab) -> None:
+def test_tulle_relays_between_two_weave_net_peers(lab: Lab) -> None:
     left, ours, right = lab.make_hosts(3)
     lab.cut(left, right)
     ours.launch("--ipalloc-init", "consensus=1", "--password", PASSWORD)

@@ -54,7 +54,7 @@ def speak(speaker: Container, address: object, marker: bytes) -> None:
 
 
 @also_over_ipv6
-def test_the_kernel_encrypts(lab: Lab) -> None:
+def test_the_kernel_encrypts_frames(lab: Lab) -> None:
     one, two = hosts = lab.cluster(2, "--password", PASSWORD)
     here, there = one.container("a"), two.container("b")
     one.attach(here)

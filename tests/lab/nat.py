@@ -2,7 +2,7 @@
 
 What such a router does with a host behind it is two questions. Which outside port does the host get: always
 the same (a *cone*), or another for each address that it talks to (*symmetric*)? And whose packets to that
-port are let in: everybody's (*full cone*), those of hosts that were talked to (*restricted*), or only of the
+port are accepted: anybody's (*full cone*), those of hosts that were talked to (*restricted*), or only of the
 very address and port that was talked to (*port-restricted*; symmetric ones do that too)?
 
 Every host behind a cone has one outside port for its mesh port, chosen so that it differs from it. All else

@@ -21,7 +21,7 @@ from tulle.host.probes.uplinks import mac_towards
 CONFIG = BridgeConfig("tulle", MAC)
 
 
-def test_a_new_bridge_is_as_asked(host: Namespace, run: Run) -> None:
+def test_a_new_bridge_has_the_requested_settings(host: Namespace, run: Run) -> None:
     made = run(ensure_bridge(CONFIG))
     seen = link(host, "tulle")
     assert (made.name, made.index, made.mac, made.adopted) == ("tulle", seen["ifindex"], MAC, False)
@@ -40,7 +40,7 @@ def test_an_mtu_that_is_too_small_for_ipv6(host: Namespace, run: Run) -> None:
         assert host.run("ip", "-6", "address", "show", "tulle").stdout.count("fd74:") == addresses
 
 
-def test_making_it_again_adopts_and_corrects(host: Namespace, run: Run) -> None:
+def test_an_existing_bridge_is_adopted_and_corrected(host: Namespace, run: Run) -> None:
     first = run(ensure_bridge(CONFIG))
     host.ip("link set tulle down mtu 1500", "addr flush dev tulle", "rule del pref 6783")
     host.run("ip", "link", "set", "tulle", "type", "bridge", "mcast_snooping", "0", "mcast_querier", "0")
@@ -54,7 +54,7 @@ def test_making_it_again_adopts_and_corrects(host: Namespace, run: Run) -> None:
     assert resolver_state(host) == (["169.254.53.53"], ["169.254.53.53"], 1)
 
 
-def test_the_bridge_of_an_earlier_life_tells_its_address(host: Namespace, run: Run) -> None:
+def test_the_bridge_of_an_earlier_daemon_keeps_its_address(host: Namespace, run: Run) -> None:
     assert run(mac_of_bridge("tulle")) is None
     host.ip("link add tulle type veth peer name other")
     assert run(mac_of_bridge("tulle")) is None
@@ -140,14 +140,16 @@ def test_the_ipv6_rules_fit_before_priority_10(host: Namespace, run: Run) -> Non
     assert shown(host, "-6", "rule") == rules
 
 
-def test_believes_no_advertisement_and_answers_for_itself_alone(host: Namespace, run: Run) -> None:
+def test_the_bridge_ignores_router_advertisements_and_answers_arp_only_for_itself(
+    host: Namespace, run: Run
+) -> None:
     run(ensure_bridge(CONFIG))
     assert setting(host, "ipv6/conf/tulle/accept_ra") == "0"
     assert setting(host, "ipv6/conf/tulle/autoconf") == "0"
     assert setting(host, "ipv4/conf/tulle/arp_ignore") == "1"
 
 
-def test_it_can_ask_for_ipv6_listeners_on_a_host_that_does_without_ipv6(host: Namespace, run: Run) -> None:
+def test_the_bridge_queries_ipv6_listeners_on_a_host_without_ipv6(host: Namespace, run: Run) -> None:
     host.run("sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1", "net.ipv6.conf.default.addr_gen_mode=1")
     run(ensure_bridge(CONFIG))
     addresses = [info["local"] for info in shown(host, "-6", "addr", "show", "tulle")[0]["addr_info"]]
@@ -185,7 +187,7 @@ def test_ports_join_once_and_transports_get_all_multicast(host: Namespace, run: 
     assert routers == {"p1": 1, "p2": 2}
 
 
-def test_a_missing_port_or_bridge_is_said(host: Namespace, run: Run) -> None:
+def test_a_missing_port_or_bridge_is_reported(host: Namespace, run: Run) -> None:
     with pytest.raises(UserError, match="there is no bridge tulle"):
         run(add_port("tulle", "p1"))
     run(ensure_bridge(CONFIG))

@@ -43,7 +43,7 @@ class Listener:
         return b""
 
 
-def test_a_machine_that_vanishes(
+def test_a_connection_to_a_vanished_machine_is_closed(
     host: Namespace,
     make_container: Callable[[], Container],
     run: Run,

@@ -54,7 +54,7 @@ async def while_serving(listen: str, *acts: Callable[[], object]) -> list[object
         await serving.stop()
 
 
-def test_programs_in_a_container_find_names_without_more_ado(run: Run, container: Container) -> None:
+def test_processes_in_a_container_resolve_names_without_configuration(run: Run, container: Container) -> None:
     web, full, many, nobody = run(
         while_serving(
             HOST,
@@ -93,7 +93,7 @@ def test_listening_on_every_ipv6_address_serves_ipv4_as_well(run: Run, container
     assert len(output.split()) == 3
 
 
-def test_a_second_server_on_the_port_is_told_what_to_do(run: Run, container: Container) -> None:
+def test_a_port_conflict_is_reported_with_a_remedy(run: Run, container: Container) -> None:
     with pytest.raises(UserError, match="in use"):
         run(two_servers())
 

@@ -202,7 +202,7 @@ def end_grace_period(container: Space) -> None:
 
 
 @pytest.mark.parametrize("server", [ENGINES, OVER_IPV6])
-def test_ours_answers_first_and_the_other_server_the_rest(
+def test_tulle_answers_its_own_names_and_the_other_server_the_rest(
     serve: Serve, run: Run, wiring: VethConfig, container: Space, asks: Callable[[str], None], server: str
 ) -> None:
     async def work(veths: Veths, _queries: RedirectedQueries) -> None:
@@ -257,7 +257,7 @@ def test_a_container_that_leaves_one_of_its_networks_finds_names(
 
 
 @pytest.mark.parametrize("server", ["192.0.2.77", "127.0.0.53", "2001:db8::53", "::1"])
-def test_a_server_that_is_not_there_is_replaced_by_the_hosts(
+def test_an_unreachable_server_is_replaced_by_the_hosts_server(
     serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None], server: str
 ) -> None:
     async def work(veths: Veths, _queries: RedirectedQueries) -> None:
@@ -274,7 +274,7 @@ def test_a_server_that_is_not_there_is_replaced_by_the_hosts(
 
 
 @pytest.mark.parametrize("reason", ["another network", "a firewall"])
-def test_questions_for_a_server_that_is_not_there_stay_inside(
+def test_queries_for_an_unreachable_server_do_not_leave_the_host(
     serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None], reason: str
 ) -> None:
     """As in a container with a VPN client that has not started its resolver yet."""
@@ -395,7 +395,7 @@ def test_names_with_dots_are_found_while_other_servers_do_not_answer(
         serve(work)
 
 
-def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
+def test_a_container_whose_server_is_dead_does_not_block_other_containers(
     serve: Serve,
     host: Namespace,
     container: Space,
@@ -503,7 +503,7 @@ def test_no_other_server_gets_a_nearest_name(
 
 
 @pytest.mark.parametrize("command", ["nft flush ruleset", "sysctl -w net.ipv4.conf.all.route_localnet=0"])
-def test_rules_that_another_program_removed_are_restored(
+def test_rules_that_another_process_removed_are_restored(
     serve: Serve, container: Space, asks: Callable[[str], None], command: str
 ) -> None:
     async def work(veths: Veths, queries: RedirectedQueries) -> None:
@@ -781,7 +781,7 @@ def test_a_kernel_without_conntrack_zones(
     serve(work)
 
 
-def test_what_keeps_containers_from_the_server_is_reported(
+def test_rules_that_block_the_dns_server_are_reported(
     serve: Serve, host: Namespace, container: Space, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def block(hook: str, action: str) -> None:

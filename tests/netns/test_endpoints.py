@@ -47,7 +47,7 @@ def life(run: Run, wiring: VethConfig) -> Life:
     return lambda work: run(live(work))
 
 
-def test_a_pair_is_made_moved_and_removed(life: Life, host: Namespace, container: Space) -> None:
+def test_a_veth_pair_is_created_moved_and_removed(life: Life, host: Namespace, container: Space) -> None:
     async def create(veths: Veths) -> None:
         made = await veths.connect(NOBODY, [ADDRESS], WIRING)
         outer, inner = link(host, PORT), link(host, INNER)
@@ -87,7 +87,7 @@ def names(host: Namespace) -> list[str]:
     return [one["ifname"] for one in shown(host, "link")]
 
 
-def test_a_pair_that_is_there_is_replaced(life: Life, host: Namespace) -> None:
+def test_an_existing_veth_pair_is_replaced(life: Life, host: Namespace) -> None:
     async def work(veths: Veths) -> None:
         for mac in ("02:00:00:00:00:11", "02:00:00:00:00:22"):
             await veths.connect(NOBODY, [ADDRESS], replace(WIRING, mac=mac))

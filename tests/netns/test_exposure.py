@@ -69,7 +69,7 @@ def exposing(run: Run, bridge: Bridge) -> With:
     return exposing
 
 
-def test_an_exposed_host_reaches_containers_and_they_it(
+def test_an_exposed_host_and_containers_reach_each_other(
     host: Namespace, inside: Space, exposing: With
 ) -> None:
     exposing(lambda exposure: exposure.expose(HERE))
@@ -77,7 +77,9 @@ def test_an_exposed_host_reaches_containers_and_they_it(
     assert host.run("ping", "-c1", "-W60", str(INSIDE.ip), timeout=90).returncode == 0
 
 
-def test_containers_reach_others_in_the_hosts_name(inside: Space, outside: Space, exposing: With) -> None:
+def test_containers_are_masqueraded_to_the_hosts_address(
+    inside: Space, outside: Space, exposing: With
+) -> None:
     assert not inside.pings(OUTSIDE, wait=1)
     exposing(lambda exposure: exposure.expose(HERE))
     assert inside.pings(OUTSIDE)
@@ -127,7 +129,7 @@ def test_traffic_among_containers_keeps_its_source(
         assert listening.recvfrom(100)[1][0] == str(INSIDE.ip)
 
 
-def test_what_is_exposed_is_listed_also_by_the_next_daemon(
+def test_exposed_addresses_are_listed_by_the_next_daemon_too(
     host: Namespace, exposing: With, inside: Space, outside: Space
 ) -> None:
     async def expose(exposure: Exposure) -> None:
@@ -205,7 +207,7 @@ def test_an_exposed_address_is_announced(inside: Space, exposing: With) -> None:
     wait_until(lambda: known() == {"02:00:00:00:00:01"}, what="the container knows where the address is")
 
 
-def test_what_is_exposed_is_known_while_the_bridge_is_gone(host: Namespace, exposing: With) -> None:
+def test_exposed_addresses_are_known_while_the_bridge_is_gone(host: Namespace, exposing: With) -> None:
     """Somebody removed it; the daemon makes another within seconds, and is asked for its state meanwhile."""
 
     async def work(exposure: Exposure) -> list[Exposed]:

@@ -14,7 +14,7 @@ from tulle.errors import UserError
 from tulle.host.containers.netns_lookup import exists, find_container
 
 
-def test_all_ways_to_name_a_container_agree(run: Run, container: Space) -> None:
+def test_all_forms_of_a_container_reference_agree(run: Run, container: Space) -> None:
     process = container.start("sleep", "60")
     wait_until(lambda: process.pid in container.pids())
     try:
@@ -38,7 +38,7 @@ def test_two_containers_differ(run: Run, make_container: Callable[[], Space]) ->
     )
 
 
-def test_a_container_made_anew_differs_from_the_old(run: Run, container: Space) -> None:
+def test_a_recreated_container_differs_from_the_old_one(run: Run, container: Space) -> None:
     """Even where the kernel uses the inode number again, as it likes to."""
     seen = set()
     for _ in range(5):
@@ -48,7 +48,7 @@ def test_a_container_made_anew_differs_from_the_old(run: Run, container: Space) 
     assert len(seen) == 5
 
 
-def test_whether_it_exists(run: Run, container: Space) -> None:
+def test_the_existence_of_a_container_is_detected(run: Run, container: Space) -> None:
     found = run(find_container(container.reference))
     assert run(exists(found))
     container.delete()
@@ -57,7 +57,7 @@ def test_whether_it_exists(run: Run, container: Space) -> None:
     assert not run(exists(found))
 
 
-def test_what_is_not_there_is_said(run: Run) -> None:
+def test_a_missing_container_is_an_error(run: Run) -> None:
     with pytest.raises(UserError, match="start the container first") as refused:
         run(find_container("netns:e2-never-made"))
     assert refused.value.status == 404
@@ -71,7 +71,7 @@ def test_the_hosts_own_network_is_refused(run: Run, host: Namespace) -> None:
         run(find_container(str(host.path)))
 
 
-def test_what_is_no_namespace_is_refused(run: Run, tmp_path: Path) -> None:
+def test_a_file_that_is_no_namespace_is_refused(run: Run, tmp_path: Path) -> None:
     plain = tmp_path / "plain"
     plain.touch()
     for path in (plain, tmp_path):

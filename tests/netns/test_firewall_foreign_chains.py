@@ -254,7 +254,7 @@ def test_only_missing_rules_are_repairs_in_dockers_chain(host: Namespace, run: R
     run(scenario())
 
 
-def test_removal_takes_them_out(host: Namespace, run: Run) -> None:
+def test_removal_deletes_the_accept_rules(host: Namespace, run: Run) -> None:
     async def scenario() -> None:
         firewall = Firewall(CONFIG)
         await firewall.start()
@@ -287,7 +287,7 @@ def test_chains_that_drop_nothing_are_left_alone(host: Namespace, run: Run) -> N
     assert host.run("nft", "list", "table", "ip", "filter").stdout == before
 
 
-def test_the_old_iptables_is_no_obstacle_either(host: Namespace, run: Run, pair: list[Space]) -> None:
+def test_legacy_iptables_does_not_block_forwarding(host: Namespace, run: Run, pair: list[Space]) -> None:
     setting = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
     if not setting.exists() or shutil.which("iptables-legacy") is None:
         pytest.skip("no br_netfilter or no iptables-legacy here")
@@ -304,7 +304,9 @@ def test_the_old_iptables_is_no_obstacle_either(host: Namespace, run: Run, pair:
     assert host.run("iptables-legacy", "-S", "FORWARD").stdout == "-P FORWARD DROP\n"
 
 
-def test_where_the_old_iptables_was_never_used_it_stays_so(host: Namespace, run: Run, bridge: Bridge) -> None:
+def test_legacy_iptables_is_not_loaded_where_it_was_never_used(
+    host: Namespace, run: Run, bridge: Bridge
+) -> None:
     tables = Path("/proc/thread-self/net/ip_tables_names")
     if not host.inside(tables.exists):
         pytest.skip("this kernel has no old iptables")

@@ -117,7 +117,7 @@ def test_the_report_ends_when_the_owner_has_rules_for_tulle(
         assert len(run(problems())) == (0 if is_enough else 1)
 
 
-def test_drop_rules_that_come_and_go_before_routing_are_no_fight(host: Namespace, run: Run) -> None:
+def test_drop_rules_that_come_and_go_before_routing_cause_no_repair_loop(host: Namespace, run: Run) -> None:
     """Docker 28 has one for each container on its bridges."""
     host.nft("table ip raw { chain PREROUTING { type filter hook prerouting priority raw; }; }")
 

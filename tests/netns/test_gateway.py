@@ -54,7 +54,7 @@ Boxes = dict[str, Space]
 
 @pytest.fixture
 def boxes(run: Run, host: Namespace, wiring: VethConfig, make_container: Callable[[], Space]) -> Boxes:
-    """Containers whose way out is the host: front, back and inner; and outside, a machine beside the host."""
+    """Containers with the host as gateway: front, back and inner; and outside, a machine beside the host."""
     made = {}
     for name, address in (("front", "10.32.0.1/16"), ("back", "10.40.1.1/24"), ("inner", "10.40.2.1/24")):
         made[name] = make_container()
@@ -87,7 +87,7 @@ def serve(
     run(scenario())
 
 
-def test_containers_get_out_in_the_hosts_name_and_nobody_gets_in(run: Run, boxes: Boxes) -> None:
+def test_egress_is_masqueraded_and_nothing_gets_in(run: Run, boxes: Boxes) -> None:
     assert not boxes["front"].pings(OUTSIDE, wait=1)
     serve(run)
     with boxes["outside"].socket() as listening, boxes["front"].socket() as sending:
@@ -103,7 +103,7 @@ def test_containers_get_out_in_the_hosts_name_and_nobody_gets_in(run: Run, boxes
     assert not boxes["outside"].pings("10.32.0.1", wait=1)
 
 
-def test_a_network_without_a_way_out_has_none(run: Run, boxes: Boxes) -> None:
+def test_an_internal_network_has_no_egress(run: Run, boxes: Boxes) -> None:
     """Not even where it is a part of another."""
     serve(run, Routed.of([RANGE], [INNER]))
     assert boxes["front"].pings(OUTSIDE)
@@ -111,7 +111,9 @@ def test_a_network_without_a_way_out_has_none(run: Run, boxes: Boxes) -> None:
 
 
 @pytest.mark.parametrize("mode", ["strict", "strict, by marks too"])
-def test_where_sources_are_checked_strictly(host: Namespace, run: Run, boxes: Boxes, mode: str) -> None:
+def test_egress_works_with_strict_reverse_path_filtering(
+    host: Namespace, run: Run, boxes: Boxes, mode: str
+) -> None:
     host.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")
     if mode != "strict":
         host.run("sysctl", "-qw", "net.ipv4.conf.all.src_valid_mark=1")
@@ -136,7 +138,7 @@ def answers(server: Namespace, sending: socket.socket) -> bool:
             return False
 
 
-def test_no_way_leads_from_network_to_network(
+def test_no_traffic_is_routed_between_networks(
     host: Namespace, run: Run, bridge: Bridge, boxes: Boxes
 ) -> None:
     serve(run)
@@ -155,7 +157,7 @@ def test_no_way_leads_from_network_to_network(
     assert not boxes["back"].pings("10.32.0.1", wait=1)
 
 
-def test_the_way_around_by_somebody_else_is_none_either(run: Run, boxes: Boxes, host: Namespace) -> None:
+def test_an_external_router_gives_no_route_between_networks(run: Run, boxes: Boxes, host: Namespace) -> None:
     """A router outside may have a route to all our networks."""
     serve(run)
     boxes["outside"].ip("addr add 10.40.3.1/32 dev lo", "addr add 10.60.0.1/32 dev lo")
@@ -201,7 +203,7 @@ def test_containers_of_others_are_reached_by_their_own_rules_only(
         "from 10.40.0.0/16",
     ],
 )
-def test_published_ports_are_reached_although_a_rule_leads_elsewhere(
+def test_published_ports_are_reached_although_a_routing_rule_diverts_replies(
     host: Namespace, run: Run, boxes: Boxes, make_container: Callable[[], Space], selector: str, strict: bool
 ) -> None:
     """As VPN clients and cloud images add them."""
@@ -250,7 +252,7 @@ def test_ports_of_containers_can_be_published(
                     assert sending.recv(100) == b"answer"
 
 
-def test_a_published_port_can_lead_to_another_host(
+def test_a_published_port_can_forward_to_another_host(
     host: Namespace, run: Run, bridge: Bridge, boxes: Boxes
 ) -> None:
     """A container there must not answer the gateway, which is its own host. So the host has an address."""
@@ -289,7 +291,7 @@ def arrives(client: Namespace, to: str, listening: socket.socket, expected: bool
         return False
 
 
-def test_a_program_that_starts_while_no_daemon_runs_has_its_port(
+def test_a_process_that_starts_while_no_daemon_runs_has_its_port(
     host: Namespace, run: Run, boxes: Boxes
 ) -> None:
     publish(run, "10.40.1.1")
@@ -302,7 +304,7 @@ def test_a_program_that_starts_while_no_daemon_runs_has_its_port(
 
 
 @pytest.mark.parametrize("restart", [False, True], ids=["", "by the next daemon"])
-def test_a_client_of_udp_that_never_pauses_follows_the_port(
+def test_a_udp_client_that_never_pauses_follows_the_port(
     host: Namespace, run: Run, boxes: Boxes, restart: bool
 ) -> None:
     port, targets = Port("udp", 8080), frozenset({Backend(IPv4Address("10.40.1.1"), 80)})
@@ -355,7 +357,7 @@ def test_a_port_at_a_loopback_address_is_closed_for_neighbours(
 
 
 @pytest.mark.parametrize("routed", [ROUTED, Routed.of([RANGE], [INNER])], ids=["alone", "part of another"])
-def test_only_containers_with_a_way_out_are_clients_of_published_ports(
+def test_only_containers_with_egress_are_clients_of_published_ports(
     run: Run, boxes: Boxes, routed: Routed
 ) -> None:
     publish(run, "10.40.1.1", routed)
@@ -381,7 +383,7 @@ def test_containers_reach_the_ports_of_others_at_an_exposed_address(
         assert arrives(boxes["front"], "10.32.0.9", listening)
 
 
-def test_a_bridge_may_lead_out_of_the_host(
+def test_a_bridge_may_be_the_uplink(
     host: Namespace, run: Run, boxes: Boxes, make_container: Callable[[], Space]
 ) -> None:
     with box_of_others(host, make_container()) as router:
@@ -398,7 +400,7 @@ def test_rules_of_the_user_come_first(host: Namespace, run: Run, boxes: Boxes) -
     assert not boxes["front"].pings(OUTSIDE, wait=1)
 
 
-def test_our_accepts_stay_behind_the_first_word_of_others(host: Namespace, run: Run, boxes: Boxes) -> None:
+def test_our_accepts_stay_behind_the_first_rules_of_docker(host: Namespace, run: Run, boxes: Boxes) -> None:
     """As when Docker starts again, and puts its own before everything."""
     serve(run)
     host.nft("insert rule ip filter FORWARD oifname docker0 accept")
@@ -441,7 +443,9 @@ def test_the_gateway_outlives_the_daemon_its_bridge_and_a_flush(
     assert "masquerade" not in host.run("nft", "list", "ruleset").stdout
 
 
-def test_packets_that_are_too_big_for_the_way_out_come_back(host: Namespace, run: Run, boxes: Boxes) -> None:
+def test_packets_that_are_too_big_for_the_uplink_get_an_icmp_error(
+    host: Namespace, run: Run, boxes: Boxes
+) -> None:
     serve(run)
     host.ip("link set wire mtu 1000")
     ping = ("ping", "-M", "do", "-c1", "-W60", "-s", "1200", OUTSIDE)
@@ -449,7 +453,7 @@ def test_packets_that_are_too_big_for_the_way_out_come_back(host: Namespace, run
     assert "mtu = 1000" in said or "mtu=1000" in said
 
 
-def test_what_the_bridge_passes_on_is_not_kept_track_of(
+def test_bridged_frames_are_not_tracked_by_conntrack(
     host: Namespace, run: Run, boxes: Boxes, wiring: VethConfig, make_container: Callable[[], Space]
 ) -> None:
     shown_to_ip = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
@@ -470,7 +474,7 @@ def test_what_the_bridge_passes_on_is_not_kept_track_of(
     assert counted["new"] == 0
 
 
-def test_nothing_of_it_stays(host: Namespace, run: Run, boxes: Boxes) -> None:
+def test_removal_leaves_nothing_of_the_gateway(host: Namespace, run: Run, boxes: Boxes) -> None:
     serve(run)
 
     async def remove(firewall: Firewall) -> None:

@@ -127,7 +127,7 @@ def test_containers_reach_names_and_ping_of_the_resolver_and_nothing_else(
 @pytest.mark.parametrize(
     "default", ["policy drop", "ct state established accept\nreject with icmpx admin-prohibited"]
 )
-def test_firewalls_that_drop_by_default_let_in_names_and_peers(
+def test_firewalls_that_drop_by_default_accept_dns_and_peers(
     host: Namespace, run: Run, inside: Space, stranger: Space, default: str
 ) -> None:
     """As ufw and firewalld do it."""
@@ -147,7 +147,7 @@ def test_firewalls_that_drop_by_default_let_in_names_and_peers(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("check", [0, 2])
-def test_only_an_exposed_host_hears_what_containers_send_to_all(
+def test_only_an_exposed_host_receives_container_broadcasts(
     host: Namespace, run: Run, bridge: Bridge, inside: Space, stranger: Space, check: int
 ) -> None:
     """Nor what they send to an address that it has elsewhere, whatever it makes of their own."""
@@ -172,7 +172,7 @@ def test_only_an_exposed_host_hears_what_containers_send_to_all(
     assert heard(3) == {"224.0.0.1", "255.255.255.255", "192.168.7.1"}
 
 
-def test_only_an_exposed_host_passes_on_what_containers_send_elsewhere(
+def test_only_an_exposed_host_forwards_container_traffic(
     host: Namespace, run: Run, bridge: Bridge, inside: Space, stranger: Space
 ) -> None:
     host.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=0")
@@ -267,7 +267,7 @@ def test_local_users_do_not_reach_the_tunnel_port(host: Namespace, run: Run) -> 
     assert hears(host, host, "127.0.0.1", 8080)
 
 
-def test_peers_of_an_earlier_life_stay_let_in(host: Namespace, run: Run, stranger: Space) -> None:
+def test_peers_of_an_earlier_daemon_stay_accepted(host: Namespace, run: Run, stranger: Space) -> None:
     async def with_peer(firewall: Firewall) -> None:
         await firewall.set_peers(["192.168.7.2"])
 
@@ -276,7 +276,7 @@ def test_peers_of_an_earlier_life_stay_let_in(host: Namespace, run: Run, strange
     assert hears(host, stranger, "192.168.7.1", 6784)
 
 
-def test_loopback_addresses_are_not_believed_from_outside(host: Namespace, run: Run, stranger: Space) -> None:
+def test_loopback_addresses_are_not_accepted_from_outside(host: Namespace, run: Run, stranger: Space) -> None:
     """Even where a careless setting would route them in."""
     host.run("sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1", "net.ipv4.conf.wire.route_localnet=1")
     stranger.run("sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1", "net.ipv4.conf.wire.route_localnet=1")
@@ -337,7 +337,7 @@ def test_a_flush_is_noticed_and_undone(
     assert "the nftables table inet tulle (" in caplog.text
 
 
-def test_other_tables_are_not_our_business(host: Namespace, run: Run) -> None:
+def test_other_tables_are_left_alone(host: Namespace, run: Run) -> None:
     async def scenario() -> None:
         firewall = Firewall(CONFIG)
         await firewall.start()
@@ -350,7 +350,7 @@ def test_other_tables_are_not_our_business(host: Namespace, run: Run) -> None:
     run(scenario())
 
 
-def test_a_change_of_peers_over_a_flushed_table_makes_it_anew(host: Namespace, run: Run) -> None:
+def test_a_change_of_peers_over_a_flushed_table_recreates_it(host: Namespace, run: Run) -> None:
     async def scenario() -> None:
         firewall = Firewall(CONFIG)
         await firewall.start()

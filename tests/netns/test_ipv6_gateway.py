@@ -105,7 +105,7 @@ def error_of(client: Namespace, address: str, wait: float = 20) -> int:
         return sending.connect_ex((address, PORT))
 
 
-def test_containers_get_out_in_the_hosts_name_and_nobody_gets_in(run: Run, boxes: Boxes) -> None:
+def test_egress_is_masqueraded_and_nothing_gets_in(run: Run, boxes: Boxes) -> None:
     serve(run)
     for name in ("front", "back"):
         assert seen_source(boxes[name], boxes["outside"], OUTSIDE) == HERE
@@ -114,7 +114,7 @@ def test_containers_get_out_in_the_hosts_name_and_nobody_gets_in(run: Run, boxes
 
 
 @pytest.mark.slow
-def test_other_networks_are_refused_at_once(run: Run, host: Namespace, boxes: Boxes) -> None:
+def test_other_networks_are_refused_immediately(run: Run, host: Namespace, boxes: Boxes) -> None:
     host.run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
     host.nft("delete table inet firewalld")  # drops packets of these networks before the host can answer
     serve(run, Routed())
@@ -126,7 +126,7 @@ def test_other_networks_are_refused_at_once(run: Run, host: Namespace, boxes: Bo
 
 
 @pytest.mark.slow
-def test_answers_to_the_host_are_no_way_out(run: Run, boxes: Boxes) -> None:
+def test_replies_to_the_host_give_no_egress(run: Run, boxes: Boxes) -> None:
     """Containers may tell their host their MAC address, but nobody outside of an internal network."""
     serve(run)
     outside, to_bridge = ip_address(OUTSIDE), bytes.fromhex(MAC.replace(":", ""))
@@ -141,7 +141,7 @@ def test_answers_to_the_host_are_no_way_out(run: Run, boxes: Boxes) -> None:
 
 
 @pytest.mark.slow
-def test_no_way_leads_from_network_to_network(run: Run, boxes: Boxes) -> None:
+def test_no_traffic_is_routed_between_networks(run: Run, boxes: Boxes) -> None:
     serve(run)
     assert not boxes["front"].pings("fd74:756c:6c65::10.40.1.1", wait=1)
     boxes["outside"].ip("address add fd74:756c:6c65::10.40.3.1/128 dev lo")
@@ -160,7 +160,7 @@ def test_the_hosts_services_are_open_to_those_who_reach_them_over_ipv4(
         assert error_of(boxes["front"], str(RESOLVER_6), wait=0.5) == errno.EAGAIN
 
 
-def test_programs_learn_at_once_that_a_host_lacks_an_ip_version(
+def test_processes_learn_immediately_that_a_host_lacks_an_ip_version(
     run: Run, host: Namespace, boxes: Boxes
 ) -> None:
     """They have default routes for both, and try the next address of a name."""

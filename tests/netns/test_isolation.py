@@ -169,7 +169,7 @@ def test_two_hosts_share_an_isolated_network(lab: Lab) -> None:
     assert here.container.pings(str(there.address))
 
 
-def test_networks_with_equal_addresses_are_apart_over_tunnels_and_relays(lab: Lab) -> None:
+def test_networks_with_equal_addresses_are_isolated_over_tunnels_and_relays(lab: Lab) -> None:
     with members(lab) as (shop, blog):
         for group in (shop, blog):
             assert group[0].container.pings(str(group[2].address))
@@ -177,12 +177,12 @@ def test_networks_with_equal_addresses_are_apart_over_tunnels_and_relays(lab: La
         check_apart(shop, blog)
 
 
-def test_the_same_by_the_sleeve(lab: Lab) -> None:
+def test_networks_with_equal_addresses_are_isolated_over_the_sleeve(lab: Lab) -> None:
     with members(lab, sleeves=[(2, 3)]) as (shop, blog):
         check_apart(shop, blog)
 
 
-def test_networks_on_one_host_are_apart_also_without_a_daemon_and_after_the_next_one_came(lab: Lab) -> None:
+def test_networks_on_one_host_stay_isolated_without_a_daemon_and_after_a_restart(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     shop, blog, shared = ([join(node, number, one) for number in (1, 2)] for one in (SHOP, BLOG, SHARED))
     check_apart(shop, blog)
@@ -194,7 +194,7 @@ def test_networks_on_one_host_are_apart_also_without_a_daemon_and_after_the_next
     assert node.path.counters()[Counter.DROP_FORGED]
 
 
-def test_nobody_can_take_an_address_of_the_same_network(lab: Lab) -> None:
+def test_no_container_can_take_an_address_of_the_same_network(lab: Lab) -> None:
     """By ARP or by using it, from any host; but all may use one that the operator has released for them."""
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
@@ -233,7 +233,7 @@ def test_a_host_learns_no_addresses_of_isolated_networks_from_others(lab: Lab) -
     assert own in nodes[0].host.run("ip", "neigh", "show", str(stranger.address)).stdout
 
 
-def test_nobody_can_be_the_gateway_and_name_server(lab: Lab) -> None:
+def test_no_container_can_pose_as_the_gateway_or_dns_server(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     host = IPv4Address("172.30.0.53")
     node.path.set_resolver(host)
@@ -286,7 +286,7 @@ def test_ipv6_addresses_made_from_mac_addresses_belong_to_their_containers(lab: 
             assert received(client, thief, own) == [thief.mac]
 
 
-def test_an_ipv6_address_is_its_user_s_until_nobody_answers_for_it(lab: Lab) -> None:
+def test_an_ipv6_address_stays_with_its_user_until_it_stops_responding(lab: Lab) -> None:
     """Users choose these addresses themselves; so a thief has the same right to one, if it is free."""
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
@@ -400,7 +400,7 @@ def advert(source: bytes, target: bytes, kind: int = 136) -> bytes:
     return struct.pack("!HIHBB", 0x86DD, 6 << 28, len(body), 58, 255) + source + everybody + body
 
 
-def test_a_router_may_pass_on_what_comes_from_elsewhere(lab: Lab) -> None:
+def test_a_router_container_may_forward_foreign_source_addresses(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     router, client = join(nodes[0], 1, SHOP), join(nodes[1], 2, SHOP)

@@ -22,7 +22,7 @@ def lacking(found: list[MissingFeature]) -> set[str]:
     return {one.name for one in found}
 
 
-def test_what_other_tests_use_is_here(run: Run) -> None:
+def test_this_kernel_has_the_features_that_other_tests_use(run: Run) -> None:
     assert not [str(one) for one in run(kernel_features.missing()) if one.needed]
 
 
@@ -32,7 +32,7 @@ def test_nothing_is_left_behind(run: Run) -> None:
     assert os.listdir("/sys/class/net") == before
 
 
-def test_a_missing_driver_is_named_with_a_remedy(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_driver_is_reported_with_a_remedy(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(attributes: netlink.Attributes) -> netlink.Request:
         return netlink.Request(netlink.NEWLINK, 0, {}, [("IFLA_IFNAME", "not-there")])
 
@@ -49,13 +49,15 @@ def test_a_missing_driver_is_named_with_a_remedy(run: Run, monkeypatch: pytest.M
     assert refused.value.status == 503
 
 
-def test_a_kernel_without_nftables_is_named(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_kernel_without_nftables_is_reported(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nfnetlink, "NETFILTER", 31)  # no kernel has this family
     with pytest.raises(UserError, match="nftables is missing: load the kernel module nf_tables"):
         run(kernel_features.require())
 
 
-def test_what_is_not_needed_is_told_but_not_refused(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_optional_feature_is_reported_but_not_refused(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(name: str | None, **_options: object) -> ctypes.CDLL:
         if name == "libbpf.so.1":
             raise OSError("cannot open shared object file")
@@ -66,7 +68,7 @@ def test_what_is_not_needed_is_told_but_not_refused(run: Run, monkeypatch: pytes
     assert "libbpf.so.1" in lacking(run(kernel_features.require()))
 
 
-def test_somebody_else_than_root_is_told_so() -> None:
+def test_a_user_other_than_root_gets_a_clear_error() -> None:
     script = (
         "import asyncio, os; from tulle.host import kernel_features;"
         " os.setgroups([]); os.setgid(65534); os.setuid(65534);"  # who perhaps cannot read this checkout
@@ -116,7 +118,7 @@ def without_expression(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
 
 
 @pytest.mark.parametrize(("expression", "module"), [("fib", "nft_fib_inet"), ("masq", "nft_masq")])
-def test_a_required_nftables_module_is_named(
+def test_a_required_nftables_module_is_reported(
     run: Run, monkeypatch: pytest.MonkeyPatch, expression: str, module: str
 ) -> None:
     without_expression(monkeypatch, expression)

@@ -1,4 +1,4 @@
-"""The lab itself, without daemons: cables, cuts, sockets in namespaces, and that nothing is left behind."""
+"""The lab itself, without daemons: links, cuts, sockets in namespaces, and that nothing is left behind."""
 
 import subprocess
 import sys
@@ -37,7 +37,7 @@ def test_hosts_reach_each_other(lab: Lab) -> None:
     assert reaches(lab, 2, 1)
 
 
-def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:
+def test_a_partition_cuts_both_directions_and_heals(lab: Lab) -> None:
     one, two, three = lab.make_hosts(3)
     lab.partition([one], [two, three])
     assert not reaches(lab, 0, 1, wait=BRIEF)
@@ -48,7 +48,7 @@ def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:
     assert reaches(lab, 0, 1)
 
 
-def test_a_cut_may_be_one_way(lab: Lab) -> None:
+def test_a_cut_may_affect_one_direction(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     reaches(lab, 0, 1)  # so that both know each other's MAC address
     lab.cut(one, two, both_ways=False)
@@ -77,7 +77,7 @@ def test_nothing_is_left(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["os.kill(os.getpid(), 9)", "os.kill(os.getpid(), 2)"])
-def test_nothing_is_left_after_a_violent_end(end: str) -> None:
+def test_nothing_is_left_after_a_kill(end: str) -> None:
     program = (
         "import os\nfrom lab import Lab\nlab = Lab()\nhost = lab.host()\n"
         f"host.start('sleep', '1000')\nprint(lab.prefix, flush=True)\n{end}\n"

@@ -25,7 +25,9 @@ def here() -> os.stat_result:
     return os.stat("/proc/thread-self/ns/net")
 
 
-def test_the_work_is_done_inside_and_the_loop_stays(run: Run, host: Namespace, container: Container) -> None:
+def test_work_runs_in_the_namespace_and_the_event_loop_stays_outside(
+    run: Run, host: Namespace, container: Container
+) -> None:
     async def scenario() -> None:
         before = here()
         found = await find_container(container.reference)
@@ -38,7 +40,7 @@ def test_the_work_is_done_inside_and_the_loop_stays(run: Run, host: Namespace, c
     run(scenario())
 
 
-def test_the_thread_comes_back_for_work_on_the_host(run: Run, host: Namespace, container: Container) -> None:
+def test_the_thread_returns_to_the_hosts_namespace(run: Run, host: Namespace, container: Container) -> None:
     def work() -> os.stat_result:
         with inside(found):
             pass
@@ -48,7 +50,7 @@ def test_the_thread_comes_back_for_work_on_the_host(run: Run, host: Namespace, c
     assert namespace.same_namespace(run(in_new_thread(work)), host.path.stat())
 
 
-def test_a_new_namespace_is_nobody_elses(host: Namespace, run: Run) -> None:
+def test_a_new_namespace_is_distinct_from_all_others(host: Namespace, run: Run) -> None:
     def work() -> str:
         namespace.enter_new()
         return namespace.identity_here()
@@ -66,7 +68,7 @@ async def test_results_and_errors_come_back() -> None:
         await in_new_thread(fail)
 
 
-async def test_a_cancelled_caller_leaves_the_work_to_its_end() -> None:
+async def test_work_finishes_although_its_caller_is_cancelled() -> None:
     go_on, done = threading.Event(), threading.Event()
 
     def work() -> None:
@@ -94,7 +96,9 @@ async def test_a_descriptor_of_something_else_is_refused() -> None:
         await in_new_thread(work)
 
 
-def test_without_cookies_the_inode_tells(monkeypatch: pytest.MonkeyPatch, host: Namespace) -> None:
+def test_without_netns_cookies_the_inode_identifies_a_namespace(
+    monkeypatch: pytest.MonkeyPatch, host: Namespace
+) -> None:
     """As on kernels before 5.14."""
     monkeypatch.setattr(namespace, "_SO_NETNS_COOKIE", 9999)
     assert host.inside(namespace.identity_here).endswith(f"-i{host.path.stat().st_ino}")

@@ -87,7 +87,7 @@ def arrives(sender: socket.socket, receiver: socket.socket, target: Endpoint, wa
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_which_outside_port_a_host_has(
+def test_each_nat_type_maps_ports_as_specified(
     world: World, sockets: dict[str, socket.socket], routers: dict[Kind, Nat], kind: Kind
 ) -> None:
     host = routers[kind].host(f"ports{kind.value}")
@@ -112,7 +112,7 @@ def test_which_outside_port_a_host_has(
         (Kind.SYMMETRIC, False, False),
     ],
 )
-def test_whose_packets_are_let_in(
+def test_each_nat_type_filters_packets_as_specified(
     world: World,
     sockets: dict[str, socket.socket],
     routers: dict[Kind, Nat],
@@ -129,7 +129,7 @@ def test_whose_packets_are_let_in(
     assert arrives(sockets["far"], inside, outside, wait=LONG if stranger else BRIEF) is stranger
 
 
-def test_both_ends_that_send_at_once_meet_through_port_restricted_routers(
+def test_both_ends_that_send_simultaneously_meet_through_port_restricted_routers(
     world: World, sockets: dict[str, socket.socket], routers: dict[Kind, Nat]
 ) -> None:
     other = Nat(world.lab, "second", 12, Kind.PORT_RESTRICTED)
@@ -143,7 +143,7 @@ def test_both_ends_that_send_at_once_meet_through_port_restricted_routers(
     assert seen_by(one, two, ends[1]) == ends[0]
 
 
-def test_an_unasked_packet_does_not_spoil_the_port_of_a_later_answer(
+def test_an_unsolicited_packet_does_not_spoil_the_port_of_a_later_reply(
     world: World, sockets: dict[str, socket.socket], routers: dict[Kind, Nat]
 ) -> None:
     inside = world.socket(routers[Kind.PORT_RESTRICTED].host("late"))

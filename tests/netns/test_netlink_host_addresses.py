@@ -34,16 +34,16 @@ def cables(host: Namespace) -> Namespace:
     return host
 
 
-def test_the_way_to_the_world_comes_first(cables: Namespace) -> None:
+def test_the_address_of_the_default_route_comes_first(cables: Namespace) -> None:
     assert cables.inside(lambda: own_addresses("tulle")) == [HOME, OFFICE, LOOPBACK, LOOPBACK_6]
 
 
-def test_without_a_way_to_the_world_there_is_an_order_all_the_same(cables: Namespace) -> None:
+def test_addresses_are_ordered_without_a_default_route_too(cables: Namespace) -> None:
     cables.ip("route del default")
     assert cables.inside(lambda: own_addresses("tulle")) == [OFFICE, HOME, LOOPBACK, LOOPBACK_6]
 
 
-def test_addresses_of_ipv6_follow_without_those_of_one_link(cables: Namespace) -> None:
+def test_ipv6_addresses_follow_without_the_link_local_ones(cables: Namespace) -> None:
     cables.ip(
         "address add 2001:db8:2::5/64 dev inner nodad",
         "address add 2001:db8:1::5/64 dev outer nodad",
@@ -85,7 +85,7 @@ def test_tunnels_and_the_container_network_are_told_apart(
     assert (reach_of_addresses(run)[address] is Reach.TUNNEL) == tunnel
 
 
-def test_changes_are_told_and_nothing_else_is(cables: Namespace, run: Run) -> None:
+def test_only_address_changes_are_reported(cables: Namespace, run: Run) -> None:
     moved = IPv4Interface("10.1.2.3/8")
 
     async def watch() -> list[Sequence[IPv4Interface]]:

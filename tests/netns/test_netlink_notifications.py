@@ -22,7 +22,7 @@ async def until_removed(host: Namespace, heard: asyncio.Queue[bytes]) -> list[in
     return kinds
 
 
-def test_the_kernel_drops_what_is_not_wanted(host: Namespace, run: Run) -> None:
+def test_the_kernel_filters_unwanted_notifications(host: Namespace, run: Run) -> None:
     async def listen() -> list[int]:
         heard = asyncio.Queue[bytes]()
         notifications = Notifications(ROUTING, LINKS, heard.put_nowait, lambda: None)
@@ -33,7 +33,7 @@ def test_the_kernel_drops_what_is_not_wanted(host: Namespace, run: Run) -> None:
     assert run(listen()) == [DELLINK, DELLINK]
 
 
-def test_what_arrives_during_a_pause_is_read_after_it(host: Namespace, run: Run) -> None:
+def test_notifications_during_a_pause_are_read_after_it(host: Namespace, run: Run) -> None:
     async def listen() -> list[list[int]]:
         heard = asyncio.Queue[bytes]()
         with closing(Notifications(ROUTING, LINKS, heard.put_nowait, lambda: None, LATER)):

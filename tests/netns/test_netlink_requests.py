@@ -31,7 +31,7 @@ def addresses(host: Namespace) -> list[IPv4Interface]:
     return host.inside(work)
 
 
-def test_many_requests_in_one_go(host: Namespace) -> None:
+def test_many_requests_are_sent_as_one_batch(host: Namespace) -> None:
     exchange(host, netlink.add_address(LOOPBACK, ONE), netlink.add_address(LOOPBACK, TWO))
     assert addresses(host)[1:] == [ONE, TWO]
     exchange(host)
@@ -39,7 +39,7 @@ def test_many_requests_in_one_go(host: Namespace) -> None:
     assert addresses(host)[1:] == [TWO]
 
 
-def test_what_is_tolerated_is_no_error(host: Namespace) -> None:
+def test_a_tolerated_error_is_not_raised(host: Namespace) -> None:
     for _ in range(2):
         exchange(host, netlink.add_address(LOOPBACK, ONE))
     for _ in range(2):
@@ -55,7 +55,7 @@ def test_a_refusal_is_raised_and_the_rest_is_done(host: Namespace) -> None:
     assert addresses(host)[1:] == [ONE, TWO]
 
 
-def test_the_kernels_own_words_are_passed_on(host: Namespace) -> None:
+def test_the_kernels_error_message_is_passed_on(host: Namespace) -> None:
     nonsense = {"attrs": [("IFLA_INFO_KIND", "nonsense")]}
     with pytest.raises(KernelRefused, match="Unknown device type"):
         exchange(host, netlink.new_link([("IFLA_IFNAME", "x"), ("IFLA_LINKINFO", nonsense)]))

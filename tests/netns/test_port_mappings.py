@@ -37,7 +37,7 @@ WEB = Endpoint(
 
 
 @pytest.mark.parametrize(("resolver", "families"), [(DEFAULT_RESOLVER, ["ip", "ip6"]), (None, ["ip"])])
-def test_ports_are_published_where_answers_find_back(
+def test_ports_are_published_where_replies_can_return(
     host: Namespace, run: Run, resolver: IPv4Address | None, families: list[str]
 ) -> None:
     """Over IPv6 only if the host is a gateway. Otherwise clients continue with IPv4 at once."""
@@ -75,7 +75,7 @@ def test_a_flushed_table_of_a_container_is_restored(host: Namespace, run: Run, r
     assert "dport 8080" in host.run("nft", "list", "table", "ip6", "tulle-ports-tl1").stdout
 
 
-def test_no_ports_are_published_for_a_container_that_has_ended(host: Namespace, run: Run) -> None:
+def test_no_ports_are_published_for_a_container_that_has_exited(host: Namespace, run: Run) -> None:
     """Its address may belong to another one soon, and clients of the ports would reach that."""
     veths = Veths(VethConfig("tulle", "tulle0"))
     veths.endpoints.put(WEB)
@@ -142,7 +142,7 @@ def tracked() -> list[int]:
     return found
 
 
-def test_a_client_of_udp_that_came_before_the_container_is_forgotten(host: Namespace, run: Run) -> None:
+def test_a_udp_client_that_came_before_the_container_is_forgotten(host: Namespace, run: Run) -> None:
     """So its next packet reaches the container."""
     send_to_closed_ports(host, 8080, 8081)
     veths = Veths(VethConfig("tulle", "tulle0"))

@@ -62,7 +62,7 @@ def test_listeners_have_the_addresses_at_which_ipv4_reaches_them(
         assert box.inside(lambda: find_listeners(port, not udp)) == []
 
 
-def test_a_program_that_accepts_no_connection(box: Namespace) -> None:
+def test_a_process_that_accepts_no_connection(box: Namespace) -> None:
     with listen(box, "0.0.0.0") as server:
         port = server.getsockname()[1]
         waiting = []
@@ -76,7 +76,7 @@ def test_a_program_that_accepts_no_connection(box: Namespace) -> None:
             client.close()
 
 
-def test_only_chains_that_drop_packets_now_are_named(box: Namespace) -> None:
+def test_only_chains_that_drop_packets_now_are_reported(box: Namespace) -> None:
     box.nft("""table ip filter {
         chain COMPANY { udp dport 9 counter drop; }
         chain UNUSED { udp dport 10 counter drop; }
@@ -95,7 +95,7 @@ def test_only_chains_that_drop_packets_now_are_named(box: Namespace) -> None:
     wait_until(lambda: box.inside(lambda: find_drops(0.3)) == expected, what="the chains that drop")
 
 
-def test_programs_that_stand_still(box: Namespace, tmp_path: Path) -> None:
+def test_frozen_processes_are_detected(box: Namespace, tmp_path: Path) -> None:
     """Also one whose name the kernel has cut inside a letter."""
     assert not box.inside(is_paused)
     shutil.copy("/bin/sleep", tmp_path / ("\u0436" * 10))

@@ -103,7 +103,7 @@ def test_the_tab_key_completes_commands_options_and_containers(
 
 
 @pytest.mark.slow
-def test_fish_is_offered_the_same(namespace: str) -> None:
+def test_fish_gets_the_same_completions(namespace: str) -> None:
     if shutil.which("fish") is None:
         pytest.skip("no fish here")
 

@@ -40,7 +40,7 @@ def test_bulk_tcp_passes_in_superframes(lab: Lab, sealed: bool, group: int) -> N
 
 
 @pytest.mark.parametrize("group", [0, 4])
-def test_datagrams_that_a_container_sends_by_the_dozen(
+def test_a_batch_of_datagrams_from_a_container_arrives(
     lab: Lab, group: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With UDP_SEGMENT, as QUIC does; they cross the network as one frame, or as a few."""
@@ -131,7 +131,7 @@ def test_a_flood_of_forgeries_during_a_transfer(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("group", [16, 1])
-def test_a_wire_that_loses_one_in_a_hundred(lab: Lab, group: int) -> None:
+def test_a_path_with_one_percent_loss(lab: Lab, group: int) -> None:
     with SleeveLab(lab, 2, group=group) as sleeves:
         one, two = (node.container() for node in sleeves.nodes)
         assert one.pings("10.1.0.2")
@@ -148,7 +148,7 @@ def loss(sleeves: SleeveLab) -> float:
     return float(1 - count.received / count.expected)
 
 
-def test_messages_arrive_with_their_size_and_source_and_say_where_a_peer_moved(lab: Lab) -> None:
+def test_messages_arrive_with_their_size_and_source_and_show_where_a_peer_moved(lab: Lab) -> None:
     with SleeveLab(lab, 2) as sleeves:
         one, two = sleeves.nodes
         there = UdpAddress(two.ip, PORT)
@@ -179,7 +179,7 @@ def test_a_closed_path_takes_nothing_more(lab: Lab) -> None:
         assert sleeves.count(2, 1) == (0, 0, 0, 0, 0)
 
 
-def test_a_port_that_is_taken_is_said_plainly(lab: Lab) -> None:
+def test_a_port_in_use_gives_a_clear_error(lab: Lab) -> None:
     host = lab.host()
     with host.socket() as other:
         other.bind(("0.0.0.0", PORT))
@@ -187,7 +187,7 @@ def test_a_port_that_is_taken_is_said_plainly(lab: Lab) -> None:
             host.inside(lambda: Sleeve(PORT))
 
 
-def test_units_that_come_in_pieces_are_put_together(lab: Lab) -> None:
+def test_fragmented_units_are_reassembled(lab: Lab) -> None:
     """Without UDP_GRO every datagram comes by itself."""
     with SleeveLab(lab, 2) as sleeves:
         one, two = (node.container() for node in sleeves.nodes)

@@ -38,7 +38,7 @@ def arrivals(at: UdpSocket) -> Iterator[Source]:
 
 
 @pytest.mark.parametrize(("bound", "prefix"), [("", "192.0.2."), ("0.0.0.0", "192.0.2."), ("", "fd00::")])
-def test_it_knows_the_address_that_was_used_and_sends_from_it(
+def test_the_sleeve_replies_from_the_address_that_the_peer_used(
     space: Namespace, bound: str, prefix: str
 ) -> None:
     first, second, lost = (f"{prefix}{number}" for number in (1, 2, 3))

@@ -28,7 +28,7 @@ def out(space: Namespace) -> Iterator[UdpSocket]:
         yield made
 
 
-def test_the_daemon_waits_once_for_an_interface_that_stands_still(
+def test_the_daemon_waits_once_for_a_stalled_interface(
     space: Namespace, out: UdpSocket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Afterwards all is given up at once, for a while."""

@@ -102,7 +102,7 @@ def test_a_daemon_that_was_killed_starts_on_a_full_disk(tmp_path: Path) -> None:
     )
 
 
-def test_a_disk_that_turns_read_only_is_said(tmp_path: Path) -> None:
+def test_a_disk_that_turns_read_only_is_reported(tmp_path: Path) -> None:
     on_small_disk(
         tmp_path,
         """
@@ -116,7 +116,7 @@ def test_a_disk_that_turns_read_only_is_said(tmp_path: Path) -> None:
     )
 
 
-def test_a_disk_full_from_the_start_is_said(tmp_path: Path) -> None:
+def test_a_disk_full_from_the_start_is_reported(tmp_path: Path) -> None:
     on_small_disk(
         tmp_path,
         """

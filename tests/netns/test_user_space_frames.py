@@ -13,7 +13,7 @@ from tulle.host.sleeve.vnet_header import plain_prefix
 from tulle.host.userspace.path import UserSpacePath
 
 
-def test_its_device_is_restored(host: Namespace, run: Run, bridge: Bridge) -> None:
+def test_the_tap_device_is_restored(host: Namespace, run: Run, bridge: Bridge) -> None:
     """After somebody set it down, renamed it and took it off the bridge."""
 
     async def scenario() -> None:

@@ -97,7 +97,7 @@ def test_the_resolver_answers_any_subnet_of_hosts_with_strict_settings(
     assert setting(container, "ipv4/conf/all/drop_gratuitous_arp") == "0"
 
 
-def test_the_container_never_asks_who_has_the_resolver(
+def test_the_resolver_has_a_permanent_neighbour_entry(
     run: Run, container: Space, target: Container, wiring: VethConfig
 ) -> None:
     run(attach(target, [ONE], wiring))
@@ -106,7 +106,7 @@ def test_the_container_never_asks_who_has_the_resolver(
     ]
 
 
-def test_router_advertisements_are_not_believed(
+def test_router_advertisements_are_ignored(
     host: Namespace, run: Run, container: Space, target: Container, wiring: VethConfig
 ) -> None:
     made = run(attach(target, [ONE], wiring))
@@ -219,7 +219,7 @@ def test_attaching_again_finds_a_renamed_interface(
     assert container.pings("169.254.53.53")
 
 
-def test_an_interface_moved_elsewhere_is_said(
+def test_an_interface_moved_elsewhere_is_reported(
     run: Run, make_container: Callable[[], Space], wiring: VethConfig
 ) -> None:
     one, other = make_container(), make_container()

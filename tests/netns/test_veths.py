@@ -90,7 +90,7 @@ def test_a_container_gets_another_mac_while_it_runs(life: Life, container: Space
     assert life(work) == []
 
 
-def test_an_address_that_a_container_may_have_counts_as_its_own(
+def test_an_address_added_before_an_error_stays_recorded(
     life: Life, container: Space, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was added before the error; it must be removed before it is released."""
@@ -114,7 +114,7 @@ def test_an_address_that_a_container_may_have_counts_as_its_own(
     life(work)
 
 
-def test_what_we_take_away_is_not_reported(life: Life, container: Space) -> None:
+def test_removals_by_the_daemon_are_not_reported(life: Life, container: Space) -> None:
     async def work(veths: Veths) -> None:
         target = await find_container(container.reference)
         made = await veths.connect(target, [ONE, TWO])
@@ -138,7 +138,7 @@ def test_a_container_that_dies_after_a_partial_detach_is_reported(life: Life, co
     assert [one.addresses for one in life(work)] == [(TWO,)]
 
 
-def test_the_next_life_adopts_and_watches(life: Life, container: Space) -> None:
+def test_the_next_daemon_adopts_and_watches_endpoints(life: Life, container: Space) -> None:
     async def first(veths: Veths) -> None:
         made.append(await veths.connect(await find_container(container.reference, "abc"), [ONE]))
 
@@ -179,7 +179,7 @@ def test_nothing_is_missed_when_the_kernels_queue_overflows(
     assert len(life(work)) == 1
 
 
-def test_one_that_dies_before_it_is_watched_is_reported(
+def test_a_container_that_dies_before_it_is_watched_is_reported(
     life: Life, host: Namespace, container: Space
 ) -> None:
     async def work(veths: Veths) -> None:
@@ -209,7 +209,7 @@ def test_cancelling_an_attach_does_not_lose_it(life: Life, container: Space) -> 
     life(work)
 
 
-def test_attaching_many_at_once(life: Life, make_container: Callable[[], Space]) -> None:
+def test_many_containers_are_attached_concurrently(life: Life, make_container: Callable[[], Space]) -> None:
     async def work(veths: Veths) -> None:
         targets = [await find_container(space.reference) for space in spaces]
         await asyncio.gather(
@@ -270,7 +270,7 @@ def test_removing_all_takes_an_interface_that_docker_has_abandoned(
     assert [seen["ifname"] for seen in shown(container, "link")] == ["lo"]
 
 
-def test_an_address_that_moves_is_reachable_at_once(
+def test_an_address_that_moves_is_reachable_immediately(
     life: Life, host: Namespace, make_container: Callable[[], Space]
 ) -> None:
     """Neighbours that knew it elsewhere are told, twice because they may ignore the first. So is the host, or

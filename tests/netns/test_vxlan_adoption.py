@@ -42,7 +42,7 @@ sys.stdin.read()
 
 
 @also_over_ipv6
-def test_a_new_daemon_finds_what_was_there(lab: Lab) -> None:
+def test_a_new_daemon_adopts_the_existing_state(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
@@ -90,7 +90,7 @@ def test_nothing_is_lost_while_daemons_are_killed_and_started(lab: Lab, tmp_path
     assert answered == sent
 
 
-def test_what_the_next_daemon_must_not_do_ends_before_anything_else(lab: Lab) -> None:
+def test_an_encrypting_daemon_first_removes_unencrypted_hops(lab: Lab) -> None:
     """One with a password takes over from one without: not a frame more in the clear."""
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
@@ -107,7 +107,7 @@ def test_what_the_next_daemon_must_not_do_ends_before_anything_else(lab: Lab) ->
     assert one.path.traffic(nodes[1].id).tx_packets == sent
 
 
-def test_a_new_parent_counts_in_time_though_the_daemon_has_ended(lab: Lab) -> None:
+def test_a_new_parent_takes_effect_although_the_daemon_has_exited(lab: Lab) -> None:
     one, two = nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
@@ -126,7 +126,7 @@ def test_a_new_parent_counts_in_time_though_the_daemon_has_ended(lab: Lab) -> No
     assert containers[0].pings("10.1.0.2")
 
 
-def test_a_path_that_is_made_again_leaves_no_descriptor_open(lab: Lab) -> None:
+def test_a_path_that_is_recreated_leaves_no_descriptor_open(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
 
     def open_files() -> int:

@@ -56,7 +56,7 @@ def make_port(host: Host, name: str, bridge: str = BRIDGE) -> None:
     host.ip(f"link add {name} type veth peer name i{name[2:]}", f"link set {name} master {bridge} up")
 
 
-def test_what_goes_to_other_hosts_is_hardly_seen_by_the_bridge(lab: Lab) -> None:
+def test_traffic_to_other_hosts_bypasses_the_bridge(lab: Lab) -> None:
     """One frame in a moment is, of each direction, so that the bridge goes on to know who is where."""
     nodes, (one, other) = two_hosts(lab)
     counts = [watch(node.host) for node in nodes]
@@ -74,7 +74,7 @@ def test_what_goes_to_other_hosts_is_hardly_seen_by_the_bridge(lab: Lab) -> None
     assert not any(node.path.counters()[drop] for node in nodes for drop in drops)
 
 
-def test_what_stays_on_the_host_is(lab: Lab) -> None:
+def test_local_traffic_passes_the_bridge(lab: Lab) -> None:
     nodes, (one, _) = two_hosts(lab)
     neighbour = nodes[0].container(9)
     assert one.pings("10.1.0.9")
@@ -83,7 +83,7 @@ def test_what_stays_on_the_host_is(lab: Lab) -> None:
     assert count() > AMOUNT
 
 
-def test_without_it_the_bridge_sees_all_and_the_next_daemon_may_think_otherwise(lab: Lab) -> None:
+def test_the_bypass_can_be_turned_off_and_on_by_the_next_daemon(lab: Lab) -> None:
     nodes, (one, other) = two_hosts(lab)
     count = watch(nodes[0].host)
 
@@ -100,7 +100,7 @@ def test_without_it_the_bridge_sees_all_and_the_next_daemon_may_think_otherwise(
         wait_until(lambda: bytes_seen() < AMOUNT / 10, what="transfers past the bridge")
 
 
-def test_ports_without_it_talk_with_ports_that_have_it(lab: Lab) -> None:
+def test_ports_with_and_without_the_bypass_communicate(lab: Lab) -> None:
     """Over a relay, one half of whose path is a sleeve; small and full-size."""
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)], sleeves=[(2, 3)])
@@ -151,7 +151,7 @@ def test_a_move_invalidates_the_flow_cache(lab: Lab) -> None:
     ["ip link set {} nomaster", "bridge link set dev {} state 0", "ip link set {} down"],
     ids=["off the bridge", "blocked", "down"],
 )
-def test_whoever_closes_a_port_closes_it_both_ways(lab: Lab, cut: str) -> None:
+def test_a_disabled_port_blocks_both_directions(lab: Lab, cut: str) -> None:
     nodes, (one, other) = two_hosts(lab)
     with one.socket(socket.AF_INET, socket.SOCK_DGRAM) as inside:
         inside.bind(("", 5555))
@@ -171,7 +171,7 @@ def test_whoever_closes_a_port_closes_it_both_ways(lab: Lab, cut: str) -> None:
             wait_until(lambda: not gets_in())
 
 
-def test_the_bridge_goes_on_to_know_who_is_where(lab: Lab) -> None:
+def test_the_bridge_still_learns_mac_addresses(lab: Lab) -> None:
     nodes, (one, _) = two_hosts(lab)
     nodes[0].host.run("ip", "link", "set", BRIDGE, "type", "bridge", "ageing_time", "200")
     one.ip("neighbour replace 10.1.0.2 lladdr 02:00:00:00:00:02 dev tulle0 nud permanent")
@@ -286,7 +286,7 @@ def test_new_ports_get_the_program(lab: Lab, prefix: str) -> None:
         assert program(node, f"{prefix}00000000000e") is None
 
 
-def test_ports_that_are_there_get_that_of_the_new_daemon(lab: Lab) -> None:
+def test_existing_ports_get_the_program_of_the_new_daemon(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     node.container()
     make_port(node.host, "tl00000000000f")

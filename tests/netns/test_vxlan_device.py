@@ -77,7 +77,7 @@ def test_a_full_size_packet_passes_unfragmented(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_the_wire_is_weave_s(lab: Lab) -> None:
+def test_the_wire_format_is_weave_nets(lab: Lab) -> None:
     """VNI destination << 12 | source, UDP port 6784, no checksum, DF, TTL 64, the address it was given."""
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
@@ -100,7 +100,7 @@ def test_the_wire_is_weave_s(lab: Lab) -> None:
 
 @pytest.mark.slow
 @also_over_ipv6
-def test_a_frame_is_passed_on_in_the_kernel(lab: Lab) -> None:
+def test_a_frame_is_forwarded_in_the_kernel(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN)
     containers = [node.container() for node in nodes]
@@ -124,7 +124,7 @@ def test_tcp_passes_a_relay_in_big_pieces(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_an_unknown_destination_is_looked_for_along_the_tree(lab: Lab) -> None:
+def test_an_unknown_destination_is_flooded_along_the_tree(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN)
     here, silent = nodes[0].container(), nodes[2].container()
@@ -148,7 +148,7 @@ def test_a_peer_without_a_route_is_not_flooded_to(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_forgotten_peers_are_looked_for_again(lab: Lab) -> None:
+def test_frames_to_forgotten_peers_are_flooded_again(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
@@ -268,7 +268,7 @@ def test_an_arp_request_comes_once(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_trees_that_circle_let_nothing_through_twice(lab: Lab) -> None:
+def test_looping_trees_deliver_nothing_twice(lab: Lab) -> None:
     """The worst that hosts which disagree could do: everybody sends everything to everybody."""
     nodes = make_nodes(lab, 3)
     full_mesh(nodes)
@@ -291,7 +291,7 @@ def inject(at: Node, to: Node, dst: int, src: int, frame: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_parents_that_circle_end_by_the_hop_limit(lab: Lab) -> None:
+def test_a_loop_of_parents_ends_at_the_hop_limit(lab: Lab) -> None:
     """Should hosts disagree so badly that a broadcast gets into a circle, it ends after 64 relays."""
     two, three = nodes = make_nodes(lab, 2)
     full_mesh(nodes)
@@ -320,7 +320,7 @@ TO_FAR = bytes.fromhex("020000000099 020000000001 88b6") + bytes(50)
 
 
 @pytest.mark.slow
-def test_routes_that_circle_end_by_the_hop_limit(lab: Lab) -> None:
+def test_a_routing_loop_ends_at_the_hop_limit(lab: Lab) -> None:
     one, two, _ = nodes = make_nodes(lab, 3)
     full_mesh(nodes)
     far, source = ShortId(99), ShortId(50)
@@ -344,7 +344,7 @@ def test_a_frame_never_goes_back_to_where_it_came_from(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_frame_under_our_own_id_is_not_taken(lab: Lab) -> None:
+def test_a_frame_with_our_own_source_id_is_dropped(lab: Lab) -> None:
     one, two = nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     inject(two, one, one.id, one.id, bytes.fromhex("ffffffffffff 020000000050 88b6") + bytes(50))
@@ -365,7 +365,7 @@ def test_a_spoofed_local_address_is_not_learned(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_broadcast_of_an_unknown_source_is_not_taken(lab: Lab) -> None:
+def test_a_broadcast_of_an_unknown_source_is_dropped(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
@@ -404,7 +404,7 @@ def test_arp_for_the_resolver_does_not_cross(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_bridge_control_frames_stay(lab: Lab) -> None:
+def test_bridge_control_frames_stay_on_their_host(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     bridge = nodes[0].host.inside(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
@@ -416,7 +416,7 @@ def test_bridge_control_frames_stay(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_frame_bridged_behind_our_back_does_not_circle(lab: Lab) -> None:
+def test_a_frame_bridged_outside_tulle_does_not_loop(lab: Lab) -> None:
     """A second connection between two bridges, as a user might plug by mistake."""
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
@@ -473,7 +473,7 @@ def ask(one: Node, other: Node, size: int = 1390, delivery: Delivery = Delivery.
 
 
 @pytest.mark.slow
-def test_a_kernel_answers_without_its_daemon(lab: Lab) -> None:
+def test_a_kernel_answers_echoes_without_its_daemon(lab: Lab) -> None:
     one, two = nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     two.path.close()
@@ -495,7 +495,7 @@ def test_a_kernel_answers_over_a_relay(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_strangers_get_no_answer(lab: Lab) -> None:
+def test_unknown_hosts_get_no_echo_reply(lab: Lab) -> None:
     one, two = nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     own = two.path.tables
@@ -521,7 +521,7 @@ def test_containers_cannot_forge_control_frames(lab: Lab) -> None:
     assert two.path.tap.read() is None
 
 
-def test_a_frame_for_nobody_is_counted(lab: Lab) -> None:
+def test_a_frame_for_an_unknown_host_is_counted(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     node.path.apply(Tables(node.id))
     node.path.tap.write(ControlFrame(ShortId(9), node.id, 0, bytes(60)).encode())
@@ -553,7 +553,7 @@ def test_the_host_announces_a_container_without_being_taken_for_a_loop(lab: Lab)
 
 
 @pytest.mark.slow
-def test_other_hosts_are_told_twice_and_containers_here_once(lab: Lab) -> None:
+def test_announcements_reach_other_hosts_twice_and_local_containers_once(lab: Lab) -> None:
     """Packets between hosts can get lost, but not those to the containers of this host, which may be many."""
     one, two = nodes = make_nodes(lab, 2)
     full_mesh(nodes)

@@ -33,7 +33,7 @@ def insist(box: Container, address: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_relay_with_a_narrow_interface_says_so(lab: Lab) -> None:
+def test_a_relay_with_a_low_mtu_interface_reports_it(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)])
     first, *_ = (container(node) for node in nodes)
@@ -48,7 +48,7 @@ def test_a_relay_with_a_narrow_interface_says_so(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_narrow_interface_of_one_s_own_host_says_so(lab: Lab) -> None:
+def test_a_local_low_mtu_interface_is_reported(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     connect(nodes, [(1, 2)])
     first, _ = (container(node) for node in nodes)

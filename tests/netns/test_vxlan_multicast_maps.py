@@ -174,7 +174,9 @@ def effect(node: Node, frame: bytes) -> dict[Counter, int]:
 
 
 @pytest.mark.parametrize("name", list(CASES))
-def test_what_becomes_of(nodes: list[Node], groups: GroupMaps, name: str) -> None:
+def test_each_kind_of_multicast_frame_is_handled_as_specified(
+    nodes: list[Node], groups: GroupMaps, name: str
+) -> None:
     frame, fate = CASES[name]
     groups.apply(LISTENING)
     assert effect(nodes[0], frame) == {fate: 1}
@@ -186,7 +188,7 @@ def test_a_branch_that_is_not_listed_gets_everything(nodes: list[Node], groups: 
     assert effect(nodes[0], frame) == {COPIED: 1}
 
 
-def test_the_tables_are_believed_as_long_as_somebody_keeps_them(nodes: list[Node], groups: GroupMaps) -> None:
+def test_the_tables_apply_only_while_a_daemon_refreshes_them(nodes: list[Node], groups: GroupMaps) -> None:
     groups.apply(LISTENING)
     groups._pruned_until.set(0, 1)
     assert effect(nodes[0], ipv4("239.1.2.4")) == {COPIED: 1}
@@ -216,6 +218,6 @@ def test_a_new_daemon_finds_the_tables_and_goes_on_from_there(nodes: list[Node],
     assert effect(nodes[0], ipv4("239.1.2.4")) == {COPIED: 1}
 
 
-def test_the_bridge_s_own_questions_stay_on_their_host(lab: Lab) -> None:
+def test_the_bridges_own_queries_stay_on_their_host(lab: Lab) -> None:
     (alone,) = make_nodes(lab, 1)
     wait_until(lambda: alone.path.counters()[Counter.QUERIES_KEPT] > 0)

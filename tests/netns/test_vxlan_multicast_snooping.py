@@ -68,7 +68,7 @@ class Heard:
         return self.latest
 
 
-def test_joining_and_leaving_are_told(run: Run, wiring: VethConfig, box: Container) -> None:
+def test_joining_and_leaving_are_reported(run: Run, wiring: VethConfig, box: Container) -> None:
     four, six = named("239.1.2.3"), named("ff05::123")
 
     async def work() -> None:
@@ -114,7 +114,7 @@ def test_groups_that_every_container_joins_cause_no_reading(
     run(work())
 
 
-def test_other_hosts_listeners_do_not_count(
+def test_other_hosts_listeners_are_ignored(
     run: Run, host: Namespace, wiring: VethConfig, box: Container, transport: Container
 ) -> None:
     async def work() -> None:
@@ -185,7 +185,9 @@ def joined_groups(run: Run, wiring: VethConfig) -> Joined:
     return found
 
 
-def test_a_blind_bridge_says_why(run: Run, host: Namespace, wiring: VethConfig, box: Container) -> None:
+def test_a_bridge_that_cannot_snoop_reports_why(
+    run: Run, host: Namespace, wiring: VethConfig, box: Container
+) -> None:
     host.run("sysctl", "-qw", f"net.ipv6.conf.{wiring.bridge}.disable_ipv6=1")
     found = joined_groups(run, wiring)
     assert "IPv6 is turned off" in found.everything
@@ -204,7 +206,7 @@ def test_a_multicast_router_wants_everything(
     wait_until(lambda: "multicast router" in joined_groups(run, wiring).everything)
 
 
-def test_no_bridge_no_answer(run: Run) -> None:
+def test_a_missing_bridge_gives_no_groups(run: Run) -> None:
     async def work() -> Joined | None:
         return read_groups("nothing", TRANSPORT)
 

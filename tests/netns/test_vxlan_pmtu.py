@@ -49,7 +49,7 @@ def route_between(lab: Lab, one: Node, other: Node, mtu: int) -> None:
         node.host.ip(f"route add {peer.ip}/32 via 10.99.0.200")
 
 
-def test_a_narrow_router_between_two_hosts(lab: Lab) -> None:
+def test_the_path_mtu_of_a_router_between_two_hosts_is_learned(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
@@ -62,7 +62,7 @@ def test_a_narrow_router_between_two_hosts(lab: Lab) -> None:
     assert nodes[0].path.macs()[bytes.fromhex("020000000002")] == 2
 
 
-def test_a_narrow_router_behind_a_relay(lab: Lab) -> None:
+def test_the_path_mtu_of_a_router_behind_a_relay_is_learned(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)])
     containers = [node.container() for node in nodes]
@@ -76,7 +76,7 @@ def test_a_narrow_router_behind_a_relay(lab: Lab) -> None:
     assert nodes[0].path.macs()[bytes.fromhex("020000000001")] is None
 
 
-def test_a_narrow_interface_of_the_relay(lab: Lab) -> None:
+def test_the_low_mtu_of_a_relays_interface_is_learned(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)])
     containers = [node.container() for node in nodes]
@@ -86,7 +86,7 @@ def test_a_narrow_interface_of_the_relay(lab: Lab) -> None:
     assert learned_mtu(containers[0], 3) == NARROW - OVERHEAD
 
 
-def test_a_client_that_the_host_masquerades_learns_it(lab: Lab) -> None:
+def test_a_masqueraded_client_learns_the_path_mtu(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     entrance, server, client = nodes[0].host, nodes[1].container(), lab.container("client")
@@ -107,7 +107,7 @@ def test_a_client_that_the_host_masquerades_learns_it(lab: Lab) -> None:
     assert learned_mtu(client, 2) == NARROW - OVERHEAD
 
 
-def test_ipv6_learns_it_too(lab: Lab) -> None:
+def test_ipv6_learns_the_path_mtu(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
@@ -118,7 +118,7 @@ def test_ipv6_learns_it_too(lab: Lab) -> None:
     assert learned_mtu(containers[0], 2, "fd00::") == 1400 - OVERHEAD
 
 
-def test_a_narrow_tunnel_behind_a_sleeve(lab: Lab) -> None:
+def test_the_low_mtu_of_a_tunnel_behind_a_sleeve_is_learned(lab: Lab) -> None:
     """The relay's reply returns along the packet's path, by the other transport."""
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)], [(1, 2)])

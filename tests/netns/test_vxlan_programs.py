@@ -24,7 +24,7 @@ def programs() -> Iterator[BpfObject]:
     [layout.CONFIG, layout.MACS, layout.ROUTES, layout.DIRECT, layout.TREES, layout.TRAFFIC, layout.COUNTERS],
     ids=lambda one: one.name,
 )
-def test_sizes_agree(programs: BpfObject, one: layout.Layout) -> None:  # type: ignore[type-arg]
+def test_map_sizes_agree_with_python(programs: BpfObject, one: layout.Layout) -> None:  # type: ignore[type-arg]
     shape = programs.shape(one.name)
     assert (shape.key_size, shape.value_size) == (one.key.size, one.value.size)
 
@@ -33,7 +33,7 @@ def test_there_is_a_place_for_every_counter(programs: BpfObject) -> None:
     assert programs.shape("counters").max_entries == len(Counter)
 
 
-def test_a_map_keeps_and_forgets(programs: BpfObject) -> None:
+def test_a_map_stores_and_deletes_entries(programs: BpfObject) -> None:
     macs = programs.map(layout.MACS)
     one, other = b"\2\0\0\0\0\1", b"\2\0\0\0\0\2"
     assert macs.get(one) is None
@@ -71,7 +71,7 @@ def test_all_trees_fit(programs: BpfObject) -> None:
     assert {tree for _, tree in found} == {value}
 
 
-def test_counters_have_a_value_per_processor(programs: BpfObject) -> None:
+def test_counters_have_a_value_per_cpu(programs: BpfObject) -> None:
     counters = programs.per_cpu_map(layout.COUNTERS)
     assert set(counters.per_cpu(Counter.LEARNED)) == {0}
 

@@ -145,7 +145,7 @@ def test_two_neighbours_behind_one_address_hear_each_other(lab: Lab) -> None:
         assert arrivals(nodes[:2], containers[2]) == [20, 20]
 
 
-def test_an_unknown_destination_is_looked_for_along_the_tree(lab: Lab) -> None:
+def test_an_unknown_destination_is_flooded_along_the_tree(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN[:2], [(2, 3)])
     here, silent = nodes[0].container(), nodes[2].container()
@@ -160,7 +160,7 @@ def test_an_unknown_destination_is_looked_for_along_the_tree(lab: Lab) -> None:
 # Loops
 
 
-def test_trees_that_circle_let_nothing_through_twice(lab: Lab) -> None:
+def test_looping_trees_deliver_nothing_twice(lab: Lab) -> None:
     """The worst that hosts which disagree could do: everybody sends everything to everybody."""
     nodes = make_nodes(lab, 3)
     links, sleeves = [(1, 2), (2, 3), (1, 3)], [(1, 2), (2, 3)]
@@ -177,7 +177,7 @@ def test_trees_that_circle_let_nothing_through_twice(lab: Lab) -> None:
         wait_until(lambda: count(nodes[1], Counter.DROP_NOT_PARENT) >= 20, what="all are counted")
 
 
-def test_routes_that_circle_over_both_transports_end_by_the_hop_limit(lab: Lab) -> None:
+def test_a_routing_loop_over_both_transports_ends_at_the_hop_limit(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     links, sleeves = [(1, 2), (2, 3), (1, 3)], [(2, 3)]
     connect(nodes, links, sleeves)
@@ -192,7 +192,7 @@ def test_routes_that_circle_over_both_transports_end_by_the_hop_limit(lab: Lab) 
     assert sum(count(node, Counter.RELAYED) for node in nodes) == 63
 
 
-def test_a_broadcast_in_a_circle_over_both_transports_ends_by_the_hop_limit(lab: Lab) -> None:
+def test_a_broadcast_loop_over_both_transports_ends_at_the_hop_limit(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     links, sleeves = [(1, 2), (2, 3), (1, 3)], [(2, 3)]
     connect(nodes, links, sleeves)
@@ -213,7 +213,7 @@ def test_a_broadcast_in_a_circle_over_both_transports_ends_by_the_hop_limit(lab:
 # What a neighbour may not do
 
 
-def test_what_a_neighbour_may_not_say(lab: Lab) -> None:
+def test_forged_and_malformed_frames_of_a_neighbour_are_dropped(lab: Lab) -> None:
     """Frames under our own id, broadcasts that are not its to send, heartbeats of a tunnel, broken frames."""
     one, two, _ = nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)], [(1, 2), (2, 3)])
@@ -237,7 +237,7 @@ def test_what_a_neighbour_may_not_say(lab: Lab) -> None:
         assert bytes.fromhex("020000000001") not in two.path.macs()
 
 
-def test_a_source_without_a_tree_is_believed_when_it_speaks_for_itself(lab: Lab) -> None:
+def test_a_source_without_a_tree_is_accepted_as_a_direct_neighbour(lab: Lab) -> None:
     _, two = nodes = make_nodes(lab, 2)
     connect(nodes, [(1, 2)], [(1, 2)])
     containers = [node.container() for node in nodes]
@@ -258,7 +258,7 @@ def ask(one: Node, other: Node, delivery: Delivery) -> None:
 
 
 @pytest.mark.parametrize("sleeves", [[(1, 2)], [(2, 3)], [(1, 2), (2, 3)]])
-def test_an_echo_finds_its_way_over_sleeves(lab: Lab, sleeves: Links) -> None:
+def test_an_echo_is_relayed_over_sleeves(lab: Lab, sleeves: Links) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN[:2], sleeves)
     with Postman(nodes) as postman:

@@ -175,7 +175,7 @@ def test_hosts_of_a_cloud_that_uses_the_addresses_inside(lab: Lab) -> None:
     wait_until(lambda: one.containers[0].pings("10.1.0.2"), what="a ping through WireGuard")
 
 
-def test_no_host_speaks_in_the_name_of_another(lab: Lab) -> None:
+def test_no_host_can_spoof_another_hosts_id(lab: Lab) -> None:
     one, two, three = make_encrypted(lab, 3)
     wait_until(lambda: three.containers[0].pings("10.1.0.1"), what="a ping through WireGuard")
     with Wiretap(one.host, one.device.name) as device:
@@ -201,7 +201,7 @@ def test_broadcasts_reach_every_host_once(lab: Lab) -> None:
             assert len([frame for frame in tap.frames if b"to everybody" in frame]) == 1
 
 
-def test_what_is_too_large_for_a_path_through_wireguard_is_answered_with_icmp(lab: Lab) -> None:
+def test_a_packet_too_large_for_a_path_through_wireguard_is_answered_with_icmp(lab: Lab) -> None:
     one, _ = make_encrypted(lab, 2)
     box = one.containers[0]
     wait_until(lambda: box.pings("10.1.0.2"), what="a ping through WireGuard")

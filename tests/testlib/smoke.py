@@ -5,7 +5,7 @@ All other tests in ``e2e`` and ``docker`` are slow, so a new one never makes ``m
 
 SMOKE_TESTS = {
     "core": (
-        "e2e/test_first_network.py::test_two_commands_bring_up_a_network",
+        "e2e/test_first_network.py::test_two_commands_bring_up_a_cluster",
         "e2e/test_daemon_death.py::test_a_new_daemon_takes_over_without_losing_a_packet",
         "e2e/test_encryption.py::test_nothing_readable_leaves_a_host",
     ),
@@ -13,11 +13,11 @@ SMOKE_TESTS = {
     "drain": ("e2e/test_failover.py::test_drained_and_failed_hosts_get_no_new_connections",),
     "gateways": (
         "e2e/test_egress.py::test_an_isolated_network_leaves_through_one_host",
-        "e2e/test_clients.py::test_a_laptop_reaches_containers_by_name",
+        "e2e/test_clients.py::test_a_vpn_client_reaches_containers_by_name",
     ),
     "host_access": ("e2e/test_host_access.py::test_each_host_reaches_a_container",),
     "published_ports": ("e2e/test_published_ports.py::test_a_client_reaches_containers_through_each_host",),
-    "labels": ("docker/test_publish_label.py::test_what_is_not_in_effect_is_reported",),
+    "labels": ("docker/test_publish_label.py::test_labels_without_effect_are_reported",),
     "limits": ("e2e/test_problem_codes.py::test_a_limit_that_is_reached_is_reported",),
     "map": ("e2e/test_map.py::test_only_the_link_opens_the_page",),
     "membership": ("e2e/test_command_line.py::test_from_init_to_a_published_port",),
@@ -25,7 +25,7 @@ SMOKE_TESTS = {
         "docker/test_network_settings.py::test_the_gateway_address_is_the_host_of_each_container",
     ),
     "overlaps": ("e2e/test_overlapping_networks.py::test_a_port_reaches_its_own_network_or_is_refused",),
-    "policy": ("e2e/test_policy.py::test_only_who_is_named_may_connect",),
+    "policy": ("e2e/test_policy.py::test_only_allowed_senders_can_connect",),
     "quarantine": ("docker/test_quarantine.py::test_a_host_is_cut_off_until_its_daemon_returns",),
     "trace": ("e2e/test_trace.py::test_a_healthy_way_from_every_host",),
     "traefik": ("docker/test_traefik.py::test_sites_follow_their_containers",),

@@ -69,13 +69,13 @@ def tried(network: ModuleType, memory: Memory) -> dict[str, list[bool]]:
     return {what: [seconds is not None for seconds in all_] for what, all_ in times.of.items()}
 
 
-def test_all_operations_of_a_right_network_succeed(network: ModuleType) -> None:
+def test_all_operations_of_a_correct_cluster_succeed(network: ModuleType) -> None:
     done = [True] * 3
     expected = {"allocate": done, "register": done, "resolve": done, "release": done[1:]}
     assert tried(network, Memory()) == expected
 
 
-def test_a_name_that_nobody_knows_is_a_failure(network: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unknown_name_is_a_failure(network: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "TIMEOUT", 0.05)
     assert tried(network, Nameless())["resolve"] == [False] * 3
 
@@ -85,6 +85,6 @@ def test_a_wrong_address_of_a_name_ends_the_bench(network: ModuleType) -> None:
         tried(network, WrongNames())
 
 
-def test_an_address_that_two_have_ends_the_bench(network: ModuleType) -> None:
+def test_a_duplicate_address_ends_the_bench(network: ModuleType) -> None:
     with pytest.raises(AssertionError, match="was given to h1-1 while h1-0 had it"):
         tried(network, SameAddress())

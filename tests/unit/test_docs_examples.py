@@ -30,7 +30,7 @@ def load() -> ModuleType:
 example = load()
 
 
-def test_it_takes_less_than_fifty_lines() -> None:
+def test_the_example_channel_takes_less_than_fifty_lines() -> None:
     assert len(PATH.read_text().splitlines()) < 50
 
 

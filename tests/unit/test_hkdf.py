@@ -10,7 +10,7 @@ from tulle import hkdf
 
 
 @given(st.binary(max_size=80), st.binary(max_size=80), st.binary(max_size=80), st.integers(1, 255 * 32))
-def test_it_agrees_with_the_library(salt: bytes, secret: bytes, purpose: bytes, size: int) -> None:
+def test_hkdf_agrees_with_the_library(salt: bytes, secret: bytes, purpose: bytes, size: int) -> None:
     expected = HKDF(algorithm=SHA256(), length=size, salt=salt or None, info=purpose).derive(secret)
     assert hkdf.expand(hkdf.extract(salt, secret), purpose, size) == expected
 
@@ -23,6 +23,6 @@ def test_the_first_vector_of_the_rfc() -> None:
     )
 
 
-def test_too_much_is_refused() -> None:
+def test_too_long_an_output_is_refused() -> None:
     with pytest.raises(ValueError, match="bytes must be in"):
         hkdf.expand(bytes(32), b"", 256 * 32)

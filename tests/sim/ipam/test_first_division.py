@@ -100,7 +100,7 @@ def seeds_of_rings(seed: int, connects_within: float) -> set[tuple[PeerName, ...
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(3))
-def test_the_range_is_divided_once(part: int) -> None:
+def test_ipam_bootstraps_only_once(part: int) -> None:
     for seed in range(part, ORDERS, 3):
         found = seeds_of_rings(seed, ALL_VOTES_TIMEOUT * 0.9)
         assert len(found) == 1, f"seed {seed}: {found}"

@@ -45,7 +45,7 @@ def test_the_election_starts_with_the_first_request() -> None:
     assert cluster[1].ipam.status().paxos is None
 
 
-def test_a_majority_divides_the_range_for_all() -> None:
+def test_a_majority_bootstraps_ipam_for_all() -> None:
     cluster = Cluster(3)
     cluster.partition([1, 2], [3])
     assert address(cluster, 1, "a") in {IPv4Interface("10.32.0.1/24"), IPv4Interface("10.32.0.128/24")}
@@ -74,7 +74,7 @@ def test_two_minorities_both_wait() -> None:
 
 
 @pytest.mark.slow
-def test_there_are_no_election_messages_after_the_division() -> None:
+def test_there_are_no_election_messages_after_the_bootstrap() -> None:
     cluster = Cluster(3)
     for host in (1, 2, 3):
         address(cluster, host, "a")
@@ -92,7 +92,7 @@ def test_there_are_no_election_messages_after_the_division() -> None:
     assert all(state.votes is None and state.ring for state in states)
 
 
-def test_an_observer_makes_the_others_divide_and_gets_space() -> None:
+def test_an_observer_makes_the_others_bootstrap_and_gets_space() -> None:
     cluster = Cluster(3, bootstrap=lambda number: Observer() if number == 3 else Consensus(2))
     assert address(cluster, 3, "a")
     assert PeerName(3) in cluster[1].ipam.ring.owners
@@ -270,7 +270,7 @@ def test_a_live_peer_is_not_taken_over() -> None:
     assert "reachable" in error(cluster, 1, cluster.takeover(1, 3))
 
 
-def test_a_takeover_in_a_partition_is_refused_and_names_who_is_missing() -> None:
+def test_a_takeover_in_a_partition_is_refused_and_lists_the_missing_hosts() -> None:
     cluster = started(4)
     cluster.partition([1, 2], [3, 4])
     ticket = cluster.takeover(1, 4)
@@ -284,7 +284,7 @@ def test_a_takeover_in_a_partition_is_refused_and_names_who_is_missing() -> None
     assert result.unasked == (3,)
 
 
-def test_two_takeovers_at_once_end_with_one_owner() -> None:
+def test_two_concurrent_takeovers_end_with_one_owner() -> None:
     cluster = started()
     cluster.stop(3)
     tickets = [(host, cluster.takeover(host, 3, force=True)) for host in (1, 2)]

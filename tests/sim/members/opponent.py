@@ -89,7 +89,7 @@ class Machine:
 
 
 class Duel:
-    """One run. ``with_owner_key``: the first host is stolen, and the administrator uses the owner key."""
+    """One run. ``with_owner_key``: the first host is compromised, and the owner key revokes it."""
 
     def __init__(self, seed: int, with_owner_key: bool = False, hosts: int = 5) -> None:
         self.rng = Random(f"opponent/{seed}/{with_owner_key}")

@@ -64,7 +64,7 @@ def opened(hosts: int, seed: str, links: int = 0) -> World:
 @pytest.mark.parametrize(
     ("hosts", "links"), [(8, 0), pytest.param(100, 4, marks=pytest.mark.long)], ids=["few", "many"]
 )
-def test_all_hosts_start_again_at_once(hosts: int, links: int) -> None:
+def test_all_hosts_restart_together(hosts: int, links: int) -> None:
     """The kernels use the open tunnels for 30 s, so the hosts must be connected long before."""
     world = opened(hosts, "at once", links)
     lock(world, 1, [*world.machines])
@@ -80,7 +80,7 @@ def test_all_hosts_start_again_at_once(hosts: int, links: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", "abcd")
-def test_both_sides_of_a_partition_close_their_network(seed: str) -> None:
+def test_both_sides_of_a_partition_encrypt_their_cluster(seed: str) -> None:
     world = opened(6, seed)
     one, other = (1, 2, 3), (4, 5, 6)
     Partition((one, other)).apply(world)

@@ -66,7 +66,7 @@ def test_the_first_ring_does_not_wait_for_ephemeral_hosts_to_propose(first_conta
     assert world.machines[first_container_on].containers
 
 
-def test_it_owns_only_a_small_block() -> None:
+def test_an_ephemeral_host_owns_only_a_small_block() -> None:
     fleet = new_fleet()
     fleet.run(2 * LEASE)
     assert [piece.size for piece in node(fleet, 2).ipam.ring.owned_ranges(name_of(3))] == [8]
@@ -74,7 +74,7 @@ def test_it_owns_only_a_small_block() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_taken", [False, True])
-def test_it_is_fenced_and_removed_and_joins_again(is_taken: bool) -> None:
+def test_an_ephemeral_host_is_fenced_and_removed_and_joins_again(is_taken: bool) -> None:
     fleet = new_fleet()
     machines = fleet.world.machines
     (address,) = machines[3].containers["job"].addresses
@@ -351,7 +351,7 @@ def sizes(fleet: Fleet) -> Counter[str]:
 @pytest.mark.parametrize(
     ("together", "baseline", "hosts"), [(4, 12, 32), pytest.param(10, 100, 10_000, marks=pytest.mark.long)]
 )
-def test_nothing_grows(together: int, baseline: int, hosts: int) -> None:
+def test_no_state_grows_as_hosts_come_and_go(together: int, baseline: int, hosts: int) -> None:
     fleet = new_fleet(together)
     machines, first = [fleet.world.machines[number] for number in fleet.ephemeral], Counter[str]()
     for count in range(together, hosts + 1, together):

@@ -13,13 +13,13 @@ SEEDS = (1, 2, 3, 45041, 75064, 605045, 1000438)
 @pytest.mark.slow
 @pytest.mark.parametrize("with_owner_key", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_stolen_host_gains_nothing_after_it_was_revoked(seed: int, with_owner_key: bool) -> None:
+def test_a_compromised_host_gains_nothing_after_it_was_revoked(seed: int, with_owner_key: bool) -> None:
     assert duel(seed, with_owner_key) == ""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 8, 13, 16])
-def test_nothing_of_a_revoked_host_stays_whatever_it_does(seed: int) -> None:
+def test_nothing_of_a_revoked_host_remains_whatever_it_sends(seed: int) -> None:
     """Each of these seeds finds a violation in 0.13."""
     assert node_duel(seed) == ""
 

@@ -37,7 +37,7 @@ def _add(
     cluster.hosts[number].run(lambda: channels[number].add(word, broadcast))
 
 
-def test_a_broadcast_reaches_everybody_once_and_backup_copies_follow() -> None:
+def test_a_broadcast_reaches_every_host_once_and_backup_copies_follow() -> None:
     cluster, channels = _network({number: [1] * (number != 1) for number in range(1, 9)})
     cluster.run(2 + COMPARE_DELAY_SECONDS)
     _add(cluster, channels, 5, "hello")
@@ -130,7 +130,7 @@ def test_an_incompatible_message_closes_the_connection_with_a_reason() -> None:
     assert view.reason == "other settings"
 
 
-def test_a_message_that_nobody_can_read_separates_no_hosts() -> None:
+def test_an_unreadable_message_separates_no_hosts() -> None:
     """Host 2 does not know the channel, passes everything on, and does not suffer for it."""
     cluster, channels = Cluster(latency=0.005), {number: SetChannel() for number in (1, 3)}
     for number, targets in _line(3).items():
@@ -149,7 +149,7 @@ def test_a_message_that_nobody_can_read_separates_no_hosts() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_all_messages_arrive_in_a_busy_network(seed: int) -> None:
+def test_all_messages_arrive_in_a_busy_cluster(seed: int) -> None:
     rng = Random(seed)
     count = rng.randint(3, 9)
     cluster = Cluster(seed, latency=0.005)

@@ -23,7 +23,7 @@ def _line(count: int, **config: object) -> Cluster:
     return cluster
 
 
-def test_routes_in_a_line_lead_over_neighbours() -> None:
+def test_routes_in_a_line_pass_through_neighbours() -> None:
     cluster = _line(5)
     routes = cluster.hosts[1].mesh.routes
     assert set(routes.unicast) == {2, 3, 4, 5}
@@ -141,7 +141,7 @@ def test_short_id_collision_moves_the_higher_name() -> None:
     assert cluster.hosts[3].mesh.short_ids == {ids[number]: number for number in (1, 2, 3)}
 
 
-def test_a_name_collision_is_reported_and_not_retried() -> None:
+def test_a_peer_id_collision_is_reported_and_not_retried() -> None:
     cluster = Cluster()
     cluster.start(1)
     twin = cluster.start(2, 1, name=PeerName(1))
@@ -156,7 +156,7 @@ def test_a_name_collision_is_reported_and_not_retried() -> None:
     assert cluster.network.dials == 2
 
 
-def test_the_second_host_with_a_name_is_rejected_by_its_neighbours() -> None:
+def test_the_second_host_with_a_peer_id_is_rejected_by_its_neighbours() -> None:
     cluster = Cluster()
     for number in range(1, 4):
         cluster.start(number, *([1] * (number != 1)))
@@ -213,7 +213,7 @@ def test_a_host_above_the_connection_limit_gets_the_reason() -> None:
     assert view.reason == "refused by the peer: the limit of connections is reached (--conn-limit 1)"
 
 
-def test_two_hosts_with_one_name_do_not_flood_the_network() -> None:
+def test_two_hosts_with_one_peer_id_do_not_flood_the_cluster() -> None:
     cluster = _line(3)
     twin = cluster.start(4, 3, name=PeerName(1), discovery=False)
     cluster.run(300)
@@ -262,7 +262,7 @@ def test_link_up_is_only_reported_for_open_connections() -> None:
 
 @pytest.mark.parametrize("foreigners", [False, True], ids=["alike", "of both kinds"])
 @pytest.mark.parametrize("seed", range(12))
-def test_random_networks_agree_after_random_faults(seed: int, foreigners: bool) -> None:
+def test_random_clusters_converge_after_random_faults(seed: int, foreigners: bool) -> None:
     rng = Random(seed)
     count = rng.randint(4, 12)
     cluster = Cluster(seed, latency=rng.choice((0.0005, 0.01, 0.05)))

@@ -23,7 +23,7 @@ def _start(
 
 @pytest.mark.parametrize("full_lists", [False, True], ids=["one seed peer", "full lists"])
 @pytest.mark.parametrize(("latency", "transport"), [(0.0002, 0.0), (0.02, 0.5), (0.1, 0.5)])
-def test_twenty_hosts_at_once(full_lists: bool, latency: float, transport: float) -> None:
+def test_twenty_hosts_start_together(full_lists: bool, latency: float, transport: float) -> None:
     cluster = _start(20, full_lists, latency=latency, transport=transport)
     cluster.run_until(cluster.is_full_mesh, limit=5)
     cluster.run_until(cluster.agrees, limit=3)
@@ -52,7 +52,7 @@ def test_discovered_peers_are_dialled_from_one_end_only() -> None:
     assert cluster.network.dials == 12 * 11 // 2
 
 
-def test_a_quiet_network_stays_quiet() -> None:
+def test_an_idle_cluster_stays_quiet() -> None:
     cluster = _start(20, full_lists=False)
     cluster.run(60)
     before = cluster.network.total_bytes
@@ -69,7 +69,7 @@ def test_forty_hosts_in_a_partial_mesh() -> None:
     assert cluster.network.total_bytes < 5 * MEGABYTE
 
 
-def test_forty_hosts() -> None:
+def test_forty_hosts_form_a_full_mesh() -> None:
     cluster = _start(40, full_lists=False)
     cluster.run_until(cluster.is_full_mesh, limit=5)
     cluster.run_until(cluster.agrees, limit=3)
@@ -95,7 +95,7 @@ def test_hosts_that_start_late_and_in_any_order() -> None:
     cluster.run_until(cluster.is_full_mesh, limit=5)
 
 
-def test_with_a_password() -> None:
+def test_hosts_with_a_password_form_a_mesh() -> None:
     cluster = Cluster()
     for number in range(1, 5):
         cluster.start(number, *([1] * (number != 1)), password=b"secret")
@@ -103,7 +103,7 @@ def test_with_a_password() -> None:
     assert all(view.encrypted for host in cluster.hosts.values() for view in host.mesh.links())
 
 
-def test_connection_limit_leaves_a_connected_network() -> None:
+def test_connection_limit_leaves_a_connected_cluster() -> None:
     cluster = Cluster()
     for number in range(1, 7):
         targets = [number - 1] if number > 1 else []

@@ -107,7 +107,7 @@ def _nameless(patch: pytest.MonkeyPatch) -> None:
         (_all_names, "daemon-killed", " answers "),
     ],
 )
-def test_an_intentional_fault_is_found(
+def test_an_injected_fault_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Plant, scenario: str, found: str
 ) -> None:
     plant(monkeypatch)

@@ -40,7 +40,7 @@ class Place:
         return [source for _, source in self.sockets[end].taken]
 
 
-def test_only_answers_pass_a_router() -> None:
+def test_only_replies_pass_a_router() -> None:
     place = Place()
     place.send(FAR, HOME)
     place.send(HOME, FAR)
@@ -83,7 +83,7 @@ def test_trace_predicts_the_path_without_changing_mappings() -> None:
     assert place.internet.trace(HOME, FAR) is None
 
 
-def test_filters_and_width() -> None:
+def test_filters_and_the_mtu_drop_datagrams() -> None:
     place = Place()
     place.send(HOME, FAR, 1473)
     place.network.paths.filter(HOME.ip, FAR.ip, datagrams=True)

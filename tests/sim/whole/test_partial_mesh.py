@@ -167,7 +167,7 @@ def test_a_path_in_use_stays_direct_while_only_one_of_its_daemons_returns(age: f
         assert cluster.is_direct(pair)
 
 
-def test_hosts_that_boot_first_leave_the_others_their_places_for_a_minute() -> None:
+def test_hosts_that_boot_first_keep_link_slots_for_the_others_for_a_minute() -> None:
     cluster, first = Cluster(), range(1, 13)
     for number in range(1, HOSTS + 1):
         cluster.world.crash(number, power=True)
@@ -208,7 +208,7 @@ def test_all_hosts_fail_over_although_few_monitor(hosts: int) -> None:
     assert cluster.seconds_until_failed_over(victims) <= 5
 
 
-def test_loss_short_cuts_and_stalled_daemons_fail_nobody_over() -> None:
+def test_loss_brief_cuts_and_stalled_daemons_fail_nobody_over() -> None:
     cluster = Cluster()
     for victim in range(2, 9):
         Partition(((victim,), tuple(set(cluster.world.machines) - {victim}))).apply(cluster.world)
@@ -426,7 +426,9 @@ def test_names_that_return_after_a_long_outage_stay() -> None:
 
 
 @pytest.mark.parametrize("full_mesh_limit", [3, 16])
-def test_a_hung_daemon_is_told_from_a_stopped_one_and_from_a_failed_host(full_mesh_limit: int) -> None:
+def test_a_hung_daemon_is_distinguished_from_a_stopped_one_and_from_a_failed_host(
+    full_mesh_limit: int,
+) -> None:
     cluster = Cluster(5, full_mesh_limit=full_mesh_limit)
     observer = cluster.node(1)
     hung, stopped, failed = sorted(observer.mesh.neighbours)[:3]

@@ -79,7 +79,7 @@ def test_addresses_of_containers_on_a_host_with_an_empty_disk_are_not_allocated_
 
 
 @pytest.mark.parametrize("seed", [57, 58, 1000])
-def test_two_hosts_that_leave_at_once_keep_no_addresses(seed: int) -> None:
+def test_two_hosts_that_leave_simultaneously_keep_no_addresses(seed: int) -> None:
     """They handed what they had to each other, and it was nobody's (``disaster``, 5022); or one gave it
     to the other that had left already (1000).
     """
@@ -131,7 +131,7 @@ def test_new_hosts_that_know_only_an_observer_get_addresses() -> None:
     assert failure_of(observed) == ""
 
 
-def test_hosts_launched_in_a_chain_divide_the_range_once() -> None:
+def test_hosts_launched_in_a_chain_bootstrap_ipam_once() -> None:
     """Hosts 1 and 2 divided it before host 2 had reached host 3, which was launched without peers."""
 
     def chained(plan: Plan) -> None:
@@ -146,7 +146,7 @@ def test_hosts_launched_in_a_chain_divide_the_range_once() -> None:
     assert failure_of(chained) == ""
 
 
-def test_hosts_do_not_divide_the_range_of_a_weave_net_router_that_they_have_not_reached_yet() -> None:
+def test_hosts_do_not_bootstrap_ipam_before_they_have_reached_a_weave_net_router() -> None:
     """Each of them knew all others, and two were a majority. The router was launched alone, and owned all."""
 
     def router_last(plan: Plan) -> None:

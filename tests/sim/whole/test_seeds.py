@@ -59,7 +59,7 @@ def test_scenarios_succeed_in_a_partial_mesh(name: str) -> None:
     [(2, (2, 2)), (3, (1, 0, 0))],
     ids=["two electors, two proposals each", "three electors, one proposes"],
 )
-def test_the_first_division_in_every_order(electors: int, proposals: tuple[int, ...]) -> None:
+def test_the_ipam_bootstrap_succeeds_in_every_order(electors: int, proposals: tuple[int, ...]) -> None:
     explored = explore(electors, proposals)
     assert explored.complete
     assert explored.agreed

@@ -32,7 +32,7 @@ def mutated(draw: st.DrawFn) -> bytes:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
-def test_it_ends_quietly(name: str) -> None:
+def test_no_target_raises_on_random_input(name: str) -> None:
     @settings(max_examples=150)
     @given(mutated() | st.binary(max_size=300))
     def attack(data: bytes) -> None:
@@ -42,17 +42,17 @@ def test_it_ends_quietly(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_real_payloads_of_every_kind(name: str) -> None:
+def test_each_target_accepts_real_payloads(name: str) -> None:
     for seed in SEEDS:
         TARGETS[name](seed)
 
 
 @pytest.mark.parametrize("name", OWN_SEEDS)
-def test_its_own_seeds(name: str) -> None:
+def test_each_target_accepts_its_own_seeds(name: str) -> None:
     for seed in OWN_SEEDS[name]():
         TARGETS[name](seed)
 
 
-def test_what_was_found_stays_mended() -> None:
+def test_inputs_that_found_bugs_stay_fixed() -> None:
     for path in sorted(FINDINGS.glob("*/*")):
         TARGETS[path.parent.name](path.read_bytes())

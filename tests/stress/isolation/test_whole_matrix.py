@@ -10,7 +10,7 @@ from testlib.isolation.whole import whole_site
 pytestmark = [pytest.mark.long, pytest.mark.netns, pytest.mark.timeout(1800)]
 
 
-def test_no_address_breaks_a_promise() -> None:
+def test_isolation_holds_at_every_address() -> None:
     with whole_site() as stages:
         violations = [
             f"{stage.name}: {violation}"

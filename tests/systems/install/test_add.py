@@ -111,7 +111,7 @@ def test_one_command_adds_and_upgrades_hosts(
 
 
 @pytest.mark.timeout(1800)
-def test_what_cannot_be_added_stays_as_it_was(
+def test_a_host_that_cannot_be_added_stays_unchanged(
     lab: Lab,
     first: Debian,
     fresh: Callable[..., Debian],
@@ -160,7 +160,7 @@ def test_what_cannot_be_added_stays_as_it_was(
     wait_until(lambda: closed.sh(ALL_CONNECTED.format(4)), 60, "it finds the others again")
 
 
-def test_a_host_to_which_nobody_returns_undoes_everything(
+def test_a_new_host_undoes_everything_if_the_command_never_returns(
     lab: Lab, debian_packages: tuple[Path, Path]
 ) -> None:
     machine = Debian(lab, "bookworm", packages=SSH)

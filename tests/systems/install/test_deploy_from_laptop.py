@@ -1,4 +1,4 @@
-"""docs/deploy.md as it stands: a laptop with the current Compose, and two Debian 13 hosts, over real SSH.
+"""docs/deploy.md as written: a workstation with the current Compose, and two Debian 13 hosts, over real SSH.
 
 BusyBox stands in for PostgreSQL and for the application.
 """

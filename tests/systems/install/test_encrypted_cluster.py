@@ -19,7 +19,9 @@ ALL_CONNECTED = "tulle status | grep '^4 hosts connected'"
 
 
 @pytest.mark.timeout(1800)
-def test_three_fresh_machines_and_a_stranger(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+def test_three_fresh_machines_and_an_unauthenticated_host(
+    lab: Lab, debian_packages: tuple[Path, Path]
+) -> None:
     one, two, three, stranger = (Debian(lab, "bookworm", packages=SSH) for _ in range(4))
     for machine in (one, stranger):
         machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")

@@ -169,7 +169,7 @@ def test_kube_proxy_with_nftables(scene: Scene) -> None:
 
 
 @core
-def test_the_same_on_the_kernel_path(scene: Scene) -> None:
+def test_services_work_on_the_kernel_path(scene: Scene) -> None:
     """The following tests take it, too."""
     scene.use_kernel_path()
     assert scene.long_name.name in scene.a.node.http("GET", "/ps")[1]

@@ -97,7 +97,7 @@ def test_a_post_start_hook_and_the_control_plane_are_admitted(scene: Scene) -> N
 
 
 @core
-def test_policies_see_through_services_and_let_the_node_in(scene: Scene) -> None:
+def test_policies_see_through_services_and_admit_the_node(scene: Scene) -> None:
     a, b, c, outside = scene.a, scene.b, scene.c, scene.cluster.outside
     attempts = {
         "own node": (c.node, c.addresses[4], PORT, TCP),

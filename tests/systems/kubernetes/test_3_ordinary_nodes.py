@@ -109,7 +109,7 @@ def test_a_service_without_backends_refuses_connections(scene: Scene) -> None:
         node.run("iptables", "-P", "FORWARD", "ACCEPT")
 
 
-def test_what_tulle_cannot_repair_is_reported(scene: Scene) -> None:
+def test_failures_that_tulle_cannot_repair_are_reported(scene: Scene) -> None:
     cluster, node = scene.cluster, scene.c.node
     unavailable = '{"status":{"conditions":[{"type":"NetworkUnavailable","status":"True"}]}}'
     cluster.kubectl("patch", "node", node.short, "--subresource=status", "-p", unavailable)

@@ -199,7 +199,7 @@ def test_deleting_a_lost_claimant_resumes_the_reclaim(scene: Scene) -> None:
     cluster.kubectl("delete", "pods", "-A", "--force", "--field-selector=spec.nodeName=claimant")
 
 
-def test_replacing_all_nodes_at_once_does_not_split_the_address_space(scene: Scene) -> None:
+def test_replacing_all_nodes_together_does_not_split_the_address_space(scene: Scene) -> None:
     """A new node never meets the old ones until one of them returns with its state."""
     cluster, (first, second) = scene.cluster, scene.cluster.nodes
 

@@ -59,7 +59,7 @@ RIGHT: list[tuple[Callable[[str], Any], str, Any]] = [
 
 
 @pytest.mark.parametrize(("parse", "text", "value"), RIGHT)
-def test_right(parse: Callable[[str], Any], text: str, value: Any) -> None:
+def test_valid_arguments_are_parsed(parse: Callable[[str], Any], text: str, value: Any) -> None:
     assert parse(text) == value
 
 
@@ -134,7 +134,7 @@ WRONG: list[tuple[Callable[[str], Any], str]] = [
 @pytest.mark.parametrize(
     ("parse", "text"), WRONG, ids=[f"{row[0].__name__} {row[1][:20]!r}" for row in WRONG]
 )
-def test_wrong(parse: Callable[[str], Any], text: str) -> None:
+def test_invalid_arguments_give_a_one_line_error(parse: Callable[[str], Any], text: str) -> None:
     with pytest.raises(UserError) as caught:
         parse(text)
     assert "\n" not in str(caught.value)
@@ -143,7 +143,7 @@ def test_wrong(parse: Callable[[str], Any], text: str) -> None:
 
 @pytest.mark.slow
 @given(st.text(max_size=30), st.sampled_from(["", "ip:", "net:", "pid:", "netns:", ":", "/", "10.0.0."]))
-def test_nothing_fails_in_any_other_way(text: str, prefix: str) -> None:
+def test_any_text_is_parsed_or_raises_user_error(text: str, prefix: str) -> None:
     for parse in dict.fromkeys(row[0] for row in WRONG):
         try:
             parse(prefix + text)
@@ -178,7 +178,7 @@ def test_names_inside_the_domain(name: str, inside: bool) -> None:
 
 
 @pytest.mark.parametrize("parse", [parse_interface, parse_subnet])
-def test_what_a_message_suggests_is_accepted(parse: Callable[[str], object]) -> None:
+def test_the_value_that_an_error_suggests_is_accepted(parse: Callable[[str], object]) -> None:
     with pytest.raises(UserError) as refused:
         parse("nonsense")
     parse(str(refused.value).rpartition("write it like ")[2])

@@ -42,7 +42,7 @@ def reply(status: str, body: str = "") -> Callable[[socket.socket], None]:
     return answer
 
 
-def test_nobody_there(tmp_path: Path) -> None:
+def test_a_missing_daemon_raises_not_running(tmp_path: Path) -> None:
     path = tmp_path / "tulle.sock"
     with pytest.raises(NotRunning, match="start it with `weave launch`"):
         Client(str(path), "weave").get("status")
@@ -68,7 +68,7 @@ def test_no_permission(tmp_path: Path) -> None:
     assert "run this command as root" in str(client._unreachable(PermissionError(13, "Permission denied")))
 
 
-def test_an_answer_and_a_refusal(tmp_path: Path) -> None:
+def test_responses_and_refusals_are_returned(tmp_path: Path) -> None:
     path = tmp_path / "one.sock"
     with answering(path, reply("200 OK", "fine")):
         assert Client(str(path)).get("status") == "fine"
@@ -96,7 +96,7 @@ async def test_the_client_understands_the_server(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "garbage", [b"", b"nonsense\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort"]
 )
-def test_a_daemon_that_dies_while_it_answers(tmp_path: Path, garbage: bytes) -> None:
+def test_a_daemon_that_dies_while_it_responds(tmp_path: Path, garbage: bytes) -> None:
     def answer(connection: socket.socket) -> None:
         connection.recv(65536)
         connection.sendall(garbage)
@@ -106,7 +106,7 @@ def test_a_daemon_that_dies_while_it_answers(tmp_path: Path, garbage: bytes) -> 
         Client(str(path)).get("status")
 
 
-def test_a_daemon_that_does_not_answer(tmp_path: Path) -> None:
+def test_a_daemon_that_times_out(tmp_path: Path) -> None:
     path = tmp_path / "tulle.sock"
     done = threading.Event()
     with answering(path, lambda _: done.wait() and None):

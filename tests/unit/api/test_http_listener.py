@@ -75,7 +75,7 @@ async def test_slow_clients_are_closed(
         b"Content-Length: 6\r\n\r\npeer=a",
     ],
 )
-async def test_what_is_not_http_costs_one_line(
+async def test_a_request_that_is_not_http_logs_one_line(
     ask: Ask, path: str, said: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = await asyncio.open_unix_connection(path)

@@ -32,13 +32,13 @@ def host(found: dict[str, Any], name: str) -> dict[str, Any]:
     return described | found["sections"][str(described["number"])]
 
 
-async def test_who_opens_the_address_in_a_browser_sees_the_page(ask: Ask) -> None:
+async def test_a_browser_gets_the_page(ask: Ask) -> None:
     answer = await ask("GET", "/")
     assert (answer.status, answer.content_type) == (200, "text/html")
     assert "<title>tulle</title>" in answer.text
 
 
-async def test_gossip_tells_of_hosts_that_do_not_answer(ask: Ask, daemon: FakeDaemon) -> None:
+async def test_gossip_supplies_unreachable_hosts(ask: Ask, daemon: FakeDaemon) -> None:
     daemon.current = troubled()
     daemon.host_views.told = {"02:00:00:00:00:02": "h2 has not answered within 3 s"}
     found = await data(ask)
@@ -51,7 +51,7 @@ async def test_gossip_tells_of_hosts_that_do_not_answer(ask: Ask, daemon: FakeDa
     assert any("h4" in problem for problem in one["problems"])
 
 
-async def test_a_host_tells_what_only_it_knows(ask: Ask, daemon: FakeDaemon) -> None:
+async def test_a_host_reports_its_local_data(ask: Ask, daemon: FakeDaemon) -> None:
     daemon.current = troubled()
     path = PathView(
         peer="02:00:00:00:00:01", transport="sleeve", encrypted=True, rtt=0.1234, reason="UDP is blocked"
@@ -80,7 +80,7 @@ async def test_only_what_has_changed_is_sent_when_it_changes(ask: Ask, daemon: F
     assert next(iter(after["sections"].values()))["problems"][0] == "something is wrong"
 
 
-async def test_versions_of_an_earlier_daemon_are_worth_nothing(ask: Ask) -> None:
+async def test_a_version_of_an_earlier_daemon_gets_the_complete_data(ask: Ask) -> None:
     for version in ("", "0123abcd-7", "x", "-", "%00-1"):
         assert (await data(ask, version))["complete"]
 

@@ -90,7 +90,7 @@ TEXT_ROWS: list[tuple[str, str, tuple[Any, ...] | None, int, str]] = [
 @pytest.mark.parametrize(
     ("method", "path", "call", "status", "answer"), TEXT_ROWS, ids=[f"{row[0]} {row[1]}" for row in TEXT_ROWS]
 )
-async def test_text_rows(
+async def test_text_routes(
     ask: Ask,
     daemon: FakeDaemon,
     method: str,
@@ -183,7 +183,7 @@ JSON_ROWS: list[tuple[str, dict[str, Any], tuple[Any, ...], Any]] = [
 
 
 @pytest.mark.parametrize(("path", "body", "call", "answer"), JSON_ROWS)
-async def test_json_rows(
+async def test_json_routes(
     ask: Ask, daemon: FakeDaemon, path: str, body: dict[str, Any], call: tuple[Any, ...], answer: Any
 ) -> None:
     got = await ask("POST", path, json=body)
@@ -198,7 +198,7 @@ async def test_targets_may_come_in_a_form(ask: Ask, daemon: FakeDaemon) -> None:
     assert daemon.calls == [("connect", ["h2", "h3"], True)]
 
 
-async def test_everything_held_is_listed(ask: Ask) -> None:
+async def test_all_allocations_are_listed(ask: Ask) -> None:
     got = await ask("GET", "/ip")
     assert json.loads(got.text) == {
         "owned": [
@@ -234,7 +234,7 @@ async def test_an_ident_that_holds_nothing_is_not_found(ask: Ask, daemon: FakeDa
     assert (got.status, got.text) == (404, "c1 holds no address in 10.32.0.0/12\n")
 
 
-async def test_many_addresses_stand_in_one_line(ask: Ask, daemon: FakeDaemon) -> None:
+async def test_several_addresses_are_returned_on_one_line(ask: Ask, daemon: FakeDaemon) -> None:
     daemon.addresses = [IPv4Interface("10.32.0.1/12"), IPv4Interface("10.32.0.2/12")]
     assert (await ask("GET", "/ip/c1")).text == "10.32.0.1/12 10.32.0.2/12"
 

@@ -119,7 +119,7 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
 
 
 @pytest.mark.parametrize(("line", "call", "out"), ASKED, ids=[row[0] for row in ASKED])
-def test_the_daemon_is_asked(
+def test_each_command_calls_the_daemon(
     tulle: Run, daemon: FakeDaemon, line: str, call: tuple[Any, ...], out: str | None
 ) -> None:
     got = tulle(*line.split())
@@ -138,7 +138,7 @@ def test_revoking_an_ephemeral_host_says_how_to_expel_its_other_names(tulle: Run
     assert "`token rm --revoke 3f9a1c07be52`" in tulle("host", "revoke", "worker").out
 
 
-def test_an_invitation_is_one_line_to_run_on_the_new_host(tulle: Run, daemon: FakeDaemon) -> None:
+def test_a_join_token_is_one_line_to_run_on_the_new_host(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("invite", "--hours", "24")
     assert (got.status, got.out) == (0, "tulle enable --invitation tulle1token --mtu 9000 192.0.2.1\n")
     assert "within 24 hours" in got.err
@@ -278,7 +278,9 @@ def test_names_as_json_and_unknown_names(tulle: Run, daemon: FakeDaemon) -> None
     assert got.err.startswith("tulle: no live container has the name nobody")
 
 
-def test_removing_nothing_is_said(tulle: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removing_nothing_is_reported(
+    tulle: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def none(request: NameRequest) -> int:
         return 0
 
@@ -337,7 +339,7 @@ def test_ps(tulle: Run, daemon: FakeDaemon) -> None:
     assert json.loads(tulle("ps", "netns:web", "--json").out) == [msgspec.to_builtins(entry)]
 
 
-def test_forgetting_somebody_unknown_is_noted(tulle: Run, daemon: FakeDaemon) -> None:
+def test_forgetting_an_unknown_host_is_noted(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("forget", "10.99.0.3", "10.99.0.33")
     assert got.status == 0
     assert "not connecting to 10.99.0.33;" in got.err
@@ -514,13 +516,13 @@ def test_help_in_general(tulle: Run) -> None:
     assert tulle("help", "nonsense").status == 2
 
 
-def test_nothing_at_all_shows_help_as_an_error(tulle: Run) -> None:
+def test_no_arguments_show_the_help_as_an_error(tulle: Run) -> None:
     got = tulle()
     assert (got.status, got.out) == (2, "")
     assert got.err.startswith("Usage: tulle")
 
 
-def test_lock_names_the_hosts_and_changes_nothing_without_an_answer(tulle: Run, daemon: FakeDaemon) -> None:
+def test_lock_lists_the_hosts_and_changes_nothing_without_an_answer(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("lock", "--without", "h9")
     assert (got.status, got.out) == (1, "")
     for words in ("h2  10.9.0.2", "02:00:00:00:00:03  off, follows", "old: version 0.1.0", "--yes encrypts"):
@@ -539,7 +541,7 @@ def test_lock_changes_nothing_if_the_answer_is_no(
     assert len(daemon.calls) == 1
 
 
-def test_lock_admits_only_the_hosts_that_it_has_named(
+def test_lock_admits_only_the_hosts_that_it_has_listed(
     tulle: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock, "wait_until_encrypted", lambda client, members: None)

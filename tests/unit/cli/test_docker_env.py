@@ -42,7 +42,7 @@ def test_env_and_config(tulle: Run, proxied: None) -> None:
 
 
 @pytest.mark.parametrize("before", ["", "tcp://10.0.0.1:2375", "unix:///odd path/$HOME.sock"])
-def test_a_shell_goes_there_and_back(before: str) -> None:
+def test_a_shell_switches_to_the_proxy_and_back(before: str) -> None:
     start = {"DOCKER_HOST": before} if before else {}
     there = select_proxy(PROXY, start)
     assert in_shell(there, **start) == f"{PROXY} <{before}>"

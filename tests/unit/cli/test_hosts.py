@@ -18,7 +18,7 @@ from tulle.core.requests import MoveReport
 from tulle.deploy.adding import Cluster
 
 
-def test_a_new_host_gets_the_settings_of_the_network(daemon: FakeDaemon, tmp_path: Path) -> None:
+def test_a_new_host_gets_the_settings_of_the_cluster(daemon: FakeDaemon, tmp_path: Path) -> None:
     daemon.shared_options = ["--mtu", "9000", "--trusted-subnets", "10.0.0.0/8", "--ipalloc-range", ""]
     cluster = Cluster(Client(str(tmp_path / "tulle.sock")), Event())
     settings = cluster.invite("127.0.0.1", ExitStack(), print)
@@ -66,7 +66,7 @@ def test_an_upgrade_takes_one_package(tulle: Run, daemon: FakeDaemon) -> None:
     assert "specify one package" in refused.err
 
 
-def test_a_move_to_another_network(tulle: Run, daemon: FakeDaemon, tmp_path: Path) -> None:
+def test_a_move_to_another_cluster(tulle: Run, daemon: FakeDaemon, tmp_path: Path) -> None:
     password = tmp_path / "password"
     password.write_text("secret\n")
     got = tulle("join", "--password-file", str(password), "192.0.2.1")

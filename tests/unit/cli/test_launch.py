@@ -36,7 +36,7 @@ def what_the_daemon_saw(tmp_path: Path) -> Any:
     return json.loads((tmp_path / "state" / "tulle.log").read_text().splitlines()[0])
 
 
-def test_a_daemon_comes_and_goes(tulle: Run, tmp_path: Path) -> None:
+def test_a_daemon_starts_and_stops(tulle: Run, tmp_path: Path) -> None:
     log = tmp_path / "state" / "tulle.log"
     got = tulle("launch", "h2")
     assert got == (0, f"tulle is running; its log is {log}\n", "")
@@ -78,7 +78,7 @@ def test_an_option_that_is_repeated_by_mistake_is_noted(tulle: Run) -> None:
 
 
 @pytest.mark.slow
-def test_a_launch_succeeds_also_if_nobody_can_read_that(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_launch_succeeds_even_if_its_output_is_closed(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdout", None)
     assert tulle("launch").status == 0
 
@@ -94,7 +94,7 @@ def test_a_second_daemon_is_refused(tulle: Run, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_daemons_own_words_tell_why_it_cannot_start(tulle: Run) -> None:
+def test_the_daemons_own_error_explains_a_failed_start(tulle: Run) -> None:
     got = tulle("launch", "--nickname", "cannot")
     assert got == (1, "", "tulle: cannot listen on port 6783: another process has it\n")
 
@@ -175,7 +175,7 @@ def test_spaces_around_a_password_are_kept_and_noted(tulle: Run, tmp_path: Path)
         ("wab\u00a0bit", "contains an invisible character"),
     ],
 )
-def test_what_may_not_belong_to_a_password_is_noted(
+def test_suspicious_characters_in_a_password_are_noted(
     tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, password: str, said: str
 ) -> None:
     monkeypatch.setenv("TULLE_PASSWORD", password)
@@ -208,7 +208,7 @@ def test_a_variable_that_is_no_password_is_refused(
         (sys.executable, "is larger than 64 KB"),
     ],
 )
-def test_what_is_no_password_file_is_refused(tulle: Run, file: str, said: str) -> None:
+def test_an_invalid_password_file_is_refused(tulle: Run, file: str, said: str) -> None:
     got = tulle("launch", "--password-file", file)
     assert (got.status, said in got.err) == (2, True), got.err
 
@@ -227,7 +227,7 @@ def test_a_password_from_a_file_that_is_not_there(tulle: Run, tmp_path: Path) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("personality", [TULLE, WEAVE])
-def test_an_empty_variable_is_no_way_to_do_without_a_password(
+def test_an_empty_variable_does_not_turn_off_the_password(
     tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, personality: Personality
 ) -> None:
     variable = f"{personality.environment}_PASSWORD"
@@ -271,7 +271,7 @@ def flags_of(monkeypatch: pytest.MonkeyPatch) -> list[LaunchOptions]:
     return seen
 
 
-def test_the_name_of_the_program_sets_defaults(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_name_of_the_executable_sets_defaults(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = flags_of(monkeypatch)
     monkeypatch.setenv("WEAVE_MTU", "1400")
     monkeypatch.setenv("TULLE_MTU", "1500")
@@ -295,7 +295,7 @@ def test_the_proxy_has_the_tls_of_the_engine_by_default(
     assert [options.detect_tls for options in seen] == [detects]
 
 
-def test_flags_win_over_the_environment(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flags_override_the_environment(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = flags_of(monkeypatch)
     monkeypatch.setenv("TULLE_PORT", "7000")
     monkeypatch.setenv("TULLE_NO_DNS", "true")
@@ -408,7 +408,7 @@ def test_wrong_flags(tulle: Run, tmp_path: Path, line: str, words: str) -> None:
     assert not (tmp_path / "state").exists()
 
 
-def test_a_wrong_variable_is_called_by_its_name(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_invalid_variable_is_reported_by_its_name(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TULLE_PORT", "none")
     assert tulle("launch").err.startswith("tulle launch: TULLE_PORT: 'none' is not a port")
 

@@ -27,7 +27,7 @@ from tulle.report.schema import PaxosReport, to_json
         ("x.py", TULLE),
     ],
 )
-def test_the_name_decides(program: str, personality: object) -> None:
+def test_the_executables_name_selects_the_personality(program: str, personality: object) -> None:
     assert personality_of(program) is personality
 
 
@@ -40,7 +40,7 @@ def process(code: str, *words: str, **options: object) -> "subprocess.CompletedP
 RUN = "from tulle.cli.main import main; main()"
 
 
-def test_as_a_process(tmp_path: Path) -> None:
+def test_the_entry_point_runs_as_a_process(tmp_path: Path) -> None:
     got = process(RUN, "--socket", str(tmp_path / "none"), "status")
     assert (got.returncode, got.stdout) == (1, "")
     assert got.stderr.startswith("tulle: the daemon is not running")
@@ -76,7 +76,7 @@ def test_errors_have_a_priority_in_the_journal(tmp_path: Path) -> None:
     assert (first[:3], second[:6]) == ("<3>", "tulle ")
 
 
-def test_words_that_are_not_text(tmp_path: Path) -> None:
+def test_arguments_that_are_not_valid_text(tmp_path: Path) -> None:
     got = subprocess.run([sys.executable, "-c", RUN, b"\xff\xfe"], capture_output=True, check=False)
     assert got.returncode == 2
     assert got.stderr.count(b"\n") == 1
@@ -92,7 +92,7 @@ def test_a_reader_that_goes_away_is_no_error() -> None:
     assert (got.returncode, got.stderr) == (1, b"")
 
 
-def test_commands_start_light() -> None:
+def test_commands_import_few_modules() -> None:
     """No command imports what only a daemon needs; a test of time would fail on a busy machine instead."""
     code = (
         "import sys; from tulle.cli.command_line import run; from tulle.cli.program_name import TULLE\n"
@@ -113,7 +113,7 @@ def test_commands_start_light() -> None:
     assert not loaded & heavy
 
 
-def test_an_interrupt_while_the_program_starts_ends_quietly() -> None:
+def test_an_interrupt_while_the_process_starts_ends_quietly() -> None:
     code = """
 import os, signal, sys
 class Interrupting:
@@ -140,7 +140,7 @@ def test_an_interrupt_ends_quietly(
     assert capsys.readouterr().err == "tulle: interrupted\n"
 
 
-def test_an_error_of_ours_is_one_line_with_a_way_to_see_more(
+def test_an_internal_error_is_one_line_with_a_hint_for_details(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def broken(*_: object, **__: object) -> None:
@@ -200,7 +200,7 @@ def test_long_waits_are_explained(monkeypatch: pytest.MonkeyPatch, text: str | N
         assert told.get() == f"still waiting for an address{reason}; `status` says more, Ctrl-C gives up"
 
 
-def test_short_waits_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_waits_are_not_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[str] = []
     with waiting.explain_delay(SlowClient(None), "an address", told.append):  # type: ignore[arg-type]
         pass

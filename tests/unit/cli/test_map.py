@@ -44,7 +44,7 @@ def test_there_is_no_browser_without_a_desktop(
     assert open_browser("http://127.0.0.1:1/x") is None
 
 
-def test_the_way_from_another_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_ssh_command_forwards_the_port_to_another_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUDO_USER", "operator")
     monkeypatch.setenv("SSH_CONNECTION", "198.51.100.7 50000 192.0.2.7 22")
     assert ssh_command(8000) == "ssh -N -L 8000:127.0.0.1:8000 operator@192.0.2.7"

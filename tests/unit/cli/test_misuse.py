@@ -150,7 +150,7 @@ WORDS = st.one_of(
 
 @settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(words=st.lists(WORDS, max_size=5), weave=st.booleans())
-def test_no_words_whatever_show_a_traceback(tmp_path: Path, words: list[str], weave: bool) -> None:
+def test_no_arguments_cause_a_traceback(tmp_path: Path, words: list[str], weave: bool) -> None:
     """Some commands are left to other tests: they act even where no daemon runs."""
     words = [word for word in words if word not in ACT_WITHOUT_A_DAEMON]
     out, err = io.StringIO(), io.StringIO()

@@ -23,7 +23,7 @@ def started(*words: str) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.parametrize("words", [("status",), ("status", "peers")])
-def test_it_prints_the_same_without_a_parser_of_options(
+def test_plain_status_prints_the_same_without_the_option_parser(
     words: tuple[str, ...], daemon: FakeDaemon, tulle: Run
 ) -> None:
     got = started(*words)

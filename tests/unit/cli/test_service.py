@@ -42,7 +42,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_the_units_run_the_program_that_wrote_them() -> None:
+def test_the_units_run_the_executable_that_wrote_them() -> None:
     unit = service.units_for("/opt/pipx/bin/tulle")["tulle.service"]
     assert "\nExecStart=/opt/pipx/bin/tulle launch --foreground $TULLE_OPTIONS $TULLE_PEERS\n" in unit
     drain = service.units_for("/opt/pipx/bin/tulle")["tulle-drain.service"]
@@ -161,7 +161,7 @@ def test_no_root(
     assert not list(machine.iterdir())
 
 
-def test_a_peer_that_is_none_changes_nothing(machine: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_peer_changes_nothing(machine: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(TULLE, ["enable", "http://192.0.2.1"]) == 2
     assert "192.0.2.1" in capsys.readouterr().err
     assert not list(machine.iterdir())

@@ -109,7 +109,7 @@ def test_the_service_never_starts_without_a_password_that_got_lost(
     assert got.err.startswith(f"tulle launch: the password is not set: {tmp_path}/settings: ")
 
 
-def test_the_service_never_begins_a_network_of_its_own_when_the_peers_got_lost(
+def test_the_service_never_starts_a_cluster_of_its_own_when_the_peers_got_lost(
     tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "settings").write_text("export TULLE_PEERS=192.0.2.1")
@@ -147,7 +147,7 @@ def test_a_launch_by_hand_does_not_forget_the_password_of_the_service(
     assert "--port" in tulle("launch", "--port", "0", "--password", "x").err
 
 
-def test_a_password_in_the_variable_of_the_other_program_is_not_ignored(
+def test_a_password_in_the_variable_of_the_other_personality_is_not_ignored(
     tulle: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WEAVE_PASSWORD", "secret")

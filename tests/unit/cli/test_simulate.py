@@ -23,23 +23,23 @@ def _broken(plan: Plan) -> None:
 
 
 @pytest.mark.parametrize(("text", "per_minute"), [("5/min", 5), ("2/s", 120), ("30/h", 0.5), ("1.5", 1.5)])
-def test_rates(text: str, per_minute: float) -> None:
+def test_rates_are_parsed(text: str, per_minute: float) -> None:
     assert Rate().convert(text, None, None) == per_minute
 
 
 @pytest.mark.parametrize(("text", "share"), [("40%", 0.4), ("0.4", 0.4), ("100%", 1), ("0", 0)])
-def test_shares(text: str, share: float) -> None:
+def test_shares_are_parsed(text: str, share: float) -> None:
     assert Share().convert(text, None, None) == share
 
 
 @pytest.mark.parametrize("text", ["", "x", "5/day", "-1", "5%"])
-def test_what_is_no_rate(text: str) -> None:
+def test_invalid_rates_are_refused(text: str) -> None:
     with pytest.raises(click.BadParameter, match="write it like 5/min"):
         Rate().convert(text, None, None)
 
 
 @pytest.mark.parametrize("text", ["", "140%", "1.1", "-0.5", "half"])
-def test_what_is_no_share(text: str) -> None:
+def test_invalid_shares_are_refused(text: str) -> None:
     with pytest.raises(click.BadParameter, match="write it like 40%"):
         Share().convert(text, None, None)
 
@@ -62,14 +62,14 @@ def test_misuse(tulle: Run, words: str, said: str) -> None:
     assert said in got.err
 
 
-def test_a_scenario_that_there_is_not(tulle: Run) -> None:
+def test_an_unknown_scenario_is_refused(tulle: Run) -> None:
     got = tulle("simulate", "nonsense")
     assert got.status == 1
     assert "there is no scenario nonsense" in got.err
 
 
 @pytest.mark.slow
-def test_scenarios_of_ones_own(tulle: Run, tmp_path: Path) -> None:
+def test_custom_scenarios_run(tulle: Run, tmp_path: Path) -> None:
     try:
         got = tulle("simulate", str(EXAMPLE), "--seeds", "2")
     finally:
@@ -108,7 +108,7 @@ def write(plan):
         (SCENARIO.replace("(plan)", "()").format("pass"), "TypeError: write() takes 0 positional arguments"),
     ],
 )
-def test_a_mistake_in_a_file_of_ones_own_is_named_with_its_line(
+def test_an_error_in_a_scenario_file_is_reported_with_its_line(
     tulle: Run, tmp_path: Path, text: str, said: str
 ) -> None:
     file = tmp_path / "mine.py"
@@ -127,7 +127,7 @@ def test_the_list_has_every_scenario(tulle: Run) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_of_ones_own(tulle: Run, tmp_path: Path) -> None:
+def test_a_custom_cluster_is_simulated(tulle: Run, tmp_path: Path) -> None:
     page = tmp_path / "page.html"
     got = tulle("simulate", "--peers", "3", "--minutes", "0.2", "--partition", "40%", "--report", str(page))
     assert got.status == 0
@@ -137,7 +137,7 @@ def test_a_cluster_of_ones_own(tulle: Run, tmp_path: Path) -> None:
     assert "http" not in page.read_text()
 
 
-def test_a_report_that_cannot_be_written_is_said_before_anything_runs(tulle: Run) -> None:
+def test_a_report_that_cannot_be_written_is_reported_before_anything_runs(tulle: Run) -> None:
     got = tulle("simulate", "chaos", "--report", "/nowhere/page.html")
     assert got.status == 1
     assert "no such directory" in got.err

@@ -65,13 +65,13 @@ def test_the_table_has_the_busiest_first_and_no_control_characters(daemon: FakeD
     assert daemon.calls == [("traffic", True)]
 
 
-def test_json_is_what_the_api_says(daemon: FakeDaemon, tulle: Run) -> None:
+def test_the_json_is_the_api_response(daemon: FakeDaemon, tulle: Run) -> None:
     daemon.traffic.current = hosts()
     said = json.loads(tulle("top", "--json").out)
     assert [host["nickname"] for host in said["hosts"]] == ["h1", "h2", "h3"]
 
 
-def test_a_terminal_shows_it_again_and_again(daemon: FakeDaemon, tmp_path: Path) -> None:
+def test_a_terminal_refreshes_the_table(daemon: FakeDaemon, tmp_path: Path) -> None:
     daemon.traffic.current = hosts()
     mine, terminal = pty.openpty()
     command = [sys.executable, "-c", "from tulle.cli.main import main; main()", "top"]

@@ -73,13 +73,13 @@ def known() -> set[str]:
         return {spelling for param in command.params for spelling in (*param.opts, *RENAMED)}
 
 
-def test_flags_that_are_taken(known: set[str]) -> None:
+def test_the_listed_flags_are_accepted(known: set[str]) -> None:
     taken = set(TAKEN)
     assert taken - known == set()
     assert not taken & {*IGNORED, *REJECTED}
 
 
-def test_flags_that_are_not() -> None:
+def test_flags_listed_as_unsupported_are_refused() -> None:
     aliases = {"--pktdebug"}
     assert set(flags("noted")) == {*IGNORED} - aliases
     assert {flag for flag in flags("refused") if flag != "--ipalloc-init"} == {*REJECTED}

@@ -13,7 +13,7 @@ from tulle.errors import UserError
 from tulle.ipam.config import Consensus, Observer, Seed
 
 
-def test_defaults_are_the_originals() -> None:
+def test_defaults_are_weave_nets() -> None:
     options = parse_options({})
     assert options == LaunchOptions()
     assert (options.port, options.conn_limit, options.mtu, options.dns_ttl) == (6783, 200, 1376, 1)
@@ -33,7 +33,7 @@ def test_carriage_returns_of_other_systems_are_no_part_of_a_value() -> None:
 
 
 @pytest.mark.parametrize(("flag", "value"), [("port", "65533"), ("bridge", "b" * 12)])
-def test_what_is_derived_from_a_value_must_fit_too(flag: str, value: str) -> None:
+def test_derived_values_are_validated_too(flag: str, value: str) -> None:
     with pytest.raises(FlagError, match=flag):
         parse_options({flag: value})
 
@@ -87,7 +87,7 @@ def test_ranges_of_every_size(prefix: int) -> None:
         ("observer", Observer()),
     ],
 )
-def test_ways_to_start(text: str, mode: object) -> None:
+def test_bootstrap_modes_are_parsed(text: str, mode: object) -> None:
     assert flag_values.bootstrap(text) == mode
 
 
@@ -110,7 +110,7 @@ def test_networks_for_cni_need_the_usual_socket() -> None:
 
 
 @given(st.dictionaries(st.sampled_from([*PARSERS, *SWITCHES]), st.text(max_size=20)))
-def test_no_values_whatever_fail_in_any_other_way(flags: dict[str, Any]) -> None:
+def test_any_value_is_accepted_or_refused_cleanly(flags: dict[str, Any]) -> None:
     try:
         options = parse_options(flags)
     except UserError as error:

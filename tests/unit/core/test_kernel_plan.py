@@ -22,7 +22,7 @@ FOUND = Tables(ShortId(1), {ShortId(2): NEAR, ShortId(3): FAR}, {ShortId(2): NEA
         ("secret", (IPv4Network("10.0.0.0/24"),), {NEAR}),
     ],
 )
-def test_what_an_earlier_daemon_left_stays_as_far_as_this_one_would_do_it(
+def test_adopted_hops_stay_only_if_this_daemon_allows_them(
     password: str | None, trusted: tuple[IPv4Network, ...], kept: set[Hop]
 ) -> None:
     options = LaunchOptions(nickname="h", password=password, trusted_subnets=trusted)
@@ -45,6 +45,6 @@ def test_a_member_keeps_only_trusted_tunnels_and_none_of_an_unauthenticated_clus
     assert not plan.allowed_tables(FOUND, "").routes
 
 
-def test_frames_go_past_the_bridge_unless_told_otherwise() -> None:
+def test_frames_bypass_the_bridge_by_default() -> None:
     assert kernel_plan(LaunchOptions(nickname="h"), PeerName(1)).bypass
     assert not kernel_plan(LaunchOptions(nickname="h", no_bypass=True), PeerName(1)).bypass

@@ -84,7 +84,7 @@ async def test_a_neighbour_by_the_sleeve_may_not_write_to_the_tunnel(monkeypatch
     await kernel._stop_tasks()
 
 
-async def test_and_no_longer_than_that(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_address_may_not_send_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SENDER_GRACE", 0.0)
     kernel, firewall = await open_kernel(monkeypatch)
     kernel.use_tables(tables("10.99.0.2", "10.99.0.3"))
@@ -95,7 +95,7 @@ async def test_and_no_longer_than_that(monkeypatch: pytest.MonkeyPatch) -> None:
     await kernel._stop_tasks()
 
 
-async def test_one_that_returns_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_address_that_returns_stays_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
     kernel, firewall = await open_kernel(monkeypatch)
     for addresses in (["10.99.0.2"], [], ["10.99.0.2"]):
         kernel.use_tables(tables(*addresses))

@@ -16,7 +16,7 @@ def record(text: str, *args: object, level: int = logging.ERROR, line: int = 1) 
     return logging.LogRecord("tulle", level, "some.py", line, text, args, None)
 
 
-def test_repetitions_are_left_out_and_counted() -> None:
+def test_repetitions_are_suppressed_and_counted() -> None:
     clock = Clock()
     limit = LogLimit(clock)
     passed = [limit.filter(record("%s have to wait: %d files", "clients", number)) for number in range(1000)]
@@ -28,13 +28,13 @@ def test_repetitions_are_left_out_and_counted() -> None:
     assert last.getMessage() == "clients have to wait: 7 files (and 990 more like this were left out)"
 
 
-def test_one_place_that_names_somebody_else_each_time() -> None:
+def test_varying_messages_from_one_source_line_are_limited() -> None:
     limit = LogLimit(Clock())
     words = ["".join(chr(ord("g") + int(digit)) for digit in str(number)) for number in range(1000)]
     assert sum(limit.filter(record("refused %s", word)) for word in words) == MAX_PER_LINE
     assert limit.filter(record("refused nobody", line=2))
 
 
-def test_who_asks_for_everything_gets_everything() -> None:
+def test_debug_logging_is_not_limited() -> None:
     limit = LogLimit(Clock())
     assert all(limit.filter(record("frame", level=logging.DEBUG)) for _ in range(1000))

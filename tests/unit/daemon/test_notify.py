@@ -57,7 +57,7 @@ async def test_a_slow_start_and_a_slow_stop(systemd: socket.socket, monkeypatch:
     life.cancel()
 
 
-async def test_a_daemon_whose_threads_hang_says_nothing(
+async def test_a_daemon_whose_threads_hang_sends_no_watchdog_ping(
     systemd: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WATCHDOG_USEC", "200000")

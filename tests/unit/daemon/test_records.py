@@ -47,7 +47,7 @@ def test_each_damaged_record_is_reported_and_a_copy_is_kept(store: Store) -> Non
             store.commit([record])
 
 
-def test_a_container_whose_policy_is_damaged_accepts_nobody(store: Store) -> None:
+def test_a_container_whose_policy_is_damaged_denies_all(store: Store) -> None:
     store.commit([Record("rules", "netns:db", GARBAGE)])
     assert PolicyStore(load_records(store), lambda record: None).get("netns:db").text == NOBODY
 
@@ -70,7 +70,7 @@ def test_damaged_statements_keep_the_cluster_encrypted_and_a_revoked_host_out() 
     assert "was revoked" in lab.launch(1).refuses(PeerName(2), revoked)
 
 
-def test_a_damaged_policy_accepts_nobody_even_on_a_read_only_disk(store: Store) -> None:
+def test_a_damaged_policy_denies_all_even_on_a_read_only_disk(store: Store) -> None:
     damaged = Record("rules", "db", GARBAGE)
     store.commit([damaged])
     store._connection.execute("PRAGMA query_only = 1")

@@ -74,7 +74,7 @@ def test_an_established_connection_with_its_transport_and_traffic() -> None:
     ]
 
 
-def test_who_listens_to_which_multicast_group() -> None:
+def test_multicast_listeners_are_reported_by_group() -> None:
     world = World()
     one, two = world.pair()
     groups = frozenset(group_of(ip_address(text)) for text in ("239.1.2.3", "ff05::1", "224.0.0.251"))
@@ -98,7 +98,7 @@ def test_peers_and_routes() -> None:
     assert [(route.source, route.via) for route in router.broadcast_routes] == [(ONE, [TWO]), (TWO, [])]
 
 
-def test_a_pending_connection_says_once_what_is_in_the_way() -> None:
+def test_a_pending_connection_gives_each_transports_reason_once() -> None:
     world = World()
     one, _ = world.pair()
     one.transport.fail("blocked")
@@ -112,7 +112,7 @@ def test_a_pending_connection_says_once_what_is_in_the_way() -> None:
     assert [attempt.state for attempt in connection.attrs.transports] == ["failed", "unusable"]
 
 
-def test_a_target_that_nobody_answers_at() -> None:
+def test_an_unreachable_target_is_reported() -> None:
     world = World()
     one = world.add(1)
     one.node.connect(["10.0.0.9:7000", "host.example"], False, world.now)
@@ -133,7 +133,7 @@ def test_a_peer_whose_connection_to_us_ended_is_shown_with_the_reason() -> None:
     assert connection.info.startswith("connection closed by the peer, retry in ")
 
 
-def test_addresses_before_and_after_the_range_is_divided() -> None:
+def test_addresses_are_reported_before_and_after_the_ipam_bootstrap() -> None:
     world = World()
     one, two = world.pair()
     assert ipam_report(one.ipam, one.ipam.held()).entries == []
@@ -146,7 +146,7 @@ def test_addresses_before_and_after_the_range_is_divided() -> None:
     assert all(entry.is_known_peer for entry in ipam_report(two.ipam, {}).entries)
 
 
-def test_names() -> None:
+def test_dns_names_are_reported() -> None:
     world = World()
     one = world.add(1)
     one.names.add("c1", "web", IPv4Address("10.40.0.1"), world.now)
@@ -166,5 +166,5 @@ def test_removed_names_are_listed_only_on_request() -> None:
     assert entry.tombstone
 
 
-def test_moments_are_in_utc() -> None:
+def test_times_are_in_utc() -> None:
     assert timestamp(0.9) == "1970-01-01T00:00:00Z"

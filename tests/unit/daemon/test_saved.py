@@ -36,18 +36,18 @@ from tulle.host_keys.records import FOLLOWING
 from tulle.mesh.peername import PeerName, bridge_mac
 
 
-def test_a_name_is_kept() -> None:
+def test_the_peer_id_is_stored() -> None:
     record = name_record(PeerName(0x0200_0000_0001))
     assert saved_name([("x", "name", b"-"), (record.kind, record.key, record.value)]) == 0x0200_0000_0001
     assert saved_name([]) is None
 
 
 @pytest.mark.parametrize("value", [b"", b"nonsense", b"\xff", b"00:00:00:00:00:00"])
-def test_a_name_that_makes_no_sense_is_not(value: bytes) -> None:
+def test_an_invalid_stored_peer_id_is_ignored(value: bytes) -> None:
     assert saved_name([("daemon", "name", value)]) is None
 
 
-def test_new_names_can_be_mac_addresses() -> None:
+def test_new_peer_ids_are_valid_mac_addresses() -> None:
     for seed in range(50):
         first = random_name(Random(seed)) >> 40
         assert first & 2
@@ -59,7 +59,7 @@ def test_a_bridge_never_has_a_group_address() -> None:
     assert bridge_mac(PeerName(0x0200_0000_0001)) == "02:00:00:00:00:01"
 
 
-def test_the_bridge_tells_the_name() -> None:
+def test_the_peer_id_is_recovered_from_the_bridge_address() -> None:
     for number in (0x0200_0000_0001, 7):
         assert name_of_bridge(bridge_mac(PeerName(number))) == number
     assert name_of_bridge("00:00:00:00:00:00") is None
@@ -84,7 +84,7 @@ def test_a_copy_of_a_machine_is_another_machine(tmp_path: Path) -> None:
     assert not made_elsewhere([("daemon", "machine", b"")], copy)
 
 
-def test_the_number_of_a_run_is_never_zero() -> None:
+def test_the_uid_is_never_zero() -> None:
     assert all(0 < new_uid(Random(seed)) < 1 << 64 for seed in range(50))
 
 
@@ -151,14 +151,14 @@ def test_a_failed_move_restores_the_targets(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"{", b'{"a":1}', b"[1]", b'["no address"]'])
-def test_targets_that_make_no_sense_are_not(value: bytes) -> None:
+def test_invalid_stored_targets_are_ignored(value: bytes) -> None:
     records = [Record("daemon", "targets", value), launch_peers_record(["a"])]
     assert restored_targets(records, None) == {}
     assert restored_targets(records, ["a"]) == {"a": None}
 
 
 @pytest.mark.slow
-def test_the_mark_of_a_password_is_known_again_by_its_salt_only() -> None:
+def test_the_mark_of_a_password_depends_on_its_salt() -> None:
     record = salt_record(new_salt(Random(1)))
     salt = saved_salt([("x", "salt", b"-"), (record.kind, record.key, record.value)])
     assert salt is not None

@@ -9,7 +9,7 @@ import pytest
 from tulle.daemon.main import _log_problem
 
 
-async def test_a_shortage_costs_one_line_and_a_mistake_is_explained(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_shortage_logs_one_line_and_a_bug_its_traceback(caplog: pytest.LogCaptureFixture) -> None:
     loop = asyncio.get_running_loop()
     accepting = {"message": "socket.accept() out of system resource"}
     _log_problem(loop, accepting | {"exception": OSError(errno.EMFILE, "Too many open files")})

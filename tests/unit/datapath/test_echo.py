@@ -24,7 +24,7 @@ def test_a_request_has_the_size_in_its_header() -> None:
     assert decode_reply(answer_to(echo.encode())) == echo
 
 
-def test_a_request_is_no_answer() -> None:
+def test_a_request_is_not_parsed_as_a_reply() -> None:
     with pytest.raises(BadMessage):
         decode_reply(Echo(7, 9, SMALL).encode())
 
@@ -77,7 +77,7 @@ class Path:
         assert self.echoes.healthy
 
 
-def test_two_answers_make_a_path_healthy_at_once() -> None:
+def test_two_answers_make_a_path_healthy_immediately() -> None:
     path = Path()
     path.step()
     path.arrive(path.now + 0.1)
@@ -143,7 +143,7 @@ def test_a_few_missing_answers_do_not_lose_a_path() -> None:
     assert path.echoes.healthy
 
 
-def test_check_now_probes_at_once_until_the_first_answer() -> None:
+def test_check_now_probes_immediately_until_the_first_answer() -> None:
     path = Path()
     path.settle()
     path.echoes.set_interval(4, path.now)
@@ -169,7 +169,7 @@ def test_check_now_detects_a_dead_path_within_a_second() -> None:
     assert path.now - since <= 1.0
 
 
-def test_it_comes_back_after_two_answers() -> None:
+def test_a_lost_path_recovers_after_two_replies() -> None:
     path = Path()
     path.settle()
     path.steps([None] * 20)
@@ -193,7 +193,7 @@ def test_a_stalled_daemon_does_not_lose_its_paths() -> None:
     assert path.echoes.healthy
 
 
-def test_probes_from_before_the_path_worked_do_not_count() -> None:
+def test_probes_from_before_the_path_worked_are_ignored() -> None:
     """A daemon that always comes late judges nothing; then all that is open expires at once."""
     path = Path()
     asked = []
@@ -236,7 +236,7 @@ def test_small_probes_show_that_only_the_size_is_the_obstacle() -> None:
     assert not path.echoes.small_passes
 
 
-def test_a_healthy_path_is_asked_once_per_interval() -> None:
+def test_a_healthy_path_is_probed_once_per_interval() -> None:
     path = Path()
     path.settle()
     assert path.echoes.due_probes(path.now) == []

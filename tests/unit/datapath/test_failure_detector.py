@@ -27,5 +27,5 @@ def test_a_late_daemon_catches_up_with_the_echoes_to_a_suspect(delay: float, tic
     assert round(sent_at[-1] - sent_at[0], 3) >= RETRY * (SUSPECT_FAILED_AFTER - 1)
 
 
-def test_a_host_that_may_only_restart_its_daemon_gets_them_one_by_one() -> None:
+def test_a_host_that_may_only_restart_its_daemon_gets_echoes_one_by_one() -> None:
     assert len(set(echoes_until_failed(0.4, set()))) == FAILED_AFTER

@@ -48,9 +48,7 @@ def test_a_relay_in_the_middle() -> None:
 
 
 @given(connected(), st.data())
-def test_everything_arrives_once_and_nothing_circles(
-    links: list[tuple[int, int]], data: st.DataObject
-) -> None:
+def test_everything_arrives_once_and_nothing_loops(links: list[tuple[int, int]], data: st.DataObject) -> None:
     network = Network(links, data.draw(st.lists(st.sampled_from(links))))
     for source, target in itertools.permutations(network.nodes, 2):
         assert network.unicast(source, target)
@@ -102,7 +100,7 @@ def test_many_dead_daemons_cause_neither_loops_nor_duplicates(
                 network.unicast(source, target)
 
 
-def test_no_frame_circles_through_a_daemon_that_has_started_since_another_ended() -> None:
+def test_no_frame_loops_through_a_daemon_that_started_after_another_exited() -> None:
     network = Network([(1, 2), (1, 6), (2, 4), (3, 4), (3, 6), (4, 5)])
     network.kill(1, 2)
     network.revive(1)
@@ -111,7 +109,7 @@ def test_no_frame_circles_through_a_daemon_that_has_started_since_another_ended(
     assert all(network.unicast(source, 4) for source in (1, 6))
 
 
-def test_no_frame_circles_when_the_way_around_dead_daemons_ends_too() -> None:
+def test_no_frame_loops_when_the_route_around_dead_daemons_fails_too() -> None:
     """The last route to a host goes around those that ended before, as their neighbours' tables say, too."""
     network = Network([(1, 4), (1, 8), (2, 3), (2, 4), (3, 7), (7, 8)])
     network.kill(1, 4)
@@ -183,7 +181,7 @@ def test_the_last_parent_is_remembered_while_there_is_no_tree() -> None:
     assert forwarding.tables.accepts(source, ip_of(3), changed + PARENT_DELAY)
 
 
-def test_a_parent_with_another_transport_is_accepted_at_once() -> None:
+def test_a_parent_with_another_transport_is_accepted_immediately() -> None:
     network = Network([(1, 2)])
     sleeve = {PeerName(2): sleeve_hop(ShortId(2))}
     tables = network.nodes[1].forwarding.update(replace(network.picture(1), hops=sleeve), network.now)
@@ -380,7 +378,7 @@ def test_an_adopted_peer_that_does_not_answer_is_forgotten() -> None:
 
 
 @pytest.mark.slow
-def test_a_tree_holds_no_more_than_the_kernel_s() -> None:
+def test_a_tree_fits_the_kernels_limit() -> None:
     network = Network([(1, number) for number in range(2, MAX_CHILDREN + 20)])
     children = network.nodes[1].tables.trees[ShortId(1)].children
     assert len(children) == MAX_CHILDREN

@@ -3,13 +3,13 @@
 from tulle.datapath.heartbeat import FAST, SILENCE, SLOW, Heartbeats, encode, is_valid
 
 
-def test_the_bytes() -> None:
+def test_a_heartbeat_has_the_expected_bytes() -> None:
     payload = encode(0x0102030405060708, 1390)
     assert payload[:10].hex() == "0102030405060708056e"
     assert payload[10:] == bytes(1390 - 14 - 10)
 
 
-def test_only_whole_heartbeats_of_the_link_count() -> None:
+def test_only_complete_heartbeats_of_this_link_are_accepted() -> None:
     payload = encode(5, 1390)
     assert is_valid(payload, 5)
     assert not is_valid(payload, 6)
@@ -18,7 +18,7 @@ def test_only_whole_heartbeats_of_the_link_count() -> None:
     assert not is_valid(b"", 5)
 
 
-def test_fast_until_acknowledged_then_slow() -> None:
+def test_heartbeats_are_fast_until_acknowledged_then_slow() -> None:
     beats = Heartbeats(100.0)
     assert beats.send(100.0)
     assert not beats.send(100.1)
@@ -29,7 +29,7 @@ def test_fast_until_acknowledged_then_slow() -> None:
     assert beats.next_send == 111.0 + SLOW
 
 
-def test_only_the_first_is_to_be_acknowledged() -> None:
+def test_only_the_first_heartbeat_is_acknowledged() -> None:
     beats = Heartbeats(0)
     assert beats.hear(1)
     assert not beats.hear(2)

@@ -36,7 +36,7 @@ def applied(old: Tables, change: Change) -> Tables:
 
 
 @given(tables, tables)
-def test_a_change_leads_from_one_state_to_the_other(old: Tables, new: Tables) -> None:
+def test_applying_a_change_gives_the_new_state(old: Tables, new: Tables) -> None:
     after = applied(old, diff(old, new))
     assert (after.direct, after.routes, after.trees) == (new.direct, new.routes, new.trees)
     assert after.self_id == (old.self_id if new.self_id is None else new.self_id)

@@ -22,7 +22,7 @@ def test_the_layout_is_the_kernel_s() -> None:
 
 
 @given(short_ids, short_ids, st.integers(0, 0xFFFF), st.binary(max_size=50), st.sampled_from(Delivery))
-def test_what_goes_in_comes_out(
+def test_a_frame_survives_the_round_trip(
     dst: ShortId, src: ShortId, ethertype: int, payload: bytes, delivery: Delivery
 ) -> None:
     frame = ControlFrame(dst, src, ethertype, payload, "192.0.2.7", delivery)

@@ -295,7 +295,7 @@ def test_its_heartbeats_are_acknowledged_once() -> None:
     assert w.news() == [SendControl(LINK, ACKNOWLEDGE, b"")]
 
 
-def test_a_foreign_or_shortened_heartbeat_is_not() -> None:
+def test_a_foreign_or_truncated_heartbeat_is_not_acknowledged() -> None:
     w = world(WEAVE)
     w.heartbeat(uid=78)
     w.arrive(ControlFrame(ME, OTHER, 0, heartbeat.encode(77, FULL)[:-1]))
@@ -351,7 +351,7 @@ def test_a_transport_that_cannot_be_used_gives_a_reason_and_sends_nothing(
     assert w.news() == []
 
 
-def test_through_a_nat_nothing_is_expected_but_all_is_tried() -> None:
+def test_a_path_through_nat_is_tried_although_not_expected_to_work() -> None:
     w = World(replace(NATIVE, translated=True))
     w.kernel_answers = False
     w.up()
@@ -413,7 +413,7 @@ def test_a_new_link_to_the_same_peer_takes_over() -> None:
         w.transport.status(LINK)
 
 
-def test_an_answer_for_an_earlier_link_does_not_count() -> None:
+def test_an_answer_for_an_earlier_link_is_ignored() -> None:
     w = World()
     w.kernel_answers = False
     w.up()

@@ -42,7 +42,7 @@ def installed(tmp_path: Path) -> Path:
 
 
 @pytest.mark.skipif(shutil.which("dpkg-deb") is None, reason="needs dpkg-deb")
-def test_dpkg_reads_it(installed: Path, tmp_path: Path) -> None:
+def test_dpkg_reads_the_package(installed: Path, tmp_path: Path) -> None:
     file = tmp_path / "made.deb"
     deb.make(file, installed)
     subprocess.run(["dpkg-deb", "--raw-extract", file, tmp_path / "unpacked"], check=True)
@@ -54,7 +54,7 @@ def test_dpkg_reads_it(installed: Path, tmp_path: Path) -> None:
     assert all(line.split()[1] == "root/root" for line in listed.splitlines())
 
 
-def test_it_says_what_it_needs(installed: Path, tmp_path: Path) -> None:
+def test_the_package_declares_its_dependencies(installed: Path, tmp_path: Path) -> None:
     file = tmp_path / "made.deb"
     deb.make(file, installed)
     found = package.read(file)
@@ -73,7 +73,7 @@ def test_another_architecture_gets_its_package_from_the_same_directory(
     assert given.for_host("x86_64", "deb") == given.for_host("riscv64", "deb") == given
 
 
-def test_a_missing_file_is_named(installed: Path, tmp_path: Path) -> None:
+def test_a_missing_file_is_reported(installed: Path, tmp_path: Path) -> None:
     (installed / "usr/lib/tulle/link").unlink()
     with pytest.raises(UserError, match="usr/lib/tulle/link is missing"):
         deb.make(tmp_path / "made.deb", installed)
@@ -89,7 +89,7 @@ def test_other_files_are_refused(content: bytes, tmp_path: Path) -> None:
         package.read(file)
 
 
-def test_a_missing_package_is_named(tmp_path: Path) -> None:
+def test_a_missing_package_is_reported(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="no such file"):
         package.read(tmp_path / "missing.deb")
 

@@ -62,7 +62,7 @@ def test_the_reason_of_a_failure_is_its_last_line() -> None:
         Shell().run("echo first >&2; echo no room >&2; false; echo not reached >&2")
 
 
-def test_unpacking_changes_no_folders_of_others(tmp_path: Path) -> None:
+def test_unpacking_changes_no_directories_of_others(tmp_path: Path) -> None:
     """Without dpkg. Some distributions have links, or other permissions."""
     package, machine = tmp_path / "package", tmp_path / "machine"
     for folder in (package / "usr" / "bin", package / "lib", machine / "usr" / "bin", machine / "real"):

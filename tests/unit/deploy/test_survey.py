@@ -29,7 +29,7 @@ def test_a_good_host_is_accepted() -> None:
         (replace(GOOD, program="/usr/local/bin/tulle"), "another installation, /usr/local/bin/tulle"),
     ],
 )
-def test_the_reason_is_said(seen: Survey, reason: str) -> None:
+def test_a_refusal_gives_the_reason(seen: Survey, reason: str) -> None:
     with pytest.raises(UserError, match=reason):
         check(seen, PACKAGE)
 

@@ -50,11 +50,11 @@ def test_numbers_are_the_same() -> None:
 
 
 @given(hops)
-def test_hops(hop: Hop) -> None:
+def test_hops_survive_the_round_trip(hop: Hop) -> None:
     assert layout.unpack_hop(layout.pack_hop(hop)) == hop
 
 
-def test_no_hop() -> None:
+def test_an_empty_hop_survives_the_round_trip() -> None:
     assert layout.unpack_hop(layout.pack_hop(None)) is None
 
 
@@ -65,7 +65,7 @@ def test_a_hop_of_a_later_version_s_transport_is_left_out() -> None:
 
 
 @given(trees)
-def test_trees(tree: Tree) -> None:
+def test_trees_survive_the_round_trip(tree: Tree) -> None:
     raw = layout.pack_tree(tree)
     assert len(raw) == layout.TREES.value.size
     assert layout.unpack_tree(raw) == tree
@@ -80,6 +80,6 @@ def test_a_tree_with_a_wrong_count_is_read_as_far_as_it_goes() -> None:
     ("one", "value"),
     [(layout.CONFIG, Config(1, 2, 3, b"\xa9\xfe\x35\x35")), (layout.TRAFFIC, Traffic(1, 2, 3, 4, 5, 6))],
 )
-def test_other_values(one: layout.Layout, value: object) -> None:  # type: ignore[type-arg]
+def test_other_values_survive_the_round_trip(one: layout.Layout, value: object) -> None:  # type: ignore[type-arg]
     assert one.value.unpack(one.value.pack(value)) == value
     assert len(one.value.pack(value)) == one.value.size

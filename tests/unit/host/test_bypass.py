@@ -22,7 +22,7 @@ def message(
     return struct.pack("=IHHII", 16 + len(body), kind, 0, 0, 0) + body
 
 
-def test_what_is_told_of_container_veths() -> None:
+def test_container_veths_are_parsed_from_link_messages() -> None:
     data = message(3, "tl0123456789ab") + message(4, "teffffffffffff", master=None)
     assert list(container_veths(data)) == [
         VethState(3, "tl0123456789ab", up=False, master=BRIDGE, mtu=0),
@@ -50,7 +50,7 @@ def test_ports_to_which_a_bridge_does_not_forward_everything() -> None:
     assert not told(True, state=3, isolated=1)
 
 
-def test_what_is_no_port_of_a_container() -> None:
+def test_other_links_are_no_container_veths() -> None:
     others = [
         message(5, "tulle-vx"),
         message(6, "tl0123456789"),
@@ -60,7 +60,7 @@ def test_what_is_no_port_of_a_container() -> None:
     assert list(container_veths(b"".join(others))) == []
 
 
-def test_damaged_messages_end_it() -> None:
+def test_a_damaged_message_ends_the_parsing() -> None:
     assert list(container_veths(bytes(64))) == []
     assert list(container_veths(message(3, "tl0123456789ab")[:24])) == []
 

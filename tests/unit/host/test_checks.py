@@ -43,7 +43,7 @@ def play(
         runner.run(main())
 
 
-def test_a_check_runs_at_once_after_requests_and_at_its_interval() -> None:
+def test_a_check_runs_immediately_after_requests_and_at_its_interval() -> None:
     work = Work()
     play(Check("it", work, 10), 30, requests=[13])
     assert work.calls == [0, 10, 13, 23]
@@ -67,7 +67,7 @@ def test_work_that_asks_for_a_time_gets_that_instead_of_the_interval() -> None:
     assert work.calls == [0, 1, 31, 41]
 
 
-def test_all_requests_during_a_call_lead_to_one_more() -> None:
+def test_all_requests_during_a_call_cause_one_more_call() -> None:
     work = Work(takes=5)
     play(Check("it", work), 100, requests=[1, 2, 3])
     assert work.calls == [0, 5]

@@ -10,7 +10,7 @@ from tulle.host.sockets import client_limit
 from tulle.host.sockets.client_limit import ClientLimit, in_reserve, raise_file_limit
 
 
-def test_whoever_was_idle_longest_makes_room() -> None:
+def test_the_longest_idle_client_is_closed_first() -> None:
     limit, dropped = ClientLimit(3), list[str]()
     for name in ("a", "b", "c"):
         assert limit.enter(name, 5, lambda name=name: dropped.append(name))
@@ -24,7 +24,7 @@ def test_whoever_was_idle_longest_makes_room() -> None:
     assert dropped == ["b", "d"]
 
 
-def test_requests_under_way_are_not_broken_off() -> None:
+def test_running_requests_are_not_interrupted() -> None:
     limit, dropped = ClientLimit(2), list[str]()
     for name in ("a", "b"):
         assert limit.enter(name, 5, lambda name=name: dropped.append(name))
@@ -33,7 +33,7 @@ def test_requests_under_way_are_not_broken_off() -> None:
     assert (dropped, len(limit)) == ([], 2)
 
 
-def test_nobody_keeps_out_others() -> None:
+def test_no_client_can_starve_the_others() -> None:
     limit, dropped = ClientLimit(4), list[str]()
 
     def enter(name: str, owner: str) -> bool:
@@ -68,7 +68,7 @@ def test_the_limit_of_files_is_raised_as_far_as_is_allowed() -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_a_process_with_hardly_any_files_does_not_begin(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_process_with_too_low_a_file_limit_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (20, 20))
     with pytest.raises(UserError, match=r"only 20 files.*ulimit -n"):
         raise_file_limit()

@@ -17,7 +17,7 @@ from tulle.host.containers.netns_lookup import is_reference, parse_reference
         ("pid:007", "/proc/7/ns/net"),
     ],
 )
-def test_references(text: str, path: str) -> None:
+def test_container_references_are_parsed(text: str, path: str) -> None:
     assert parse_reference(text) == Path(path)
     assert is_reference(text)
 
@@ -29,7 +29,7 @@ def test_references(text: str, path: str) -> None:
         *("pid:", "pid:0", "pid:-1", "pid:x", "pid:1 ", "pid:\u0661", "pid", "netns", "tcp:80"),
     ],
 )
-def test_what_names_nothing_is_refused_with_the_forms_that_do(text: str) -> None:
+def test_an_invalid_reference_is_refused_with_the_valid_forms(text: str) -> None:
     with pytest.raises(UserError, match=r"netns:NAME|pid:1234") as refused:
         parse_reference(text)
     assert refused.value.status == 400

@@ -109,7 +109,7 @@ async def test_equal_names_are_balanced() -> None:
 
 
 @needs_dig
-async def test_other_names_are_passed_on_to_the_hosts_servers(tmp_path: Path) -> None:
+async def test_other_names_are_forwarded_to_the_hosts_servers(tmp_path: Path) -> None:
     port = free_port()
     async with (
         world(port, first=silent, second=says("hello")) as worlds,
@@ -126,7 +126,7 @@ async def test_other_names_are_passed_on_to_the_hosts_servers(tmp_path: Path) ->
 
 
 @needs_dig
-async def test_a_cut_reply_of_the_world_is_fetched_over_tcp(tmp_path: Path) -> None:
+async def test_a_truncated_upstream_reply_is_fetched_over_tcp(tmp_path: Path) -> None:
     port = free_port()
     async with (
         world(port, only=first_cut),
@@ -136,7 +136,7 @@ async def test_a_cut_reply_of_the_world_is_fetched_over_tcp(tmp_path: Path) -> N
 
 
 @needs_dig
-async def test_it_never_asks_itself(tmp_path: Path) -> None:
+async def test_the_server_never_forwards_to_itself(tmp_path: Path) -> None:
     port = free_port()
     path = resolv_conf(tmp_path, "127.0.0.1", "127.0.0.9")
     async with serving(path, port=port, upstream_port=port) as server:
@@ -190,7 +190,7 @@ async def test_other_obstacles_are_explained(number: int, text: str, monkeypatch
         await DnsServer(resolver(), ("10.32.0.1", 53), NOWHERE).start()
 
 
-async def test_it_can_be_stopped_at_any_time_and_started_again(tmp_path: Path) -> None:
+async def test_the_server_can_be_stopped_at_any_time_and_started_again(tmp_path: Path) -> None:
     port = free_port()
     upstream_port = free_port()
     path = resolv_conf(tmp_path, "127.0.0.2")
@@ -210,11 +210,11 @@ async def test_it_can_be_stopped_at_any_time_and_started_again(tmp_path: Path) -
                 worlds["only"].asked.clear()
 
 
-async def test_stopping_what_was_not_started_is_nothing() -> None:
+async def test_stopping_a_server_that_never_started_does_nothing() -> None:
     await DnsServer(resolver(), ("127.0.0.1", 0), NOWHERE).stop()
 
 
-async def test_whatever_comes_the_server_goes_on() -> None:
+async def test_the_server_survives_any_input() -> None:
     rng = random.Random(7)
     good = query("db.tulle.internal.")
     async with serving(NOWHERE) as server, asking() as (transport, client):
@@ -232,7 +232,7 @@ async def test_whatever_comes_the_server_goes_on() -> None:
 
 
 @needs_dig
-async def test_the_answer_may_depend_on_who_asks() -> None:
+async def test_the_answer_may_depend_on_the_client() -> None:
     class Personal:
         """Tells everybody their own address; stands for names per network."""
 

@@ -57,7 +57,7 @@ async def test_a_query_may_come_in_pieces() -> None:
 @pytest.mark.parametrize(
     "scrap", [b"", b"\0", b"\0\x05abc", framed(b""), framed(b"short"), framed(b"\0\1\x80" + bytes(9))]
 )
-async def test_after_a_scrap_the_connection_ends_and_others_go_on(scrap: bytes) -> None:
+async def test_a_truncated_query_closes_only_its_own_connection(scrap: bytes) -> None:
     async with serving(NOWHERE) as server:
         reader, writer = await connect(server)
         writer.write(scrap)
@@ -70,7 +70,7 @@ async def test_after_a_scrap_the_connection_ends_and_others_go_on(scrap: bytes) 
         writer.close()
 
 
-async def test_a_silent_client_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_client_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "IDLE_AFTER", 0.05)
     async with serving(NOWHERE) as server:
         reader, writer = await connect(server)
@@ -79,7 +79,9 @@ async def test_a_silent_client_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> 
         writer.close()
 
 
-async def test_a_client_that_does_not_take_its_answers_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_does_not_read_its_answers_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(module, "IDLE_AFTER", 0.2)
     async with serving(NOWHERE) as server:
         _, writer = await connect(server)

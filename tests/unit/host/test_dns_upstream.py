@@ -40,7 +40,7 @@ async def forward(
         return understood(reply), worlds
 
 
-async def test_the_query_is_passed_on_with_another_id_and_the_reply_with_its_own(tmp_path: Path) -> None:
+async def test_the_query_is_forwarded_with_another_id_and_the_reply_with_its_own(tmp_path: Path) -> None:
     text, worlds = await forward(tmp_path, first=says("hello"), second=says("no"))
     assert text == '"hello"'
     (asked,) = worlds["first"].asked
@@ -58,7 +58,7 @@ async def test_ids_differ_from_query_to_query(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("rcode", [dns.rcode.SERVFAIL, dns.rcode.REFUSED, dns.rcode.FORMERR])
-async def test_after_an_error_the_next_server_is_asked_at_once(
+async def test_after_an_error_the_next_server_is_asked_immediately(
     tmp_path: Path, rcode: dns.rcode.Rcode
 ) -> None:
     text, _ = await forward(tmp_path, first=says("", rcode=rcode), second=says("hello"))
@@ -84,7 +84,7 @@ async def test_servers_take_turns_if_the_file_says_so(tmp_path: Path) -> None:
     assert answers == ['"1"', '"2"', '"3"'] * 2
 
 
-async def test_no_such_name_is_an_answer(tmp_path: Path) -> None:
+async def test_nxdomain_is_a_final_answer(tmp_path: Path) -> None:
     text, worlds = await forward(tmp_path, first=says("", rcode=dns.rcode.NXDOMAIN), second=says("no"))
     assert text == "NXDOMAIN"
     assert worlds["second"].asked == []
@@ -127,7 +127,7 @@ async def test_a_server_that_is_back_is_asked_in_its_turn_again(
         assert understood(await asked.forward(QUERY, False)) == '"first"'
 
 
-async def test_a_server_that_is_not_there_is_passed_over_at_once(tmp_path: Path) -> None:
+async def test_an_unreachable_server_is_skipped_immediately(tmp_path: Path) -> None:
     port = free_port()
     async with world(port, only=says("hello")):
         asked = upstream(resolv_conf(tmp_path, "127.0.0.9", "127.0.0.2"), port)
@@ -146,18 +146,18 @@ async def test_a_lost_datagram_is_sent_again(tmp_path: Path, monkeypatch: pytest
     assert text == '"hello"'
 
 
-async def test_when_nobody_answers_in_time_the_client_gets_an_error(tmp_path: Path) -> None:
+async def test_when_no_server_answers_in_time_the_client_gets_an_error(tmp_path: Path) -> None:
     port = free_port()
     async with world(port, only=silent):
         asked = upstream(resolv_conf(tmp_path, "127.0.0.2"), port, timeout=0.1)
         assert understood(await asked.forward(QUERY, False)) == "SERVFAIL"
 
 
-async def test_without_servers_the_error_comes_at_once(tmp_path: Path) -> None:
+async def test_without_servers_the_error_comes_immediately(tmp_path: Path) -> None:
     assert understood(await upstream(tmp_path / "none", 1).forward(QUERY, False)) == "SERVFAIL"
 
 
-async def test_it_does_not_ask_itself(tmp_path: Path) -> None:
+async def test_the_forwarder_does_not_query_itself(tmp_path: Path) -> None:
     path = resolv_conf(tmp_path, "127.0.0.1", "127.0.0.2")
     asked = upstream(path, 1, is_self=lambda address: address == "127.0.0.1")
     assert asked.servers() == ["127.0.0.2"]
@@ -170,14 +170,14 @@ async def test_the_file_is_followed(tmp_path: Path) -> None:
     assert asked.servers() == ["127.0.0.3", "127.0.0.4"]
 
 
-async def test_nonsense_in_the_file_is_passed_over(tmp_path: Path) -> None:
+async def test_invalid_lines_in_the_file_are_skipped(tmp_path: Path) -> None:
     port = free_port()
     async with world(port, only=says("hello")):
         asked = upstream(resolv_conf(tmp_path, "300.1.1.1.", "127.0.0.2"), port)
         assert understood(await asked.forward(QUERY, False)) == '"hello"'
 
 
-async def test_forged_replies_are_not_taken(tmp_path: Path) -> None:
+async def test_forged_replies_are_dropped(tmp_path: Path) -> None:
     honest = says("honest")
 
     def forged(query: bytes, tcp: bool) -> bytes | None:
@@ -213,13 +213,15 @@ async def test_forged_replies_are_not_taken(tmp_path: Path) -> None:
         assert understood(await asked.forward(QUERY, False)) == '"honest"'
 
 
-async def test_a_cut_reply_is_fetched_whole_for_a_tcp_client_and_passed_on_to_others(tmp_path: Path) -> None:
+async def test_a_truncated_reply_is_fetched_whole_for_a_tcp_client_and_passed_on_to_others(
+    tmp_path: Path,
+) -> None:
     whole, _ = await forward(tmp_path, tcp=True, only=first_cut)
     cut, _ = await forward(tmp_path, tcp=False, only=first_cut)
     assert (whole, cut) == ('"whole"', '"cut"')
 
 
-async def test_a_server_that_answers_something_else_over_tcp_is_passed_over(tmp_path: Path) -> None:
+async def test_a_server_that_answers_something_else_over_tcp_is_skipped(tmp_path: Path) -> None:
     def wrong(query: bytes, tcp: bool) -> bytes | None:
         return b"\0\0\x80" + b"\0" * 20 if tcp else first_cut(query, tcp)
 

@@ -106,7 +106,7 @@ def test_no_rule_in_docker_user_loses_its_effect(rules: str, shows_own: bool, is
     assert (choice.shows_own, bool(choice.ignored_rule)) == (shows_own, is_reported)
 
 
-def test_nothing_waits_while_another_program_holds_the_lock(
+def test_nothing_waits_while_another_process_holds_the_lock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program, lock = tmp_path / "iptables-legacy", tmp_path / "lock"

@@ -19,7 +19,9 @@ from tulle.host.firewall.outcome import BUSY_RATE, LOSS_LIFETIME, MIN_COUNTING, 
         pytest.param([(9, 0, "a", 1), (9, 0, "a", 2 + LOSS_LIFETIME)], False, id="no further attempts"),
     ],
 )
-def test_losses(samples: list[tuple[int, int, str, float]], is_lost: bool) -> None:
+def test_losses_begin_and_end_with_the_counters(
+    samples: list[tuple[int, int, str, float]], is_lost: bool
+) -> None:
     outcome = Outcome()
     for entered, left, rules, now in [(0, 0, "a", 0.0), *samples]:
         outcome.record({PASSAGE.entered: entered, PASSAGE.left: left}, rules, now)

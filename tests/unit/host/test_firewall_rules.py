@@ -38,7 +38,7 @@ def test_peers_go_into_the_set_of_their_kind() -> None:
     assert added(whole_table(CONFIG, [], Wanted()), "element") == []
 
 
-def test_every_rule_is_told_from_the_others_by_its_chain_and_comment() -> None:
+def test_each_rule_has_a_unique_chain_and_comment() -> None:
     exposed = [Exposed(IPv4Interface("10.32.0.9/12")), Exposed(IPv4Interface("10.99.0.9/24"))]
     names = [rule[:2] for rule in all_rules(CONFIG, Wanted(exposed))]
     assert len(names) == len(set(names))
@@ -86,7 +86,7 @@ def test_container_bridges_are_guarded_too() -> None:
     assert {"no control from tulle", "no control from docker0"} <= set(comments(CONFIG))
 
 
-def test_what_wireguard_encrypts_cannot_leave_without_it() -> None:
+def test_tunnel_packets_cannot_leave_without_wireguard() -> None:
     config = replace(CONFIG, wireguard="tulle-wg")
     added_rules = [rule for rule in all_rules(config, Wanted()) if rule not in all_rules(CONFIG, Wanted())]
     leaving = [expressions for chain, _, expressions in added_rules if chain == "leaving_rules"]

@@ -19,7 +19,7 @@ def test_addresses_are_written_as_nft_writes_them(address: str, plain: str) -> N
     assert _plain(address) == plain
 
 
-def test_what_is_no_address_is_refused() -> None:
+def test_an_invalid_address_is_refused() -> None:
     with pytest.raises(ValueError):
         _plain("peer.example")
 

@@ -42,14 +42,14 @@ def test_a_lost_state_file_gets_its_copy_back(tmp_path: Path) -> None:
         assert (again.public, more, notes) == (key.public, saved, [])
 
 
-def test_a_damaged_key_without_a_copy_is_said_with_a_way_back(tmp_path: Path) -> None:
+def test_a_damaged_key_without_a_copy_is_reported_with_a_remedy(tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(b"garbage")
     _, saved, notes = own_key(tmp_path, [], Random(1))
     assert len(saved) == 1
     assert "tulle host forget --key" in notes[0]
 
 
-def test_a_directory_that_cannot_be_written_is_named(tmp_path: Path) -> None:
+def test_a_directory_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="host-key, cannot be used"):
         own_key(tmp_path / "missing", [], Random(1))
 

@@ -20,7 +20,7 @@ def path(vxlan_index: int = 7) -> KernelPath:
     return made
 
 
-def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replaced_data_path_is_closed_completely(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would keep its programs open. Counters continue."""
     old, new = path(), path(vxlan_index=8)
     monkeypatch.setattr(new, "apply", Mock())
@@ -43,7 +43,7 @@ def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch)
         part.close.assert_called_once_with()  # type: ignore[attr-defined]
 
 
-def test_what_the_kernel_refuses_is_tried_again() -> None:
+def test_tables_that_the_kernel_refuses_are_retried() -> None:
     one, tables = path(), Tables(ShortId(1), routes={ShortId(2): Hop("10.0.0.2", "10.0.0.1")})
     maps = cast(Mock, one._maps)
     maps.config.get.return_value = Config()

@@ -5,7 +5,7 @@ import asyncio
 from tulle.host.concurrency.keyed_lock import KeyedLock
 
 
-async def test_one_after_the_other_for_a_key_and_beside_each_other_for_two() -> None:
+async def test_the_lock_serializes_one_key_and_not_different_keys() -> None:
     turns, order = KeyedLock(), []
     inside = asyncio.Event()
 
@@ -26,7 +26,7 @@ async def test_one_after_the_other_for_a_key_and_beside_each_other_for_two() -> 
     assert not turns.taken("b")
 
 
-async def test_who_gives_up_waiting_holds_nobody_up() -> None:
+async def test_a_cancelled_waiter_blocks_no_other() -> None:
     turns = KeyedLock()
     async with turns.of("a"):
         waiting = asyncio.create_task(turns.of("a").__aenter__())

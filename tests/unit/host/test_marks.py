@@ -12,7 +12,7 @@ OURS = {ROUTED, OTHER_BRIDGE, FOR_HOST, BRIDGED}
     [0x2000, 0xC000, 0xFFFF0000, 0xFF0000, 0xF00, 0x80],
     ids=["CNI and Podman", "Kubernetes", "Calico", "Tailscale", "Cilium", "Amazon"],
 )
-def test_no_bit_belongs_to_another_program(bits: int) -> None:
+def test_no_bit_belongs_to_other_software(bits: int) -> None:
     assert not MASK & bits
 
 

@@ -8,7 +8,7 @@ ADDRESS = IPv4Address("10.32.0.1")
 MAC = "02:00:00:00:00:07"
 
 
-def test_an_announcement_is_a_broadcast_question_for_the_own_address() -> None:
+def test_an_announcement_is_a_broadcast_request_for_the_own_address() -> None:
     frame = dpkt.ethernet.Ethernet(announcement(ADDRESS, MAC))
     assert frame.dst == b"\xff" * 6
     assert frame.src == frame.data.sha == bytes.fromhex("020000000007")

@@ -30,6 +30,6 @@ def test_a_list_that_has_changed_is_requested_again() -> None:
         assert kernel.request(GETADDR, DUMP, bytes(8)) == [(NEWADDR, bytes([3]) * 8)]
 
 
-def test_a_list_that_always_changes_is_an_error_and_keeps_nobody_waiting() -> None:
+def test_a_list_that_always_changes_is_an_error_and_does_not_hang() -> None:
     with Kernel(lambda _: True) as kernel, pytest.raises(OSError, match="changes too often"):
         kernel.request(GETADDR, DUMP, bytes(8))

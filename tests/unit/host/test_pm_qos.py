@@ -46,7 +46,7 @@ def come(pm_qos: PmQos, clock: Clock, number: int, interval: float) -> list[bool
     return given
 
 
-async def test_frames_that_come_often_keep_processors_awake(device: Path) -> None:
+async def test_frequent_frames_keep_cpus_awake(device: Path) -> None:
     clock = Clock()
     pm_qos = PmQos(str(device), clock)
     assert come(pm_qos, clock, MIN_FRAMES, 0.001) == [False] * MIN_FRAMES, (
@@ -59,7 +59,7 @@ async def test_frames_that_come_often_keep_processors_awake(device: Path) -> Non
     assert not held(device)
 
 
-async def test_they_may_halt_when_fewer_come(device: Path) -> None:
+async def test_cpus_may_idle_when_frames_are_rare_again(device: Path) -> None:
     clock = Clock()
     pm_qos = PmQos(str(device), clock)
     come(pm_qos, clock, 2 * MIN_FRAMES, 0.001)
@@ -70,7 +70,9 @@ async def test_they_may_halt_when_fewer_come(device: Path) -> None:
     pm_qos.release()
 
 
-async def test_they_are_awake_while_frames_keep_coming(device: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cpus_stay_awake_while_frames_keep_coming(
+    device: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     clock, looks = Clock(), []
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(loop, "call_later", lambda delay, look: looks.append(look) or loop.call_at(1e9, look))
@@ -86,7 +88,7 @@ async def test_they_are_awake_while_frames_keep_coming(device: Path, monkeypatch
     assert len(looks) == 4
 
 
-def test_frames_that_come_seldom_change_nothing(device: Path) -> None:
+def test_rare_frames_change_nothing(device: Path) -> None:
     clock = Clock()
     pm_qos = PmQos(str(device), clock)
     assert not any(come(pm_qos, clock, 5 * MIN_FRAMES, 1.01 * WINDOW / MIN_FRAMES)), "no loop is needed"

@@ -36,7 +36,7 @@ class FullHost:
         return {target[0].veth for call in outcomes.await_args_list for target in call.args[0]}
 
 
-async def test_they_take_turns_after_their_first_probe() -> None:
+async def test_containers_take_turns_after_their_first_probe() -> None:
     host = FullHost()
     assert await host.probed() == NAMES
     rounds = [await host.probed() for _ in range(4)]

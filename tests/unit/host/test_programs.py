@@ -15,7 +15,7 @@ DIRECTORY = resources.files(programs)
 
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
 @pytest.mark.parametrize("name", ["wait", "plugin"])
-def test_programs_need_nothing(name: str, machine: str) -> None:
+def test_the_executables_are_statically_linked(name: str, machine: str) -> None:
     """A few kB, linked statically: no program header asks for an interpreter or a library."""
     program = (DIRECTORY / f"{name}-{machine}").read_bytes()
     assert len(program) < 8000
@@ -37,7 +37,7 @@ def test_the_plugin_says_what_it_supports_without_a_daemon() -> None:
         assert json.loads(said)["api_version"] == "1.0.0"
 
 
-def test_other_machines_have_no_programs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_architectures_have_no_executables(monkeypatch: pytest.MonkeyPatch) -> None:
     assert programs.compiled("plugin")
     monkeypatch.setattr(programs.platform, "machine", lambda: "mips")
     assert programs.compiled("plugin") is None

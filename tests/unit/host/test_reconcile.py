@@ -40,12 +40,12 @@ def link(flags: int = 1, **changes: Any) -> Found:
         (link(IFLA_IFNAME="br7"), ["was renamed to br7"]),
     ],
 )
-def test_what_is_wrong_with_a_link(found: Any, wrong: list[str]) -> None:
+def test_differences_of_a_link_are_detected(found: Any, wrong: list[str]) -> None:
     wanted = Link("tulle-vx", 7, 1376, master="tulle")
     assert [text for text, _ in wanted.changes(found, 3)] == wrong
 
 
-def test_a_contested_object_is_restored_less_often_but_soon_after_the_fight() -> None:
+def test_a_contested_object_is_restored_less_often_but_soon_after_the_conflict() -> None:
     repair_limit = RepairLimit()
     now = 0.0
     for _ in range(3 * LIMIT):  # now and then: an accident each time
@@ -86,7 +86,7 @@ class Thing:
             self.wrong = ""
 
 
-async def test_what_cannot_be_restored_is_a_problem_until_it_is_right(
+async def test_a_failed_repair_is_a_problem_until_it_succeeds(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     thing = Thing(refuses=True)
@@ -101,7 +101,7 @@ async def test_what_cannot_be_restored_is_a_problem_until_it_is_right(
     assert reconciler.problems() == []
 
 
-async def test_a_fight_is_given_up_and_said_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_repair_loop_is_given_up_and_reported_once(caplog: pytest.LogCaptureFixture) -> None:
     thing = Thing()
     reconciler = Reconciler([thing])
     reconciler._changed_by["route"] = "systemd-network"
@@ -125,7 +125,9 @@ async def test_an_expected_change_is_restored_each_time_without_alarm(
     assert (reconciler.problems(), reconciler.repairs["route"], caplog.text) == ([], 0, "")
 
 
-async def test_a_fight_stays_a_problem_if_the_other_program_is_slow(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_repair_loop_stays_a_problem_if_the_other_process_is_slow(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     thing = Thing(lasts=True)
     reconciler = Reconciler([thing])
     for _ in range(2 * LIMIT):

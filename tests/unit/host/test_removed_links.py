@@ -24,7 +24,7 @@ def test_a_port_that_leaves_its_bridge_is_not_gone() -> None:
     assert removed_links(message(DELLINK, 4, family=socket.AF_BRIDGE)) == []
 
 
-def test_damaged_messages_end_it() -> None:
+def test_a_damaged_message_ends_the_parsing() -> None:
     assert removed_links(b"") == []
     assert removed_links(bytes(64)) == []
     assert removed_links(message(DELLINK, 4)[:20]) == []

@@ -12,7 +12,7 @@ def test_docker_is_kept_from_what_others_use_and_no_host_is_cut_off() -> None:
     assert markers(taken, []) == {IPv4Address("172.18.255.255"), IPv4Address("172.20.255.255")}
 
 
-def test_what_this_host_has_a_route_to_needs_none() -> None:
+def test_a_subnet_with_a_local_route_needs_no_marker() -> None:
     taken, own = [IPv4Network("192.168.0.0/16")], [IPv4Network("192.168.1.0/24")]
     assert IPv4Address("192.168.15.255") not in markers(taken, own)
     assert IPv4Address("192.168.31.255") in markers(taken, own)

@@ -64,7 +64,7 @@ def test_how_long_servers_are_asked(options: str, timeout: int) -> None:
     assert parse(f"options {options}\n").timeout == timeout
 
 
-def test_an_absent_file_says_nothing(tmp_path: Path) -> None:
+def test_an_absent_file_gives_no_servers(tmp_path: Path) -> None:
     assert read(tmp_path / "none") == ResolvConf()
 
 
@@ -146,7 +146,7 @@ def test_a_file_of_somebody_else_stays(tmp_path: Path) -> None:
     assert path.read_text() == TEXT
 
 
-def test_a_link_of_somebody_else_stays_even_if_it_leads_nowhere(tmp_path: Path) -> None:
+def test_a_foreign_symlink_stays_even_if_it_dangles(tmp_path: Path) -> None:
     (tmp_path / "c1").mkdir()
     link = tmp_path / "c1" / "resolv.conf"
     link.symlink_to("nowhere")
@@ -172,7 +172,7 @@ def test_a_write_that_fails_leaves_nothing_behind(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "../x", "a\0"])
-def test_names_cannot_lead_elsewhere(name: str, tmp_path: Path) -> None:
+def test_names_cannot_escape_the_directory(name: str, tmp_path: Path) -> None:
     for act in (
         lambda: write_for_namespace(name, ours(), tmp_path),
         lambda: remove_for_namespace(name, tmp_path),

@@ -27,7 +27,7 @@ def test_other_routes_are_no_problem(network: str) -> None:
     assert find_overlap(RANGE, [route(network)]) is None
 
 
-async def test_a_network_may_be_inside_what_a_router_leads_to(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_network_may_be_inside_a_route_through_a_router(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hosts of a company often have a route for all private addresses."""
     subnet = IPv4Network("10.9.0.0/24")
     for network, by_router, allowed in (

@@ -20,7 +20,7 @@ def opened(end: End, datagram: bytes) -> bytes | None:
 
 
 @BOTH
-def test_both_ways_say_the_same(keys: Keys | None) -> None:
+def test_both_code_paths_send_the_same_datagram(keys: Keys | None) -> None:
     short, long = Wire(), Wire()
     sender(short, keys).alone(memoryview(FRAME))
     send(sender(long, keys), FRAME)
@@ -32,7 +32,7 @@ def test_both_ways_say_the_same(keys: Keys | None) -> None:
 
 
 @BOTH
-def test_what_was_taken_one_way_is_not_taken_the_other_way(keys: Keys | None) -> None:
+def test_both_code_paths_share_the_replay_window(keys: Keys | None) -> None:
     wire, end = Wire(), End(keys)
     outward = sender(wire, keys)
     outward.alone(memoryview(FRAME))
@@ -44,7 +44,7 @@ def test_what_was_taken_one_way_is_not_taken_the_other_way(keys: Keys | None) ->
     assert end.count.dropped == 2
 
 
-def test_every_bit_counts_on_the_short_way() -> None:
+def test_a_flipped_bit_is_refused_on_the_short_code_path() -> None:
     wire, end = Wire(), End()
     sender(wire).alone(memoryview(FRAME))
     for bit in range(64, 8 * len(wire.datagrams[0])):  # what comes before chose the path

@@ -152,7 +152,7 @@ def test_a_short_last_datagram_of_another_sender_is_not_mixed_in() -> None:
     assert bytes(end.batch.datagram(3)) == b"12345"
 
 
-def test_an_interface_that_cannot_cut_gets_datagrams_one_by_one(kernel: Kernel) -> None:
+def test_an_interface_that_cannot_segment_gets_datagrams_one_by_one(kernel: Kernel) -> None:
     def refuse_to_cut(post: QueuedData) -> None:
         if post.length:
             kernel.out._send_failed(errno.EIO, post)

@@ -47,7 +47,7 @@ def test_the_previous_key_is_valid_for_a_while_after_a_renewal() -> None:
     assert keys.aead(1, Seal.AES_256_GCM, 101.0 + GRACE) is not None
 
 
-def test_keys_older_than_that_are_gone() -> None:
+def test_older_keys_are_forgotten() -> None:
     keys = ReceivingKeys(SECRET, 0.0)
     keys.opened(1, 100.0)
     keys.opened(2, 100.0)

@@ -120,7 +120,7 @@ def test_messages_have_the_size_that_was_asked_for(keys: Keys | None) -> None:
 
 
 @BOTH
-def test_a_datagram_is_taken_once(keys: Keys | None) -> None:
+def test_a_datagram_is_accepted_once(keys: Keys | None) -> None:
     wire, end = Wire(), End(keys)
     send(sender(wire, keys), SMALL, tap_frame(DATA[:5000]))
     end.take(wire.datagrams * 3)
@@ -128,7 +128,7 @@ def test_a_datagram_is_taken_once(keys: Keys | None) -> None:
     assert end.count.dropped == 2 * len(wire.datagrams)
 
 
-def test_every_bit_counts() -> None:
+def test_any_flipped_bit_is_refused() -> None:
     """Whatever bit is flipped, nothing comes out, and the real datagram is taken afterwards."""
     wire, end = Wire(), End()
     send(sender(wire, group=1), tcp_superframe(DATA[:2000]))
@@ -159,7 +159,7 @@ def test_truncated_lengthened_and_foreign_datagrams_are_dropped_and_counted() ->
     assert end.count == (0, 0, 0, len(datagram) - HEADER.size + 1, 0)
 
 
-def test_a_path_with_keys_takes_nothing_in_the_clear_and_the_other_way_round() -> None:
+def test_encrypted_and_unencrypted_paths_refuse_each_others_datagrams() -> None:
     clear, sealed = Wire(), Wire()
     send(sender(clear, None), SMALL)
     send(sender(sealed), SMALL)
@@ -221,7 +221,7 @@ def wire_header(rng: random.Random) -> bytes:
 @settings(max_examples=300)
 @given(st.lists(st.binary(min_size=13, max_size=120), max_size=20), st.booleans())
 @example([bytes(8) + b"\x01\x00\x00\x00" + bytes(40)], False)
-def test_any_bytes_are_taken_quietly(bodies: list[bytes], sealed: bool) -> None:
+def test_any_bytes_are_handled_without_an_exception(bodies: list[bytes], sealed: bool) -> None:
     end = End(KEYS if sealed else None)
     end.take(bytes(8) + body for body in bodies)
     assert not (sealed and (end.frames or end.messages))
@@ -251,7 +251,7 @@ def test_a_superframe_of_segments_longer_than_any_group_goes_whole(segment: int)
     assert wire_packets(end.frames) == wire_packets([frame])
 
 
-def test_what_waits_is_a_copy() -> None:
+def test_queued_frames_are_copied() -> None:
     """The bytes of short frames are good during the call alone: of parcels, all lie in one place."""
     wire, end = Wire(), End()
     outward = sender(wire, size=MIN_PAYLOAD_SIZE)

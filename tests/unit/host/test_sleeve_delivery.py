@@ -90,7 +90,7 @@ def test_invalid_offload_headers_are_not_passed_to_the_kernel(sleeve: Sleeve, ta
     assert not tap.frames
 
 
-def test_a_frame_that_is_not_fit_takes_no_other_with_it(sleeve: Sleeve, tap: Tap) -> None:
+def test_an_invalid_frame_does_not_drop_the_others(sleeve: Sleeve, tap: Tap) -> None:
     frames = [tap_frame(bytes([number]) * size) for number, size in enumerate((60, 13, 80))]
     sleeve.deliver([memoryview(bytearray(frame)) for frame in frames], PEER)
     sleeve.release_buffers()
@@ -127,7 +127,7 @@ def test_frames_read_together_have_separate_buffers(sleeve: Sleeve, tap: Tap) ->
     assert [made[PREFIX:] for made in tap.frames] == [frame[PREFIX:] for frame in frames]
 
 
-def test_what_the_kernel_does_not_take_is_counted(sleeve: Sleeve, tap: Tap) -> None:
+def test_frames_that_the_kernel_refuses_are_counted(sleeve: Sleeve, tap: Tap) -> None:
     tap.full = True
     assert deliver(sleeve, tap_frame(bytes(60)))
     assert sleeve.undelivered == 1
@@ -136,7 +136,7 @@ def test_what_the_kernel_does_not_take_is_counted(sleeve: Sleeve, tap: Tap) -> N
 @pytest.mark.parametrize(
     ("sizes", "small"), [([100], 1), ([100, 100], 1), ([300, 300], 0), ([900], 0), ([9000], 0)]
 )
-def test_datagrams_that_pass_every_network_are_counted_apart(sizes: list[int], small: int) -> None:
+def test_small_datagrams_are_counted_separately(sizes: list[int], small: int) -> None:
     outward = sender(Wire())
     send(outward, *map(bytes, sizes))
     assert outward.small == small

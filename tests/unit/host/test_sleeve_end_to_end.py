@@ -141,7 +141,7 @@ def test_the_mss_is_not_clamped_while_a_direct_path_may_follow() -> None:
     assert announced_mss(frozenset({RELAY})) == MTU - 40
 
 
-def test_small_ones_travel_together_until_there_is_no_more() -> None:
+def test_small_frames_are_batched_until_the_flush() -> None:
     one, other = End(A), End(B)
     for _ in range(3):
         assert one.sealed.send(memoryview(bytearray(SMALL)))
@@ -170,7 +170,7 @@ def test_forged_replayed_and_foreign_packets_are_dropped_and_counted() -> None:
     )
 
 
-def test_a_peer_can_only_send_in_its_own_name() -> None:
+def test_a_peer_cannot_spoof_another_source() -> None:
     """It seals a frame that says to come from somebody else, or to go to somebody else."""
     one, other = End(A), End(B)
     one.keys[RELAY] = other.keys[RELAY] = b"r"
@@ -301,7 +301,7 @@ def test_a_session_ends_with_its_peer_and_with_its_relay() -> None:
     assert len(set(sessions)) == 4
 
 
-def test_what_is_remembered_of_ended_sessions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_memory_of_ended_sessions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inbound_sessions, "MAX_REMEMBERED", 10)
     other = End(B)
     for _ in range(30):

@@ -52,12 +52,12 @@ def come(sleeve: Sleeve, number: int, kind: Kind, body: bytes) -> bool:
     return sleeve.receive()
 
 
-def test_a_frame_that_comes_alone_counts(sleeve: Sleeve, pm_qos: PmQos) -> None:
+def test_a_lone_frame_is_counted(sleeve: Sleeve, pm_qos: PmQos) -> None:
     assert [come(sleeve, number, Kind.FRAME, tap_frame(bytes(60))) for number in range(3)] == [True] * 3
     assert pm_qos.times == 3, "and the loop looks at its timers"
 
 
-def test_control_messages_do_not_count(sleeve: Sleeve, pm_qos: PmQos) -> None:
+def test_control_messages_are_not_counted(sleeve: Sleeve, pm_qos: PmQos) -> None:
     come(sleeve, 0, Kind.FRAME, tap_frame(bytes(60)))
     come(sleeve, 1, Kind.MESSAGE, b"\0\2hi")
     come(sleeve, 2, Kind.FRAME, b"")  # of no path's making

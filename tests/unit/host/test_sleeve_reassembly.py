@@ -22,7 +22,7 @@ def test_a_unit_is_complete_when_all_came_in_whatever_order() -> None:
     assert len(assembly) == 1
 
 
-def test_a_piece_comes_once() -> None:
+def test_a_duplicate_piece_is_ignored() -> None:
     assembly = Reassembly()
     assembly.add(ONE, 0, 2, *pieces(b"a"), 0.0)
     with pytest.raises(ValueError, match="not a part"):
@@ -41,7 +41,7 @@ def test_incomplete_units_expire_and_are_counted() -> None:
 
 
 @given(st.lists(st.tuples(st.binary(min_size=1, max_size=2), st.integers(0, 250), st.integers(1, 6))))
-def test_memory_is_bounded_whatever_comes(arrivals: list[tuple[bytes, int, int]]) -> None:
+def test_memory_is_bounded_for_any_input(arrivals: list[tuple[bytes, int, int]]) -> None:
     assembly = Reassembly()
     for header, position, count in arrivals:
         try:

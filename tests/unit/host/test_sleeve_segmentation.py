@@ -32,7 +32,7 @@ def check(packet: bytes) -> tuple[dpkt.ip.IP | dpkt.ip6.IP6, bytes]:
 
 
 @pytest.mark.parametrize("ipv6", [False, True])
-def test_tcp_is_cut_with_numbers_flags_and_checksums_right(ipv6: bool) -> None:
+def test_tcp_is_segmented_with_correct_numbers_flags_and_checksums(ipv6: bool) -> None:
     made = [check(one) for one in packets(bytearray(tcp_superframe(PAYLOAD, ipv6=ipv6)))]
 
     assert b"".join(payload for _, payload in made) == PAYLOAD
@@ -46,7 +46,7 @@ def test_tcp_is_cut_with_numbers_flags_and_checksums_right(ipv6: bool) -> None:
 
 
 @pytest.mark.parametrize("ipv6", [False, True])
-def test_udp_is_cut(ipv6: bool) -> None:
+def test_udp_is_segmented(ipv6: bool) -> None:
     made = [check(one) for one in packets(bytearray(udp_superframe(PAYLOAD, ipv6=ipv6)))]
 
     assert b"".join(payload for _, payload in made) == PAYLOAD
@@ -60,7 +60,7 @@ def test_a_packet_that_is_no_superframe_gets_its_checksum() -> None:
     assert check(made)[1] == b"hello"
 
 
-def test_what_is_complete_stays_as_it_is() -> None:
+def test_a_complete_packet_is_unchanged() -> None:
     ethernet = bytes(range(60))
     assert list(packets(bytearray(tap_frame(ethernet)))) == [ethernet]
 
@@ -94,7 +94,7 @@ def test_the_header_length_of_a_segment_does_not_exceed_its_size(is_tcp: bool) -
         assert read_vnet(segment).header <= len(segment) - VNET.size
 
 
-def test_a_tagged_frame_is_cut_as_well() -> None:
+def test_a_tagged_frame_is_segmented_too() -> None:
     frame = bytearray(tcp_superframe(PAYLOAD))
     frame[PREFIX + 12 : PREFIX + 12] = b"\x81\0\0\x07"
     frame[6:8] = (int.from_bytes(frame[6:8], "little") + 4).to_bytes(2, "little")
@@ -103,12 +103,12 @@ def test_a_tagged_frame_is_cut_as_well() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_the_sum_is_that_of_words(data: bytes) -> None:
+def test_the_ones_complement_sum_equals_the_reference(data: bytes) -> None:
     assert ones_sum(data) == summed(data)
 
 
 @given(st.binary(max_size=120), st.integers(0, 3000))
-def test_nonsense_is_passed_on_in_one_piece_or_cut_but_never_fails(head: bytes, length: int) -> None:
+def test_malformed_frames_are_passed_on_or_segmented_without_an_exception(head: bytes, length: int) -> None:
     frame = bytearray(head + bytes(length))
     made = list(packets(frame))
     if len(frame) >= PREFIX + 14:
@@ -131,7 +131,7 @@ def test_headers_that_contradict_themselves_are_never_fatal(
     assert list(packets(frame))
 
 
-def test_a_tcp_header_shorter_than_it_can_be_is_not_cut() -> None:
+def test_a_tcp_header_that_is_too_short_is_not_segmented() -> None:
     frame = bytearray(tcp_superframe(PAYLOAD))
     frame[PREFIX + 14 + 20 + 12] = 0x10
     assert Superframe.read(frame) is None

@@ -142,7 +142,7 @@ def test_small_frames_travel_together(ends: tuple[End, End]) -> None:
     assert len(carry(here, there)) == 10
 
 
-def test_classes_travel_apart(ends: tuple[End, End]) -> None:
+def test_df_classes_use_separate_datagrams(ends: tuple[End, End]) -> None:
     here, _ = ends
     for df in (True, False, True):
         here.send(ip_frame(84, df))
@@ -150,7 +150,7 @@ def test_classes_travel_apart(ends: tuple[End, End]) -> None:
     assert sorted(df for _, df in here.net.sent) == [False, True]
 
 
-def test_no_more_frames_wait_than_are_good(ends: tuple[End, End]) -> None:
+def test_the_queue_of_frames_is_bounded(ends: tuple[End, End]) -> None:
     here, _ = ends
     for _ in range(1000):
         here.send(ip_frame(84))
@@ -191,7 +191,7 @@ def test_superframes_are_cut_and_completed(ends: tuple[End, End]) -> None:
         assert packet.df
 
 
-def test_what_is_too_big_is_answered_once(ends: tuple[End, End]) -> None:
+def test_an_oversized_packet_gets_one_icmp_error(ends: tuple[End, End]) -> None:
     here, there = ends
     here.set_target(THERE, size=1000)
     notes, frame = superframe(bytes(20_000), 1336)
@@ -214,7 +214,7 @@ def test_messages_arrive_whatever_their_source(ends: tuple[End, End]) -> None:
     assert arrival[:3] == (PathId(1), heartbeat(7), stranger)
 
 
-def test_a_refused_message_tells_what_passes(ends: tuple[End, End]) -> None:
+def test_a_refused_message_reports_the_mtu(ends: tuple[End, End]) -> None:
     here, _ = ends
     here.path.message(SendMessage(PathId(1), THERE, bytes(60000)))
     assert here.net.reports == [SendRefused(PathId(1), path_mtu(THERE.ip) or 0)]
@@ -223,14 +223,14 @@ def test_a_refused_message_tells_what_passes(ends: tuple[End, End]) -> None:
     assert [df for _, df in here.net.sent] == [False]
 
 
-def test_without_a_key_frames_count_only_from_where_the_peer_was_heard() -> None:
+def test_without_a_key_frames_are_accepted_only_from_where_the_peer_was_heard() -> None:
     here, there = End(A, B, None, True, THERE), End(B, A, None, False, HERE)
     here.send(ip_frame(84))
     assert carry(here, there, of=UdpAddress("192.0.2.1", 6783)) == []
     assert there.path.count().dropped == 1
 
 
-def test_messages_on_behalf_of_others_do_not_count() -> None:
+def test_messages_on_behalf_of_others_are_ignored() -> None:
     here, there = End(A, B, None, True, THERE), End(B, A, None, False, HERE)
     for src, dst in ((C, B), (A, C)):
         contents = encode_frame(WeaveFrame(src, dst, heartbeat(1)))
@@ -259,7 +259,7 @@ def test_replays_and_forgeries_are_counted() -> None:
     assert there.path.count()[1:4] == (1, 1, 3)
 
 
-def test_datagrams_of_nobody_and_of_closed_paths() -> None:
+def test_datagrams_of_unknown_peers_and_closed_paths_are_refused() -> None:
     here = End(A, B, None, True, THERE)
     assert not here.format.take(memoryview(b"short"), THERE)
     assert not here.format.take(memoryview(C.to_bytes(6, "big") + bytes(40)), THERE)

@@ -9,7 +9,7 @@ from tulle.host.sockets.socket_addresses import bound_socket, for_socket, from_s
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_one_socket_hears_both_families(address: str) -> None:
+def test_one_socket_receives_both_families(address: str) -> None:
     with closing(bound_socket(socket.SOCK_DGRAM, "", 0)) as ours:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as theirs:

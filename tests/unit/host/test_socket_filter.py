@@ -62,7 +62,7 @@ def test_more_paths_than_a_filter_holds(pair: Pair) -> None:
     assert passed(pair, [b"hello"]) == [b"hello"]
 
 
-def test_what_is_dropped_is_counted() -> None:
+def test_dropped_datagrams_are_counted() -> None:
     ours = UdpSocket(0, "127.0.0.1")
     try:
         ours.accept_only([b"12345678"])

@@ -39,7 +39,7 @@ def reopened(store: Store) -> Store:
     return Store(store.path)
 
 
-def test_a_new_store_is_empty_and_says_nothing(store: Store) -> None:
+def test_a_new_store_is_empty_and_reports_nothing(store: Store) -> None:
     assert store.load() == []
     assert store.notes == []
 
@@ -62,7 +62,7 @@ def test_same_key_of_two_kinds_are_two_records(store: Store) -> None:
     assert len(store.load()) == 2
 
 
-def test_an_empty_commit_is_nothing(store: Store) -> None:
+def test_an_empty_commit_does_nothing(store: Store) -> None:
     store.commit([])
     assert store.load() == []
 
@@ -145,7 +145,7 @@ def test_a_lack_of_memory_writes_nothing_and_heals(store: Store, monkeypatch: py
     assert [record.key for record in store.load()] == ["2"]
 
 
-def test_a_read_only_disk_is_said(store: Store) -> None:
+def test_a_read_only_disk_is_reported(store: Store) -> None:
     store._connection.execute("PRAGMA query_only = 1")
     with pytest.raises(StorageError, match="read-only"):
         store.commit([Save("k", "a", b"1")])
@@ -153,13 +153,13 @@ def test_a_read_only_disk_is_said(store: Store) -> None:
     store.commit([Save("k", "a", b"1")])
 
 
-def test_a_directory_that_cannot_be_made_is_said(tmp_path: Path) -> None:
+def test_a_directory_that_cannot_be_made_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     with pytest.raises(StorageError, match="cannot be used for state"):
         Store(tmp_path / "file" / "state.db")
 
 
-def test_an_empty_file_is_a_lost_one_and_said(path: Path) -> None:
+def test_an_empty_file_is_reported_as_lost(path: Path) -> None:
     path.parent.mkdir()
     path.touch()
     store = Store(path)
@@ -172,7 +172,7 @@ def test_an_empty_file_is_a_lost_one_and_said(path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [b"rubbish" * 1000, b"SQLite format 3\0" + bytes(5000)])
-def test_a_corrupt_file_is_moved_aside_and_said(path: Path, damage: bytes) -> None:
+def test_a_corrupt_file_is_moved_aside_and_reported(path: Path, damage: bytes) -> None:
     path.parent.mkdir()
     path.write_bytes(damage)
     store = Store(path)
@@ -203,7 +203,7 @@ def test_a_second_corrupt_file_does_not_overwrite_the_first(path: Path) -> None:
     assert path.with_name("state.db.corrupt-2").read_bytes().startswith(b"second")
 
 
-def test_somebody_elses_database_is_moved_aside(path: Path) -> None:
+def test_a_foreign_database_is_moved_aside(path: Path) -> None:
     path.parent.mkdir()
     other = sqlite3.connect(path)
     other.execute("CREATE TABLE precious (x)")
@@ -238,7 +238,7 @@ DELETED = {
 
 @pytest.mark.parametrize("what", DELETED)
 @pytest.mark.parametrize("written", [True, False], ids=["before the next record", "and nothing is written"])
-def test_what_somebody_deletes_is_written_again(store: Store, path: Path, what: str, written: bool) -> None:
+def test_a_deleted_file_is_written_again(store: Store, path: Path, what: str, written: bool) -> None:
     store.commit([Save("k", "a", b"1"), Save("k", "b", b"2"), Save("k", "c", b"3")])
     store.commit([Save("k", "b", None)])
     DELETED[what](path)
@@ -267,7 +267,7 @@ def test_a_file_of_others_in_its_place_is_kept(store: Store, path: Path) -> None
     assert store.load() == [Record("k", "a", b"1")]
 
 
-def test_a_directory_that_cannot_be_made_again_is_said_until_it_can(store: Store, path: Path) -> None:
+def test_a_directory_that_cannot_be_recreated_is_reported_until_it_can(store: Store, path: Path) -> None:
     store.commit([Save("k", "a", b"1")])
     shutil.rmtree(path.parent)
     path.parent.write_text("in the way")

@@ -9,7 +9,7 @@ from tulle.errors import UserError
 from tulle.host.concurrency.tasks import Tasks, uncancelled
 
 
-async def test_a_task_that_is_over_counts_no_more() -> None:
+async def test_a_finished_task_is_no_longer_counted() -> None:
     """Also at the very moment of its end: who asks then whether somebody is at work may rely on it."""
     tasks = Tasks()
     seen: list[int] = []
@@ -26,7 +26,7 @@ async def test_a_task_that_is_over_counts_no_more() -> None:
     assert seen == [0]
 
 
-async def test_what_goes_on_is_broken_off() -> None:
+async def test_running_tasks_are_cancelled() -> None:
     tasks = Tasks()
     task = tasks.spawn(asyncio.sleep(3600))
     await tasks.stop()

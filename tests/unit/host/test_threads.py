@@ -28,7 +28,7 @@ def die(_run: Callable[[], None], _arguments: tuple[()]) -> int:
     return 1
 
 
-def test_threads_that_cannot_be_started_are_an_error_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_that_cannot_be_started_are_an_error_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     start, started = threads.start_new_thread, []
 
     def scarce(run: Callable[[], None], arguments: tuple[()]) -> int:
@@ -94,7 +94,7 @@ async def test_a_call_that_is_lost_in_a_worker_fails_and_the_worker_goes_on(
     assert await workers.run(lambda: 2) == 2
 
 
-async def test_an_answer_waits_until_there_is_memory_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_result_waits_until_there_is_memory_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     workers, attempts = Workers(1), []
     loop = asyncio.get_running_loop()
     deliver = loop.call_soon_threadsafe
@@ -110,7 +110,7 @@ async def test_an_answer_waits_until_there_is_memory_for_it(monkeypatch: pytest.
     assert len(attempts) == 4
 
 
-def test_the_loop_of_the_daemon_uses_them_for_all_blocking_calls() -> None:
+def test_the_loop_of_the_daemon_uses_these_threads_for_all_blocking_calls() -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, DirectLoop)

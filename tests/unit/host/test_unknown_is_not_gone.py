@@ -33,7 +33,7 @@ def no_more_files() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_interfaces_by_name_and_index() -> None:
+def test_a_failed_lookup_does_not_mean_that_an_interface_is_gone() -> None:
     assert interfaces.index_of("lo") == 1
     assert interfaces.name_of(1) == "lo"
     assert interfaces.index_of("tl-nobody-has") is None
@@ -41,7 +41,7 @@ def test_interfaces_by_name_and_index() -> None:
     assert interfaces.name_of(999_999) is None
 
 
-def test_an_endpoint_that_cannot_be_looked_for_is_there() -> None:
+def test_an_endpoint_is_kept_if_its_lookup_fails() -> None:
     box = Container("netns:box", "ns-box", "netns:box")
     here = Endpoint(box, SHARED, (IPv4Interface("10.32.0.1/12"),), "", "tulle0", "lo", 1)
     veths = Veths(VethConfig("tulle"))
@@ -61,7 +61,7 @@ def test_an_endpoint_that_cannot_be_looked_for_is_there() -> None:
     assert gone == ["tl0000", "tl0001"], "the second index is that of another interface"
 
 
-async def test_a_container_that_cannot_be_looked_for_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_container_is_kept_if_its_lookup_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     container = Container("pid:1", "another", f"pid:{os.getpid()}")
     assert not await netns_lookup.may_exist("netns:/nowhere/at/all")
     assert not await netns_lookup.exists(Container("x", "another", "netns:/nowhere/at/all"))

@@ -54,7 +54,7 @@ def test_unknown_addresses_are_flooded_and_known_ones_are_sent_to_one_host() -> 
     assert switch.out(HERE, b"\x02\0\0\0\0\x09") == [], "it is here"
 
 
-def test_broadcasts_are_taken_from_the_parent_alone() -> None:
+def test_broadcasts_are_accepted_only_from_the_parent() -> None:
     switch = Clocked()
     assert switch.come(ALL, THERE)
     assert not switch.come(ALL, THERE, via=FAR)
@@ -72,7 +72,7 @@ def test_a_frame_for_another_host_is_passed_on_but_never_back() -> None:
     assert switch.counters[Counter.DROP_LOOP] == 1
 
 
-def test_an_address_moves_between_hosts_but_not_at_once() -> None:
+def test_an_address_moves_between_hosts_but_not_immediately() -> None:
     switch = Clocked()
     switch.out(ALL, THERE)
     assert not switch.come(HERE, THERE), "bridges that were connected behind our back"
@@ -83,7 +83,7 @@ def test_an_address_moves_between_hosts_but_not_at_once() -> None:
     assert switch.out(HERE, b"\x02\0\0\0\0\x09") == [(RELAY, ME, RELAY)], "a silent one is looked for again"
 
 
-def test_isolated_networks_pass_but_do_not_come_in() -> None:
+def test_frames_of_isolated_networks_are_relayed_but_not_delivered() -> None:
     switch = Clocked()
     isolated = PREFIX_OF_ISOLATED + b"\0\x07\0\x01"
     assert not switch.come(ALL, isolated)
@@ -91,7 +91,7 @@ def test_isolated_networks_pass_but_do_not_come_in() -> None:
     assert switch.come(ALL, THERE)
 
 
-def test_what_belongs_to_one_host_stays_there() -> None:
+def test_host_local_frames_are_not_forwarded() -> None:
     switch = Clocked()
     arp = b"\x08\x06" + bytes(14) + RESOLVER + bytes(6) + bytes(4) + bytes(18)
     advert = b"\x86\xdd" + bytes(6) + b"\x3a\xff" + bytes(32) + b"\x86" + bytes(7)
@@ -100,7 +100,7 @@ def test_what_belongs_to_one_host_stays_there() -> None:
     assert switch.counters[Counter.DROP_RESOLVER_ARP] == switch.counters[Counter.DROP_ROUTER_ADVERT] == 1
 
 
-def test_who_talks_to_whom_is_counted_until_it_is_read() -> None:
+def test_traffic_is_counted_by_pair_until_it_is_read() -> None:
     switch = Clocked()
     assert switch.come(HERE, THERE)
     assert switch.come(ALL, THERE)

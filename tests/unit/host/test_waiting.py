@@ -12,6 +12,6 @@ async def test_the_first_true_result_is_returned() -> None:
     assert await wait_until(look, 60, 0) == "found"
 
 
-async def test_it_looks_once_even_without_time() -> None:
+async def test_the_condition_is_checked_once_even_with_a_zero_timeout() -> None:
     assert await wait_until(lambda: "there", 0, 60) == "there"
     assert await wait_until(list, 0, 60) == []

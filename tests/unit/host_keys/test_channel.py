@@ -24,7 +24,7 @@ def _agree(lab: Lab, hosts: set[int]) -> None:
     assert len({lab.hosts[number].password for number in hosts}) == 1
 
 
-def test_who_was_admitted_by_one_is_known_to_all() -> None:
+def test_a_host_admitted_by_one_member_is_known_to_all() -> None:
     lab = Lab(4)
     lab.introduce()
     _agree(lab, {1, 2, 3, 4})
@@ -69,7 +69,7 @@ def test_an_invited_host_gets_the_password_from_a_member() -> None:
     assert lab.launch(3, None).password == b"third"
 
 
-def test_a_revoked_host_is_refused_with_whatever_it_knows() -> None:
+def test_a_revoked_host_is_refused_whatever_secrets_it_has() -> None:
     lab = Lab(4)
     lab.introduce()
     old_key = lab.hosts[4].own.public
@@ -199,7 +199,7 @@ def test_old_and_forged_statements_change_nothing() -> None:
     _agree(lab, {1, 2, 3})
 
 
-def test_a_stranger_can_show_admissions_by_members_alone() -> None:
+def test_an_unauthenticated_host_can_present_only_admissions_by_members() -> None:
     lab = Lab(4)
     lab.introduce()
     lab.hosts[1].revoke(lab.hosts[4].own.public, b"second")
@@ -243,7 +243,7 @@ def test_statements_of_later_versions_are_kept_and_passed_on() -> None:
     assert not lab.hosts[1].merge("weave", b"\x02later format", PeerName(2), False, lab.now).received
 
 
-def test_a_name_keeps_its_key() -> None:
+def test_a_peer_id_keeps_its_key() -> None:
     lab = Lab(3)
     lab.introduce()
     copy = lab.launch(3, new_key=True)
@@ -255,7 +255,7 @@ def test_a_name_keeps_its_key() -> None:
     _agree(lab, {1, 2, 3})
 
 
-def test_a_host_that_was_off_gets_its_name_back() -> None:
+def test_a_host_that_was_off_gets_its_peer_id_back() -> None:
     """Somebody who knows the password has forgotten its key and used its name."""
     lab = Lab(3)
     lab.introduce()
@@ -383,7 +383,7 @@ def test_of_thousands_of_removed_hosts_little_remains() -> None:
     assert lab.hosts[1].encode_all("weave", lab.now) == lab.hosts[2].encode_all("weave", lab.now)
 
 
-def test_a_host_that_leaves_frees_its_name() -> None:
+def test_a_host_that_leaves_frees_its_peer_id() -> None:
     lab = Lab(3)
     lab.introduce()
     lab.hosts[3].leave()
@@ -397,13 +397,13 @@ def test_a_host_that_leaves_frees_its_name() -> None:
     "payload",
     [b"", b"\x01", b"\x01\xc0", b"\x01\x91\x95\x01\xc4\x01a\xc4\x00\x01\xc4\x00", b"\x01" + b"\x91" * 5000],
 )
-def test_nonsense_is_a_bad_message(payload: bytes) -> None:
+def test_malformed_input_is_a_bad_message(payload: bytes) -> None:
     with pytest.raises(BadMessage):
         Lab(1).hosts[1].merge("weave", payload, PeerName(2), False, Lab(1).now)
 
 
 @pytest.mark.slow
-def test_a_member_that_says_too_much_keeps_nobody_else_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_with_too_many_statements_displaces_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(statement_store, "MAX_BYTES_EACH", 20_000)
     monkeypatch.setattr(statement_store, "MAX_BYTES", 60_000)
     lab = Lab(4)
@@ -424,7 +424,7 @@ def test_a_member_that_says_too_much_keeps_nobody_else_out(monkeypatch: pytest.M
     _agree(lab, {1, 2, 3})
 
 
-def test_strangers_have_no_room() -> None:
+def test_statements_of_unknown_keys_are_not_stored() -> None:
     lab = Lab(2)
     lab.introduce()
     stranger = HostKey.from_seed(b"s" * 32)
@@ -441,7 +441,7 @@ def test_a_statement_is_limited() -> None:
         decode(encode([Statement(200, own.public, b"", 1, bytes(20_000))])[0])
 
 
-def test_a_key_is_that_of_one_host_at_a_time() -> None:
+def test_a_key_belongs_to_one_host_at_a_time() -> None:
     """A copied disk that was given another name is refused; a host that has changed its name is not."""
     lab = Lab(2)
     lab.introduce()

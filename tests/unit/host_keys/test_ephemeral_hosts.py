@@ -51,7 +51,7 @@ def guest(lab: Lab, token: Invitation) -> MembersChannel:
     return guest
 
 
-def test_it_gets_no_password(lab: Lab, guest: MembersChannel) -> None:
+def test_an_ephemeral_host_gets_no_password(lab: Lab, guest: MembersChannel) -> None:
     host = lab.hosts[1]
     assert guest.view.keys == host.view.keys
     assert guest.password != host.password
@@ -74,7 +74,7 @@ def test_its_statements_are_ignored(lab: Lab, guest: MembersChannel) -> None:
         guest.invite(60, lab.now)
 
 
-def test_it_admits_nobody(token: Invitation, guest: MembersChannel) -> None:
+def test_an_ephemeral_host_admits_no_host(token: Invitation, guest: MembersChannel) -> None:
     with pytest.raises(BadMessage):
         shake_hands(guest_with(token, 10), 10, guest, GUEST)
 

@@ -27,7 +27,7 @@ def test_a_weak_or_malformed_key_signs_nothing(public: bytes) -> None:
     assert not verify(public, b"tulle test", b"message", b"\x01" + bytes(63))
 
 
-def test_two_hosts_have_a_secret_that_a_third_does_not_know() -> None:
+def test_two_hosts_share_a_secret_that_a_third_does_not_know() -> None:
     three = HostKey.from_seed(b"\x03" * 32)
     common = ONE.common_secret(TWO.public)
     assert common is not None

@@ -111,7 +111,7 @@ def connected(one: Session, other: Session) -> Wire:
     return wire
 
 
-def test_who_knows_the_password_is_admitted_and_known_by_its_key_from_then_on() -> None:
+def test_a_host_with_the_password_is_admitted_and_then_known_by_its_key() -> None:
     one, two = Members(1), Members(2)
     connected(dialler(one), acceptor(two))
     assert one.is_member(TWO, two.own.public)
@@ -120,7 +120,7 @@ def test_who_knows_the_password_is_admitted_and_known_by_its_key_from_then_on() 
     connected(dialler(one), acceptor(two))
 
 
-def test_another_password_is_found_out_by_both_ends_and_admits_nobody() -> None:
+def test_a_wrong_password_is_detected_at_both_ends_and_admits_no_host() -> None:
     one, two = Members(1), Members(2, b"other")
     wire = Wire(dialler(one), acceptor(two)).run()
     assert all("another password" in error for error in wire.errors)
@@ -178,7 +178,7 @@ def test_an_invited_host_needs_no_password_and_any_member_admits_it_once(dials: 
     assert all("run `tulle host invite` on a host" in error for error in wire.errors)
 
 
-def test_an_invited_host_joins_no_other_network_than_that_of_its_inviter() -> None:
+def test_an_invited_host_joins_no_other_cluster_than_that_of_its_inviter() -> None:
     """Somebody who has seen the join token's public half cannot impersonate the cluster."""
     new, invitation = invited(HostKey.from_seed(b"\x03" * 32))
     false = Members(1)
@@ -198,7 +198,7 @@ class Stolen(Invitation):
         return key
 
 
-def test_who_only_heard_of_an_invitation_cannot_use_it() -> None:
+def test_the_public_half_of_a_join_token_admits_no_host() -> None:
     inviter = HostKey.from_seed(b"\x03" * 32)
     thief, invitation = invited(inviter)
     thief.own_invitation = Stolen(invitation.inviter, invitation.key, invitation.secret)
@@ -212,7 +212,7 @@ def test_who_only_heard_of_an_invitation_cannot_use_it() -> None:
 
 
 @pytest.mark.parametrize("dials", [True, False])
-def test_peers_without_keys_are_met_in_their_version(dials: bool) -> None:
+def test_peers_without_keys_use_their_own_protocol_version(dials: bool) -> None:
     members = Members(1)
     if dials:
         connected(dialler(members), WeaveSession(False, features(TWO), PASSWORD, b"\x22" * 32))
@@ -261,7 +261,9 @@ def test_old_peers_with_another_password_learn_of_it(dials: bool) -> None:
 
 @pytest.mark.parametrize("dials", [True, False])
 @pytest.mark.parametrize("highest", [2, 3])
-def test_strangers_get_nothing_that_is_encrypted_with_the_password(dials: bool, highest: int) -> None:
+def test_unauthenticated_hosts_get_nothing_that_is_encrypted_with_the_password(
+    dials: bool, highest: int
+) -> None:
     """Neither who only listens after the first message, nor who sends what it cannot know."""
     members = Members(1)
     ours = HostKeySession(dials, features(ONE), members, b"\x11" * 32)
@@ -308,7 +310,7 @@ def test_peers_of_version_0_3_3_have_one_secret_for_both(old_dials: bool) -> Non
     assert new.session_key == new._handshake.key
 
 
-def test_nobody_takes_the_name_of_a_host_with_a_key_by_an_old_version() -> None:
+def test_an_old_version_cannot_claim_the_peer_id_of_a_host_with_a_key() -> None:
     members = Members(1)
     members.admit(TWO, b"k" * 32)
     wire = Wire(dialler(members), WeaveSession(False, features(TWO), PASSWORD, b"\x22" * 32)).run()
@@ -329,12 +331,12 @@ def test_nobody_takes_the_name_of_a_host_with_a_key_by_an_old_version() -> None:
         (b"weave\x02\x03\x01" + b"\x09" * 32 + b"\x00\x01\x00\x01", "are allowed"),
     ],
 )
-def test_what_is_no_peer_is_named(first: bytes, reason: str) -> None:
+def test_a_client_that_is_no_peer_is_reported(first: bytes, reason: str) -> None:
     with pytest.raises(BadMessage, match=reason):
         dialler(Members(1)).receive(first)
 
 
-def test_a_host_that_was_not_told_the_password_says_so() -> None:
+def test_a_host_without_the_password_reports_that() -> None:
     invited = Members(1, None)
     with pytest.raises(BadMessage, match="launch this host with the password"):
         dialler(invited).receive(b"weave\x01\x02")
@@ -346,7 +348,7 @@ def test_a_host_that_was_not_told_the_password_says_so() -> None:
 # -- names and keys -----------------------------------------------------------------------------------------
 
 
-def test_a_name_stays_with_its_key_and_the_other_end_learns_why() -> None:
+def test_a_peer_id_stays_with_its_key_and_the_other_end_learns_why() -> None:
     one, two, false = Members(1), Members(2), Members(3)
     connected(dialler(one), acceptor(two))
     for ends in ((dialler(false), acceptor(two)), (dialler(two, TWO), acceptor(false, ONE))):
@@ -356,12 +358,12 @@ def test_a_name_stays_with_its_key_and_the_other_end_learns_why() -> None:
     assert two.is_member(ONE, one.own.public)
 
 
-def test_a_copied_state_directory_is_named() -> None:
+def test_a_copied_state_directory_is_reported() -> None:
     wire = Wire(dialler(Members(1)), acceptor(Members(1))).run()
     assert all("one is a copy of the other" in error for error in wire.errors)
 
 
-def test_a_host_meets_itself_to_the_end() -> None:
+def test_a_connection_to_itself_completes_the_handshake() -> None:
     """The mesh says then what to do, or nothing."""
     members = Members(1)
     wire = Wire(dialler(members), acceptor(members, ONE)).run()
@@ -369,7 +371,7 @@ def test_a_host_meets_itself_to_the_end() -> None:
     assert not members.has_key(ONE)
 
 
-def test_the_name_in_the_features_must_be_that_of_the_key() -> None:
+def test_the_peer_id_in_the_features_must_match_the_key() -> None:
     false = HostKeySession(False, features(TWO), Members(2), b"\x22" * 32)
     false._features = features(PeerName(9))
     members = Members(1)
@@ -400,7 +402,7 @@ def offering(lowest: int, highest: int) -> Change:
         (bytes, offering(2, 4)),
     ],
 )
-def test_nobody_changes_the_versions_unnoticed(change: tuple[Change, Change], members: bool) -> None:
+def test_tampering_with_the_versions_is_detected(change: tuple[Change, Change], members: bool) -> None:
     one, two = Members(1), Members(2)
     if members:
         connected(dialler(one), acceptor(two))
@@ -409,7 +411,7 @@ def test_nobody_changes_the_versions_unnoticed(change: tuple[Change, Change], me
     assert [end.session_key for end in wire.ends] == [None, None]
 
 
-def test_a_reflected_connection_goes_nowhere() -> None:
+def test_a_reflected_connection_fails() -> None:
     one, two = dialler(Members(1)), acceptor(Members(1))
     one.receive(one.start())
     said = one.data_to_send()
@@ -449,7 +451,7 @@ def test_a_changed_byte_ends_the_handshake(known: bool, data: st.DataObject) -> 
 
 
 @given(st.lists(st.integers(1, 200), max_size=20))
-def test_pieces_of_any_size_say_the_same(sizes: list[int]) -> None:
+def test_the_handshake_works_in_pieces_of_any_size(sizes: list[int]) -> None:
     one, two = dialler(Members(1)), acceptor(Members(2))
     waiting = {one: two.start(), two: one.start()}
     heard: list[Features | Message] = []

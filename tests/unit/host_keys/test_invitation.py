@@ -10,7 +10,7 @@ from tulle.mesh.peername import PeerName
 INVITATION = Invitation(PeerName(0xFE0000000001), HostKey.from_seed(bytes(32)).public, b"s" * 16)
 
 
-def test_an_invitation_survives_being_copied() -> None:
+def test_a_join_token_survives_being_copied() -> None:
     token = INVITATION.token()
     for copied in (f" {token}\n", f'"{token}"', f"“{token}”", f"'{token[:40]}\n  {token[40:]}'"):
         assert parse_invitation(copied) == INVITATION
@@ -22,7 +22,7 @@ def test_an_invitation_survives_being_copied() -> None:
 @pytest.mark.parametrize(
     "damage", ["hello", "tulle1", "é", INVITATION.token()[:-4], INVITATION.token() + "AAAA"]
 )
-def test_what_is_not_a_whole_invitation_is_refused(damage: str) -> None:
+def test_an_incomplete_join_token_is_refused(damage: str) -> None:
     with pytest.raises(UserError, match="not a complete join token"):
         parse_invitation(damage)
 

@@ -32,7 +32,7 @@ def wait(lab: Lab, seconds: float) -> None:
     lab.settle()
 
 
-def test_every_member_accepts_an_invitation_until_it_ends() -> None:
+def test_every_member_accepts_a_join_token_until_it_expires() -> None:
     lab, invitation = lab_with_invitation()
     assert all(accepts(lab, number, invitation) for number in lab.hosts)
     wait(lab, HOUR / 2)
@@ -46,7 +46,7 @@ def test_every_member_accepts_an_invitation_until_it_ends() -> None:
 
 
 @pytest.mark.parametrize(("wrong", "valid"), [(-86400, True), (300, True), (HOUR + 1000, False)])
-def test_an_invitation_ends_at_the_time_that_was_signed(wrong: int, valid: bool) -> None:
+def test_a_join_token_expires_at_the_time_that_was_signed(wrong: int, valid: bool) -> None:
     """Also for a host that receives it later. Clocks may differ by minutes."""
     lab = Lab(2)
     lab.introduce()
@@ -77,7 +77,7 @@ def test_an_invited_host_joins_and_is_told_the_password() -> None:
     assert new.invitation is None
 
 
-def test_a_host_that_had_its_own_network_joins_with_an_invitation() -> None:
+def test_a_host_that_had_its_own_cluster_joins_with_a_join_token() -> None:
     """The changed password of its own network does not count, and it cannot change that of the other yet."""
     lab, invitation = lab_with_invitation()
     alone = Lab(1, seed=9)
@@ -98,7 +98,7 @@ def test_a_host_that_had_its_own_network_joins_with_an_invitation() -> None:
     assert len({host.password for host in lab.hosts.values()}) == 1
 
 
-def test_an_invitation_ends_with_a_revocation() -> None:
+def test_a_join_token_ends_with_a_revocation() -> None:
     """The revoked host may have been given it."""
     lab, invitation = lab_with_invitation()
     lab.hosts[2].revoke(lab.hosts[3].own.public, b"another password")
@@ -109,7 +109,7 @@ def test_an_invitation_ends_with_a_revocation() -> None:
     assert accepts(lab, 2, again)
 
 
-def test_many_invitations_are_open_at_a_time() -> None:
+def test_many_join_tokens_are_open_at_a_time() -> None:
     lab = Lab(1)
     made = [lab.hosts[1].invite(HOUR, lab.now) for _ in range(70)]
     lab.settle()
@@ -117,7 +117,7 @@ def test_many_invitations_are_open_at_a_time() -> None:
     assert accepts(lab, 1, made[-1])
 
 
-def test_at_the_limit_only_unusable_invitations_are_replaced() -> None:
+def test_at_the_limit_only_unusable_join_tokens_are_replaced() -> None:
     lab = Lab(1)
     host = lab.hosts[1]
     made = [host.invite(HOUR + number, lab.now) for number in range(64)]

@@ -23,7 +23,7 @@ def test_both_ends_have_one_key_only_with_one_password_in_one_context() -> None:
         assert different[0] != different[1]
 
 
-def test_the_package_with_its_own_arithmetic_agrees() -> None:
+def test_the_result_agrees_with_the_packages_own_arithmetic() -> None:
     ours = PasswordExchange(True, b"secret", b"c", b"\x01" * 32)
     theirs = SPAKE2_B(b"secret", b"cdialler", b"cacceptor")
     message = theirs.start()

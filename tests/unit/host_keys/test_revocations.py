@@ -26,7 +26,7 @@ def revoked(by: int, key: int, stay: range = range(1, 8), knew: Marks = frozense
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_the_order_does_not_matter_and_what_is_void_excludes_nobody(seed: int) -> None:
+def test_the_order_does_not_matter_and_void_revocations_exclude_no_host(seed: int) -> None:
     rng = Random(seed)
     pairs = {tuple(rng.sample([*HOSTS, OWNER], 2)) for _ in range(rng.randrange(1, 9))}
     made: list[Revoked] = []
@@ -47,24 +47,24 @@ def test_the_order_does_not_matter_and_what_is_void_excludes_nobody(seed: int) -
         assert any(mark(one.by) not in counted for counted in valid.values())
 
 
-def test_of_two_that_revoke_each_other_the_senior_one_stays() -> None:
+def test_of_two_hosts_that_revoke_each_other_the_senior_one_stays() -> None:
     assert list(valid_revocations([revoked(5, 2), revoked(2, 5)], [], rank, OWNER)) == [revoked(2, 5)]
 
 
-def test_what_a_revoked_host_does_to_others_is_void_whatever_it_claims_to_know() -> None:
+def test_revocations_by_a_revoked_host_are_void_whatever_it_claims_to_know() -> None:
     first = revoked(2, 5)
     later = revoked(5, 3, knew=frozenset((first.id,)))
     assert list(valid_revocations([later, first], [], rank, OWNER)) == [first]
 
 
-def test_who_was_admitted_since_may_speak() -> None:
+def test_a_host_admitted_after_a_revocation_may_revoke_others() -> None:
     first, second = revoked(2, 5, range(1, 7)), revoked(7, 6)
     late = Admitted(HOSTS[2], HOSTS[6], frozenset((first.id,)))
     assert list(valid_revocations([first, second], [], rank, OWNER)) == [first]
     assert set(valid_revocations([first, second], [late], rank, OWNER)) == {first, second}
 
 
-def test_a_revoked_host_stays_revoked_if_who_revoked_its_revoker_knew_of_it() -> None:
+def test_a_revoked_host_stays_revoked_if_its_revokers_revoker_knew_of_it() -> None:
     first = revoked(2, 6)
     second = revoked(1, 2, range(1, 6), frozenset({first.id}))
     third = revoked(1, 3, range(1, 6), frozenset({second.id}))

@@ -52,7 +52,7 @@ def _agreed(lab: Lab) -> set[int]:
 
 
 @pytest.mark.parametrize("victims", [(2,), (5, 2, 3, 4), (4, 5)])
-def test_a_revoked_host_locks_nobody_out(victims: tuple[int, ...]) -> None:
+def test_a_revoked_host_cannot_revoke_others(victims: tuple[int, ...]) -> None:
     lab = _divided()
     for victim in victims:
         _revoke(lab, 6, victim)
@@ -64,7 +64,7 @@ def test_a_revoked_host_locks_nobody_out(victims: tuple[int, ...]) -> None:
 
 
 @pytest.mark.parametrize("misled_dials", [False, True])
-def test_a_host_that_was_misled_hears_the_truth_in_the_handshake(misled_dials: bool) -> None:
+def test_a_host_that_was_misled_is_corrected_in_the_handshake(misled_dials: bool) -> None:
     """Otherwise it would refuse everybody who could tell it."""
     lab = _divided()
     for victim in (2, 3, 5):
@@ -105,7 +105,7 @@ def test_a_host_that_a_junior_one_has_revoked_can_answer() -> None:
     assert _agreed(lab) == {1, 2, 3}
 
 
-def test_a_host_that_accomplices_have_locked_out_learns_whom_to_revoke() -> None:
+def test_a_host_that_accomplices_have_revoked_learns_whom_to_revoke() -> None:
     """The revocation of host 3 counts only after host 5, which has revoked its author, is revoked itself."""
     lab = Lab(5)
     lab.introduce()
@@ -166,7 +166,7 @@ def test_revoking_the_first_host_excludes_nobody_else() -> None:
     assert _agreed(lab) == {2, 3, 4}
 
 
-def test_who_joined_by_the_word_of_a_revoked_host_goes_with_it() -> None:
+def test_hosts_admitted_only_by_a_revoked_host_are_expelled_with_it() -> None:
     lab = Lab(5)
     lab.groups = [{1, 2, 3}, {4}, {5}]
     for number in (2, 3):
@@ -185,7 +185,7 @@ def test_who_joined_by_the_word_of_a_revoked_host_goes_with_it() -> None:
     assert _agreed(lab) == {1, 2, 4}, "it may be admitted again"
 
 
-def test_what_was_known_when_a_host_was_revoked_stays() -> None:
+def test_a_chain_of_known_revocations_stays_valid() -> None:
     lab = Lab(5)
     lab.introduce()
     for by, victim in ((1, 5), (2, 1), (3, 2)):
@@ -215,7 +215,7 @@ def test_a_revoked_key_stays_revoked_after_later_revocations() -> None:
     assert _agreed(lab) == {2, 3, 4}
 
 
-def test_hosts_that_a_stolen_one_has_removed_come_back_with_since() -> None:
+def test_hosts_that_a_compromised_host_has_removed_come_back_with_since() -> None:
     lab = Lab(6)
     lab.introduce()
     lab.hosts[6].remove(PeerName(5))
@@ -252,7 +252,7 @@ def test_thousands_of_revocations_leave_room_for_that_of_their_author() -> None:
     assert _agreed(lab) == {1, 2, 3}
 
 
-def test_a_host_with_a_new_key_keeps_its_name_when_the_remover_is_revoked() -> None:
+def test_a_host_with_a_new_key_keeps_its_peer_id_when_the_remover_is_revoked() -> None:
     lab = Lab(4)
     lab.introduce()
     old = lab.hosts[2].own.public
@@ -268,7 +268,7 @@ def test_a_host_with_a_new_key_keeps_its_name_when_the_remover_is_revoked() -> N
     assert old not in lab.hosts[1].view.present
 
 
-def test_a_host_that_heard_only_the_stolen_one_returns_with_the_new_password() -> None:
+def test_a_host_that_heard_only_the_compromised_host_returns_with_the_new_password() -> None:
     lab = Lab(4)
     lab.introduce()
     lab.groups = [{1, 3}, {2, 4}]

@@ -19,7 +19,9 @@ REVOKES = REVOCATION, write(Revocation(name=1, nickname="", stay=marks([KEYS[0].
 
 
 @given(st.lists(st.tuples(HOSTS, HOSTS, st.sampled_from([*[ADMITS] * 6, DAMAGED, REVOKES])), max_size=20))
-def test_after_each_statement(actions: list[tuple[HostKey, HostKey, tuple[int, bytes]]]) -> None:
+def test_the_incremental_member_list_equals_the_full_computation(
+    actions: list[tuple[HostKey, HostKey, tuple[int, bytes]]],
+) -> None:
     store = StatementStore(KEYS[0], False, Random(1), ())
     for version, (signer, subject, (kind, body)) in enumerate(actions):
         store.put(sign(signer, kind, subject.public, version, body))

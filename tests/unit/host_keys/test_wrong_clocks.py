@@ -41,7 +41,9 @@ def joined(wrong: dict[int, float], pause: float) -> Lab:
     [{2: -DAY}, {3: -DAY}, {2: DAY}, {1: DAY}, {1: -1e9, 3: -1e9}, {1: -DAY, 2: DAY, 3: -2 * DAY}],
     ids=repr,
 )
-def test_who_joined_later_is_junior_whatever_its_clock_says(wrong: dict[int, float], pause: float) -> None:
+def test_a_host_that_joined_later_is_junior_whatever_its_clock_says(
+    wrong: dict[int, float], pause: float
+) -> None:
     lab = joined(wrong, pause)
     assert [order(lab, number) for number in lab.hosts] == [[1, 2, 3]] * 3
     lab.hosts[3].revoke(lab.hosts[1].own.public, b"of the thief")
@@ -67,7 +69,7 @@ def invited(lab: Lab, number: int) -> bool:
 
 
 @pytest.mark.parametrize("wrong", [-DAY, DAY])
-def test_an_invitation_counts_from_now_on_every_host(wrong: float) -> None:
+def test_a_join_token_is_valid_immediately_on_every_host(wrong: float) -> None:
     lab = Lab(2)
     lab.introduce()
     lab.wrong[1] = wrong

@@ -81,7 +81,7 @@ def test_only_the_latest_releases_are_remembered(monkeypatch: pytest.MonkeyPatch
     assert [address.packed[-1] for address in desk.ipam.released_last(candidates)] == [2, 3, 1]
 
 
-def test_a_29_holds_six() -> None:
+def test_a_slash_29_has_six_addresses() -> None:
     desk = Desk(config("10.32.0.0/29"))
     got = [desk.allocate(number, f"c{number}", "10.32.0.0/29") for number in range(7)]
     assert [str(one.ip) for one in got[:6]] == [f"10.32.0.{number}" for number in range(1, 7)]
@@ -205,11 +205,11 @@ def test_gossip_waits_until_records_are_on_disk() -> None:
     assert told(desk.ipam) == [Broadcast(STATE), Gossip(STATE)]
 
 
-def test_no_keys_no_payload() -> None:
+def test_no_keys_give_no_payload() -> None:
     assert Desk().ipam.encode_some("weave", NO_KEYS, NOW) == []
 
 
-def test_an_observer_can_request_a_division() -> None:
+def test_an_observer_can_request_the_bootstrap() -> None:
     asker = Desk(config(bootstrap=Observer(), me=B))
     asker.allocate(1, "a")
     assert told(asker.ipam) == [Broadcast(RING_QUERY)]
@@ -314,7 +314,7 @@ def test_without_a_ring_requests_for_space_are_not_answered() -> None:
     assert told(desk.ipam) == []
 
 
-def test_unknown_kinds_are_ignored_and_nonsense_is_bad() -> None:
+def test_unknown_kinds_are_ignored_and_malformed_messages_refused() -> None:
     desk = Desk()
     desk.ipam.receive("weave", b"\x09", B, NOW)
     desk.settle()
@@ -331,7 +331,7 @@ def test_unknown_kinds_are_ignored_and_nonsense_is_bad() -> None:
         (Ring(*span("10.32.0.0", "10.32.1.255")).divide([A, B]), "--ipalloc-range"),
     ],
 )
-def test_a_ring_that_can_never_be_merged_names_the_peer_and_the_way_out(theirs: Ring, advice: str) -> None:
+def test_an_incompatible_ring_is_reported_with_the_peer_and_the_remedy(theirs: Ring, advice: str) -> None:
     desk = Desk(config(bootstrap=TWO))
     before = desk.ipam.ring
     with pytest.raises(BadMessage, match=advice) as caught:
@@ -349,7 +349,7 @@ def test_there_is_no_deadline_without_work() -> None:
     assert desk.ipam.next_deadline() == math.inf
 
 
-def test_free_space_is_reported_now_and_then_and_at_once_when_it_runs_out() -> None:
+def test_free_space_is_reported_now_and_then_and_immediately_when_it_runs_out() -> None:
     desk = Desk(config("10.32.0.0/29", bootstrap=TWO))
     desk.ipam.peers_changed(frozenset({B}), {}, NOW)
     desk.allocate(1, "a", "10.32.0.0/29")
@@ -382,7 +382,7 @@ def test_small_errors_of_free_counts_are_corrected_later() -> None:
     assert desk.ipam.ring.entries[0].free == 10
 
 
-def test_a_report_of_free_space_is_sent_to_neighbours_at_once() -> None:
+def test_a_report_of_free_space_is_sent_to_neighbours_immediately() -> None:
     desk = Desk(config("10.32.0.0/29", bootstrap=TWO))
     desk.ipam.peers_changed(frozenset({B}), {}, NOW)
     desk.allocate(1, "a", "10.32.0.0/29")
@@ -449,7 +449,7 @@ def test_after_a_restart_allocations_wait_for_the_state_of_a_peer() -> None:
     assert "belongs to h2" in again.logs[-1].text
 
 
-def test_after_a_restart_in_a_cut_network_the_wait_is_short() -> None:
+def test_after_a_restart_in_a_partition_the_wait_is_short() -> None:
     again = Desk(config(bootstrap=TWO)).restarted(config(bootstrap=TWO))
     assert again.allocate(2, "b") is None
     deadline = again.ipam.next_deadline()
@@ -471,7 +471,7 @@ def test_a_stored_ring_with_another_range_is_dropped_with_a_log_line() -> None:
     assert again.allocate(2, "b", "10.40.0.0/24") == IPv4Interface("10.40.0.1/24")
 
 
-def test_with_another_name_the_old_ranges_are_not_ours() -> None:
+def test_with_another_peer_id_the_old_ranges_are_not_ours() -> None:
     desk = Desk(config(bootstrap=TWO))
     again = desk.restarted(config(bootstrap=TWO, me=C))
     assert again.ipam.ring == desk.ipam.ring
@@ -523,7 +523,7 @@ def test_status_shows_the_election_while_it_lasts() -> None:
     assert (paxos.elector, paxos.quorum, paxos.known) == (True, 2, 1)
 
 
-def test_votes_of_others_lead_to_a_common_ring() -> None:
+def test_votes_of_others_produce_a_common_ring() -> None:
     desk = Desk(config(bootstrap=Consensus(2)))
     desk.allocate(1, "a")
     (payload,) = desk.ipam.encode_all("weave", NOW)

@@ -11,7 +11,7 @@ def directory() -> Directory:
     return known
 
 
-def test_nicknames_from_the_mesh_are_preferred() -> None:
+def test_host_names_from_the_mesh_are_preferred() -> None:
     known = directory()
     known.learn({B: "hearsay", C: "h3"})
     assert known.nickname(B) == "h2"
@@ -20,13 +20,13 @@ def test_nicknames_from_the_mesh_are_preferred() -> None:
     assert known.label(PeerName(9)) == "00:00:00:00:00:09"
 
 
-def test_only_nicknames_of_owners_are_sent() -> None:
+def test_only_host_names_of_owners_are_sent() -> None:
     known = directory()
     known.learn({C: "h3", PeerName(9): "old"})
     assert known.nicknames(frozenset({C})) == {A: "h1", C: "h3"}
 
 
-def test_nicknames_that_the_mesh_distributes_are_not_sent() -> None:
+def test_host_names_that_the_mesh_distributes_are_not_sent() -> None:
     known = directory()
     known.learn({C: "h3"})
     assert known.nicknames_of_absent(frozenset({B, C})) == {A: "h1", C: "h3"}
@@ -45,7 +45,7 @@ def test_owners_keep_their_names_when_they_are_gone() -> None:
     assert known.nickname(B) == "", "it was removed"
 
 
-def test_known_is_here_or_reachable() -> None:
+def test_a_peer_is_known_if_it_is_this_host_or_reachable() -> None:
     known = directory()
     assert known.known(A)
     assert known.known(B)
@@ -61,7 +61,7 @@ def test_the_recipient_is_a_reachable_owner_if_there_is_one() -> None:
     assert choose_recipient(ring((0, A, 0, 0)), known.reachable) is None
 
 
-def test_nicknames_of_absent_owners_survive_a_restart() -> None:
+def test_host_names_of_absent_owners_survive_a_restart() -> None:
     known = directory()
     owners = frozenset({A, B, C})
     assert known.names_to_store(owners) == {A: "h1", B: "h2"}
@@ -79,14 +79,14 @@ def test_nicknames_of_absent_owners_survive_a_restart() -> None:
     assert again.names_to_store(frozenset({A, C})) == {A: "h1", C: "h3"}
 
 
-def test_the_number_of_learned_nicknames_is_limited() -> None:
+def test_the_number_of_learned_host_names_is_limited() -> None:
     known = directory()
     for start in (1, MAX_LEARNED):
         known.learn({PeerName(start + number): "invented" for number in range(MAX_LEARNED - 1)})
     assert len(known.nicknames(frozenset(map(PeerName, range(2 * MAX_LEARNED))))) <= MAX_LEARNED + 2
 
 
-def test_nobody_is_told_to_remove_a_host_that_may_return() -> None:
+def test_no_removal_is_advised_for_a_host_that_may_return() -> None:
     known = directory()
     known.update(frozenset(), {}, 1000.0)
     assert known.absences.advice([B], 1000.0 + ABSENCE - 1) == ""
@@ -95,7 +95,7 @@ def test_nobody_is_told_to_remove_a_host_that_may_return() -> None:
     assert known.absences.advice([B], 1000.0 + ABSENCE) == "", "its host answers"
 
 
-def test_after_our_own_start_nobody_counts_as_gone() -> None:
+def test_no_host_counts_as_gone_just_after_our_own_start() -> None:
     known = Directory(A)
     assert known.absences.advice([B], 50.0) == ""
     assert known.absences.advice([B, C], 50.0 + ABSENCE) != ""

@@ -63,7 +63,7 @@ def test_everybody_votes_if_the_peers_named_at_launch_are_observers() -> None:
     )
 
 
-def test_a_peer_named_at_launch_that_says_nothing_may_have_divided_the_range() -> None:
+def test_a_peer_named_at_launch_that_is_silent_may_have_bootstrapped_ipam() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(1, 0, frozenset({B}))
     for second in range(0, int(ALL_VOTES_TIMEOUT), 5):
@@ -92,13 +92,13 @@ def test_later_a_majority_is_enough() -> None:
     assert waiting.merge({NodeId(C, 1): Vote(promise=ballot)}, NOW, {C}).vote[1].accepted == ballot
 
 
-def test_alone_it_is_over_at_once() -> None:
+def test_a_single_host_finishes_the_election_immediately() -> None:
     step = election(Consensus(1)).start(NOW, frozenset())
     assert step.chosen == (A,)
     assert step.vote is not None
 
 
-def test_a_proposal_is_repeated_but_not_at_once() -> None:
+def test_a_proposal_is_repeated_but_not_immediately() -> None:
     wanting = election(Consensus(3))
     first = wanting.start(NOW, frozenset())
     assert first.vote is not None
@@ -108,7 +108,7 @@ def test_a_proposal_is_repeated_but_not_at_once() -> None:
     assert second.vote[1].promise > first.vote[1].promise
 
 
-def test_only_the_lowest_reachable_name_proposes_until_it_does_not_answer() -> None:
+def test_only_the_lowest_reachable_peer_id_proposes_until_it_times_out() -> None:
     lowest, second = election(Consensus(3)), Election(config(me=B), Random(1), None, True)
     assert lowest.start(NOW, {B, C}).vote is not None
     assert second.asked(NOW, {A, C}) == NOTHING
@@ -145,7 +145,7 @@ def test_old_votes_change_nothing() -> None:
     assert voter.merge(news, NOW, {B, C}) == NOTHING
 
 
-def test_it_votes_for_others_only_after_the_peers_named_at_launch() -> None:
+def test_a_host_votes_for_others_only_after_the_peers_named_at_launch() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(1, 0, frozenset({B}))
     ballot = Proposal(1, NodeId(C, 1))
@@ -157,7 +157,7 @@ def test_it_votes_for_others_only_after_the_peers_named_at_launch() -> None:
     assert waiting.merge({NodeId(B, 1): Vote(promise=ballot)}, NOW, {B, C}).vote[1].promise == ballot
 
 
-def test_it_does_not_wait_for_long_for_the_peers_named_at_launch() -> None:
+def test_the_wait_for_the_peers_named_at_launch_is_limited() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(1, 0, frozenset())
     ballot = Proposal(1, NodeId(C, 1))

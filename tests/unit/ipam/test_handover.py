@@ -102,14 +102,14 @@ def test_a_recipient_that_does_not_confirm() -> None:
     assert desk.result() == HandoverResult(B, confirmed=True)
 
 
-def test_nobody_can_be_reached() -> None:
+def test_a_handover_without_a_reachable_peer() -> None:
     desk = Desk()
     desk.start()
     assert desk.result() == HandoverResult(None, confirmed=False)
     assert A in desk.land.ring.owners
 
 
-def test_nothing_to_give() -> None:
+def test_a_handover_without_ranges() -> None:
     desk = Desk()
     desk.land.adopt(desk.land.ring.transfer(A, B))
     desk.start()

@@ -87,14 +87,14 @@ def test_the_result_is_a_ring(one: Ring, other: Ring) -> None:
     merged(one, other).check()
 
 
-def test_at_equal_versions_the_lower_name_wins_and_the_tie_is_told() -> None:
+def test_at_equal_versions_the_lower_peer_id_wins_and_the_tie_is_reported() -> None:
     ours, theirs = ring((0, B, 5, 16)), ring((0, A, 5, 2))
     result = repairing_merge(ours, theirs)
     assert result.ring.entries == (Entry(0, A, 5, 2),)
     assert result.contested == {0}
 
 
-def test_versions_decide_before_names() -> None:
+def test_versions_take_precedence_over_peer_ids() -> None:
     assert merged(ring((0, A, 5, 16)), ring((0, B, 6, 16))).owner(3) == B
 
 
@@ -104,7 +104,7 @@ def test_a_stale_ring_of_a_removed_peer_changes_nothing() -> None:
     assert merged(taken, divided) == merged(divided, taken) == taken
 
 
-def test_seeds_are_learned_from_whoever_has_them() -> None:
+def test_seeds_are_taken_from_the_ring_that_has_them() -> None:
     assert merged(ring(seeds=()), ring((0, A, 0, 1), seeds=(A, B))).seeds == (A, B)
 
 

@@ -48,7 +48,7 @@ def test_addresses_in_use_on_lost_ranges_stay_in_use_as_conflicts() -> None:
     assert ours.space.free_in(ours.allocation_range) == 3
 
 
-def test_addresses_in_use_before_the_first_division_can_become_conflicts() -> None:
+def test_addresses_in_use_before_the_ipam_bootstrap_can_become_conflicts() -> None:
     ours = land()
     ours.assign("a", at(3))
     ours.assign("b", at(12))

@@ -48,7 +48,7 @@ def tell(source: Elector, target: Elector) -> None:
         target.vote()
 
 
-def test_a_quorum_of_one_decides_at_once() -> None:
+def test_a_quorum_of_one_decides_immediately() -> None:
     (elector,) = electors(1, 1)
     elector.propose()
     elector.vote()
@@ -122,7 +122,7 @@ def successors(world: World, quorum: int, proposals: int) -> list[World]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "quorum", "proposals"), [(2, 2, 2), (3, 2, 1)])
-def test_no_order_of_messages_leads_to_two_decisions(count: int, quorum: int, proposals: int) -> None:
+def test_no_order_of_messages_gives_two_decisions(count: int, quorum: int, proposals: int) -> None:
     """All schedules of few proposals, with every message delayed, repeated, reordered or lost."""
     start: World = (tuple(() for _ in range(count)), frozenset())
     seen = {start}
@@ -143,7 +143,7 @@ def test_no_order_of_messages_leads_to_two_decisions(count: int, quorum: int, pr
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "quorum"), [(3, 2), (4, 3), (5, 3)])
-def test_many_proposals_in_random_order_lead_to_one_decision(count: int, quorum: int) -> None:
+def test_many_proposals_in_random_order_give_one_decision(count: int, quorum: int) -> None:
     """Schedules too many to go through: 60 by chance, with competing proposals and late messages."""
     reached = 0
     for seed in range(60):

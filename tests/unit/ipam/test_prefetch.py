@@ -76,7 +76,7 @@ def test_the_delay_grows_with_the_number_of_peers() -> None:
     assert host.provision.due == asked
 
 
-def test_it_retries_with_increasing_delays() -> None:
+def test_the_prefetch_retries_with_increasing_delays() -> None:
     host = Host(owned((0, B, 256)), B)
     asked = 1.0
     for pause in (
@@ -129,7 +129,7 @@ def test_owners_with_little_space_and_unreachable_ones_are_not_asked() -> None:
         assert host.asked == []
 
 
-def test_nothing_is_due_before_the_first_division_and_for_owners() -> None:
+def test_nothing_is_due_before_the_ipam_bootstrap_and_for_owners() -> None:
     assert Host(owned(), B).provision.due == math.inf
     assert Host(owned((0, A, 256)), B).provision.due == math.inf
 

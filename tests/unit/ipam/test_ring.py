@@ -13,7 +13,7 @@ def named(vector: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize("vector", vectors("ring", "ring-claim"), ids=named)
-def test_first_division_equals_the_reference(vector: dict[str, Any]) -> None:
+def test_the_initial_ring_equals_the_reference(vector: dict[str, Any]) -> None:
     divided = ring_of(vector["req"]["Ring"]).divide(map(peer, vector["req"]["Names"]))
     assert divided == ring_of(vector["res"]["ring"])
 
@@ -50,14 +50,14 @@ def test_neighbouring_arcs_of_one_owner_are_one_range() -> None:
     assert ring((2, A, 0, 0), (5, A, 0, 0), (9, B, 0, 0)).owned_ranges(A) == [(2, 9)]
 
 
-def test_an_arc_reaches_round_to_the_first_token() -> None:
+def test_an_arc_wraps_around_to_the_first_token() -> None:
     wrapping = ring((3, A, 0, 0), (10, B, 0, 0))
     assert wrapping.owner(0) == wrapping.owner(15) == B
     assert wrapping.distance(1) == 9
     assert wrapping.owned_ranges(B) == [(0, 3), (10, 16)]
 
 
-def test_nobody_owns_what_is_outside_or_not_divided() -> None:
+def test_addresses_outside_the_range_or_before_the_bootstrap_have_no_owner() -> None:
     assert ring((0, A, 0, 0)).owner(16) is None
     assert ring().owner(3) is None
 
@@ -71,7 +71,7 @@ def test_nobody_owns_what_is_outside_or_not_divided() -> None:
         ([(0, A, 0, 5), (4, B, 0, 0)], "reports 5 free addresses of 4"),
     ],
 )
-def test_entries_that_are_no_ring_are_named(entries: list[Any], problem: str) -> None:
+def test_invalid_ring_entries_are_reported(entries: list[Any], problem: str) -> None:
     with pytest.raises(RingInvalid, match=problem):
         ring(*entries).check()
 

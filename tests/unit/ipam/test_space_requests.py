@@ -53,7 +53,7 @@ def test_after_a_denial_the_next_owner_is_asked_until_all_have_denied() -> None:
     assert asker.request()
 
 
-def test_after_a_grant_the_next_request_is_sent_at_once() -> None:
+def test_after_a_grant_the_next_request_is_sent_immediately() -> None:
     asker = Asker(B)
     asker.request()
     asker.request()

@@ -23,14 +23,14 @@ def state_of(row: dict[str, Any]) -> weave.State:
 
 
 @pytest.mark.parametrize("vector", vectors("codec", "ipam-encode"), ids=lambda vector: vector["name"])
-def test_states_equal_those_of_the_original_byte_for_byte(vector: dict[str, Any]) -> None:
+def test_states_equal_weave_nets_byte_for_byte(vector: dict[str, Any]) -> None:
     state, payload = state_of(vector["req"]["State"]), bytes.fromhex(vector["res"]["hex"])
     assert weave.encode_state(state, A, vector["req"]["State"]["Now"]) == payload
     assert weave.decode_state(payload) == state
 
 
 @pytest.mark.parametrize("vector", vectors("codec", "range-encode"), ids=lambda vector: vector["name"])
-def test_ranges_equal_those_of_the_original_byte_for_byte(vector: dict[str, Any]) -> None:
+def test_ranges_equal_weave_nets_byte_for_byte(vector: dict[str, Any]) -> None:
     wanted = Range(address(vector["req"]["Start"]), address(vector["req"]["End"]))
     payload = bytes.fromhex(vector["res"]["hex"])
     assert weave.encode_range(wanted) == payload
@@ -101,12 +101,12 @@ def test_rings_that_break_the_rules_are_bad(bad: Ring) -> None:
     [vote(round_=1 << 33), vote(name=1 << 48), vote(value=()), vote(value=(0,))],
     ids=["round", "name", "no value", "value"],
 )
-def test_votes_that_make_no_sense_are_bad(claims: Vote) -> None:
+def test_invalid_votes_are_refused(claims: Vote) -> None:
     with pytest.raises(BadMessage):
         weave.decode_state(weave.encode_state(weave.State({}, {NodeId(A, 1): claims}), A, WALL))
 
 
-def test_too_much_of_anything_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_messages_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(weave, "MAX_ENTRIES", 1)
     monkeypatch.setattr(weave, "MAX_ELECTORS", 1)
     monkeypatch.setattr(weave, "MAX_NICKNAMES", 1)
@@ -122,7 +122,7 @@ def test_too_much_of_anything_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:
             weave.decode_state(weave.encode_state(state, A, WALL))
 
 
-def test_nicknames_are_made_printable() -> None:
+def test_host_names_are_made_printable() -> None:
     payload = weave.encode_state(weave.State({A: "evil\x1b[2J\n" + "x" * 999}), A, WALL)
     (nickname,) = weave.decode_state(payload).nicknames.values()
     assert nickname.isprintable()
@@ -136,7 +136,7 @@ def test_a_number_where_a_state_should_be_is_bad() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_no_bytes_do_anything_but_decode_or_be_bad(data: bytes) -> None:
+def test_any_bytes_decode_or_raise_bad_message(data: bytes) -> None:
     for read in (weave.decode_direct, weave.decode_state, weave.decode_range):
         try:
             read(data)
@@ -156,7 +156,7 @@ def test_damaged_messages_decode_or_are_bad(data: st.DataObject) -> None:
         return
 
 
-def test_the_sender_is_named_in_the_ring_it_sends() -> None:
+def test_the_encoded_ring_includes_its_sender() -> None:
     one, other = (weave.encode_state(weave.State(ring=ring((0, A, 0, 0))), name, WALL) for name in (A, B))
     assert one != other
     assert weave.decode_state(one) == weave.decode_state(other)

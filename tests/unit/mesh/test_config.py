@@ -5,7 +5,7 @@ from ipaddress import ip_network
 from mesh.builders import config
 
 
-def test_trusts() -> None:
+def test_only_addresses_in_trusted_subnets_are_trusted() -> None:
     some = config(trusted_subnets=(ip_network("10.0.0.0/8"), ip_network("2001:db8::/32")))
     assert some.trusts("10.255.0.1")
     assert some.trusts("2001:db8::7")

@@ -35,7 +35,7 @@ def _dial(stage: Stage, *texts: str) -> LinkId:
     return stage.dialled(dial.target)
 
 
-def test_link_up_says_all_a_transport_needs() -> None:
+def test_link_up_has_all_that_a_transport_needs() -> None:
     stage = Stage(transports=("fastdp", "sleeve"), trusted_subnets=(ip_network("10.0.0.0/8"),))
     link = _dial(stage)
     stage.sessions[link].session_key = b"k" * 32
@@ -59,7 +59,7 @@ def test_link_up_says_all_a_transport_needs() -> None:
     )
 
 
-def test_the_lower_uid_survives_whoever_came_first() -> None:
+def test_the_lower_uid_survives_in_any_order() -> None:
     for order in ((1, 2), (2, 1)):
         stage = Stage()
         links = [stage.accept(), stage.accept()]
@@ -187,7 +187,7 @@ def test_a_restarted_peer_replaces_its_silent_old_link() -> None:
 
 
 @pytest.mark.parametrize("is_tulle", [True, False])
-def test_the_second_host_with_the_same_name_is_refused_with_a_reason(is_tulle: bool) -> None:
+def test_the_second_host_with_the_same_peer_id_is_refused_with_a_reason(is_tulle: bool) -> None:
     stage, first, second = _twins(is_tulle)
     stage.give(first, Heartbeat())
     (close,) = _of(CloseLink, stage.mesh.collect())
@@ -202,7 +202,7 @@ def test_the_second_host_with_the_same_name_is_refused_with_a_reason(is_tulle: b
     assert not stage.mesh.problems(ProblemKind.NAMES, stage.now.mono)
 
 
-def test_repeated_connections_of_a_host_with_the_same_name_are_one_problem() -> None:
+def test_repeated_connections_of_a_host_with_the_same_peer_id_are_one_problem() -> None:
     stage, first, _ = _twins()
     warnings = []
     for port in (40001, 40002, 40003):
@@ -217,7 +217,7 @@ def test_repeated_connections_of_a_host_with_the_same_name_are_one_problem() -> 
     assert "leave the original alone" in problem
 
 
-def test_messages_during_a_name_conflict_are_processed_after_it() -> None:
+def test_messages_during_a_peer_id_conflict_are_processed_after_it() -> None:
     stage, first, second = _twins()
     stage.tell(second, 2, summary(2, 1, uid=99, version=3))
     stage.give(second, Control(0, 0, b""))
@@ -227,14 +227,14 @@ def test_messages_during_a_name_conflict_are_processed_after_it() -> None:
     assert _of(TransportControl, stage.mesh.collect())
 
 
-def test_too_many_messages_during_a_name_conflict_close_the_connection() -> None:
+def test_too_many_messages_during_a_peer_id_conflict_close_the_connection() -> None:
     stage, first, second = _twins()
     stage.give(second, *[GossipMessage("c", PeerName(2), bytes(1 << 20))] * 5)
     assert [event.link for event in _of(CloseLink, stage.mesh.collect())] == [second]
     assert [view.link for view in stage.mesh.links()] == [first]
 
 
-def test_a_dialled_host_with_the_same_name_is_shown_with_the_reason_and_retried() -> None:
+def test_a_dialled_host_with_the_same_peer_id_is_shown_with_the_reason_and_retried() -> None:
     stage = Stage()
     first = stage.meet(2)
     link = _dial(stage, "10.0.0.7")
@@ -246,7 +246,7 @@ def test_a_dialled_host_with_the_same_name_is_shown_with_the_reason_and_retried(
     assert _of(Dial, stage.pass_time(10))
 
 
-def test_a_heartbeat_request_is_answered_at_once() -> None:
+def test_a_heartbeat_request_is_answered_immediately() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.sent(link)
@@ -282,7 +282,7 @@ def test_a_connection_to_ourselves_is_closed_at_both_ends_and_not_retried() -> N
     assert not stage.mesh.problems(ProblemKind.NAMES, stage.now.mono)
 
 
-def test_another_host_with_our_name_is_not_dialled_again() -> None:
+def test_another_host_with_our_peer_id_is_not_dialled_again() -> None:
     stage = Stage()
     link = _dial(stage)
     stage.receive_hello(link, 1, uid=5)
@@ -345,7 +345,7 @@ def test_a_handshake_that_breaks_off_leaves_the_reason_that_the_last_one_gave() 
     assert stage.mesh.target_views()[0].reason == "reset"
 
 
-def test_bad_features_close() -> None:
+def test_invalid_features_close_the_connection() -> None:
     stage = Stage()
     link = stage.accept()
     assert link is not None
@@ -353,7 +353,7 @@ def test_bad_features_close() -> None:
     assert _of(CloseLink, stage.mesh.collect())
 
 
-def test_nothing_after_a_closing_message_counts() -> None:
+def test_messages_after_a_closing_message_are_ignored() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.mesh.collect()
@@ -363,7 +363,7 @@ def test_nothing_after_a_closing_message_counts() -> None:
 
 
 @pytest.mark.parametrize("known", [False, True])
-def test_discovered_addresses_must_lead_to_known_peers(known: bool) -> None:
+def test_discovered_addresses_must_belong_to_known_peers(known: bool) -> None:
     stage = Stage()
     neighbour = stage.meet(3)
     stage.tell(neighbour, 3, summary(3, 1, 2, version=2))
@@ -442,7 +442,7 @@ def test_a_host_that_is_refused_again_and_again_is_logged_once() -> None:
     assert attempt(40000) == [reason]
 
 
-def test_so_is_a_host_that_is_refused_for_its_gossip() -> None:
+def test_a_host_that_is_repeatedly_refused_for_its_gossip_is_logged_once() -> None:
     channel = RecordingChannel()
     stage = Stage(channels=(channel,))
 

@@ -98,7 +98,7 @@ def test_no_message_does_more_than_close_the_link(tag: int, body: bytes) -> None
     mesh.collect()
 
 
-def test_a_message_after_which_the_link_is_gone_is_the_last() -> None:
+def test_no_message_is_processed_after_the_link_has_closed() -> None:
     mesh, colours = _met()
     good = _frame(b"\x05" + gob((STRING, "colours"), (UINT, 2), (UINT, 1), (BYTES, b"hello")))
     mesh.received(LINK, _frame(b"\x07\x09\x00") + good, at(1))
@@ -140,7 +140,7 @@ def test_a_flood_from_many_addresses_does_not_keep_out_a_known_host() -> None:
     assert stage.mesh.neighbours == {2}
 
 
-def test_control_messages_go_both_ways() -> None:
+def test_control_messages_pass_in_both_directions() -> None:
     stage = Stage(transports=("fastdp", "sleeve"))
     link = stage.meet(2, transports=("sleeve",))
     stage.mesh.send_control(link, 0, 7, b"hello", stage.now)
@@ -191,7 +191,7 @@ def test_pull_comes_in_pieces_until_nothing_is_left() -> None:
     assert stage.mesh.pull(LinkId(99), stage.now) == b""
 
 
-def test_writable_is_said_once_for_links_that_exist() -> None:
+def test_writable_is_reported_once_for_links_that_exist() -> None:
     stage = Stage()
     link, other = stage.meet(2), stage.meet(3)
     stage.mesh.closed(other, "reset", stage.now)
@@ -199,7 +199,7 @@ def test_writable_is_said_once_for_links_that_exist() -> None:
     assert writable == [link]
 
 
-def test_views() -> None:
+def test_the_views_describe_the_mesh() -> None:
     stage = Stage(short_id=5)
     link = stage.meet(2)
     stage.tell(link, 2, summary(2, 1, 3, version=1))

@@ -41,7 +41,7 @@ def test_a_link_from_an_address_that_is_gone_is_dialled_anew_and_kept_meanwhile(
     assert ups(events) == []
 
 
-def test_the_new_link_takes_the_place_of_the_stale_one_whatever_their_numbers() -> None:
+def test_the_new_link_takes_the_place_of_the_stale_one_whatever_their_uids() -> None:
     for conn_id in (0, 1 << 63, (1 << 64) - 1):
         stage = Stage()
         linked(stage)
@@ -97,7 +97,7 @@ def test_a_handshake_from_an_address_that_is_gone_ends() -> None:
     assert [event.link for event in stage.mesh.collect() if isinstance(event, CloseLink)] == [link]
 
 
-def test_after_a_move_failed_targets_are_tried_at_once() -> None:
+def test_after_a_move_failed_targets_are_tried_immediately() -> None:
     stage = Stage()
     stage.mesh.connect(["10.0.0.2"], False, stage.now)
     for _ in range(12):
@@ -123,14 +123,14 @@ def with_rival() -> tuple[Stage, LinkId, LinkId]:
     return stage, old, new
 
 
-def test_the_other_end_believes_the_new_connection_once_it_speaks() -> None:
+def test_the_other_end_uses_the_new_connection_once_it_has_traffic() -> None:
     stage, _, new = with_rival()
     stage.give(new, Heartbeat())
     assert ups(stage.mesh.collect()) == [CloseLink, LinkDown, LinkUp]
     assert [view.link for view in stage.mesh.links()] == [new]
 
 
-def test_a_link_that_lives_does_not_give_way_to_a_rival_that_speaks() -> None:
+def test_a_live_link_is_not_replaced_by_an_active_duplicate() -> None:
     stage, old, new = with_rival()
     stage.give(old, Heartbeat())
     stage.give(new, Heartbeat())
@@ -174,7 +174,7 @@ def test_a_peer_that_was_only_slow_gets_more_time() -> None:
         assert ups(stage.pass_time(1)) == [CloseLink, LinkDown]
 
 
-def test_an_overloaded_daemon_reads_what_waits_before_it_closes_links() -> None:
+def test_an_overloaded_daemon_reads_pending_data_before_it_closes_links() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.mesh.set_established(link, True, stage.now)
@@ -192,7 +192,7 @@ def test_an_overloaded_daemon_reads_what_waits_before_it_closes_links() -> None:
     assert ups(stage.pass_time(EXTRA_SECONDS)) == [CloseLink, LinkDown]
 
 
-def test_a_peer_of_another_kind_has_its_minute() -> None:
+def test_a_weave_net_peer_keeps_its_one_minute_timeout() -> None:
     stage = Stage()
     link = stage.meet(2, is_tulle=False)
     stage.mesh.set_established(link, True, stage.now)
@@ -205,14 +205,14 @@ def test_a_peer_of_another_kind_has_its_minute() -> None:
 # Addresses at which a peer was met
 
 
-def test_an_address_that_a_peer_was_met_at_is_dialled() -> None:
+def test_the_address_of_a_direct_path_is_dialled() -> None:
     stage = Stage()
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     assert dials(stage.pass_time(1)) == [MET]
     assert stage.mesh.target_views()[0].configured is False
 
 
-def test_it_is_dialled_ever_more_patiently() -> None:
+def test_a_discovered_address_is_dialled_with_backoff() -> None:
     stage = Stage()
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     count = 0
@@ -223,21 +223,21 @@ def test_it_is_dialled_ever_more_patiently() -> None:
     assert 10 < count < 3600 / 15
 
 
-def test_it_is_not_dialled_when_there_is_a_link() -> None:
+def test_a_discovered_address_is_not_dialled_when_there_is_a_link() -> None:
     stage = Stage()
     linked(stage)
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     assert dials(stage.pass_time(20)) == []
 
 
-def test_it_is_not_dialled_when_the_peer_has_left_it() -> None:
+def test_a_discovered_address_is_not_dialled_when_the_peer_has_left_it() -> None:
     stage = Stage()
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     stage.mesh.set_discovered_address(PEER, None, stage.now)
     assert dials(stage.pass_time(60)) == []
 
 
-def test_without_discovery_nobody_is_dialled_that_the_operator_did_not_name() -> None:
+def test_without_discovery_only_configured_targets_are_dialled() -> None:
     stage = Stage(discovery=False)
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     assert dials(stage.pass_time(60)) == []
@@ -256,14 +256,14 @@ def in_vain(stage: Stage, seconds: int) -> int:
     return count
 
 
-def test_who_is_reached_without_a_connection_is_dialled_now_and_then_only() -> None:
+def test_a_peer_with_a_direct_path_is_dialled_rarely() -> None:
     stage = Stage()
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     stage.mesh.set_directly_reachable({PEER}, stage.now)
     assert 1 <= in_vain(stage, 1200) <= 6
 
 
-def test_when_that_ends_dialling_becomes_urgent_again() -> None:
+def test_a_peer_that_loses_its_direct_path_is_dialled_soon() -> None:
     stage = Stage()
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     stage.mesh.set_directly_reachable({PEER}, stage.now)
@@ -284,7 +284,7 @@ def test_targets_of_the_operator_are_dialled_as_ever() -> None:
 # What both ends see of the addresses of their connection
 
 
-def test_both_ends_tell_what_they_see() -> None:
+def test_both_ends_report_the_addresses_that_they_see() -> None:
     stage = Stage()
     link = stage.accept(("10.0.0.2", 40000))
     assert link is not None
@@ -306,14 +306,14 @@ def test_a_link_through_a_nat_is_known_as_such() -> None:
 # Addresses where somebody else is
 
 
-def test_a_dial_says_whom_it_hopes_to_find() -> None:
+def test_a_dial_specifies_the_expected_peer() -> None:
     stage = Stage()
     stage.mesh.set_discovered_address(PEER, MET, stage.now)
     stage.pass_time(1)
     assert stage.sessions[stage.dialled(MET)].features["Seeks"] == "00:00:00:00:00:02"
 
 
-def test_at_an_address_that_the_operator_named_anybody_is_welcome() -> None:
+def test_a_configured_target_accepts_any_peer() -> None:
     stage = Stage()
     stage.mesh.connect(["10.0.0.2"], False, stage.now)
     stage.pass_time(0)
@@ -329,7 +329,7 @@ def other_than_sought(stage: Stage) -> LinkId:
     return link
 
 
-def test_another_peer_that_has_a_link_already_keeps_it() -> None:
+def test_an_unexpected_peer_keeps_its_existing_link() -> None:
     stage = Stage()
     old = stage.meet(3, conn_id=7)
     stage.pass_time(1)
@@ -340,14 +340,14 @@ def test_another_peer_that_has_a_link_already_keeps_it() -> None:
     assert dials(stage.pass_time(30)) == []
 
 
-def test_another_peer_without_a_link_is_as_good() -> None:
+def test_an_unexpected_peer_without_a_link_is_accepted() -> None:
     stage = Stage()
     stage.tell(stage.meet(4), 4, summary(4, 1, edge(3)), summary(3, 1))
     link = other_than_sought(stage)
     assert link in {view.link for view in stage.mesh.links()}
 
 
-def test_who_is_dialled_in_place_of_another_keeps_its_link_as_well() -> None:
+def test_a_host_that_is_dialled_by_mistake_keeps_its_link() -> None:
     stage = Stage()
     old = stage.meet(2, conn_id=7)
     stage.pass_time(1)

@@ -29,7 +29,7 @@ from tulle.mesh.peer_addresses import Target, encode_address, format_address, pa
         ("host.", "host.", None, False),
     ],
 )
-def test_targets(text: str, host: str, port: int | None, literal: bool) -> None:
+def test_targets_are_parsed(text: str, host: str, port: int | None, literal: bool) -> None:
     target = parse_target(text)
     assert target == Target(text.strip(), host, port)
     assert target.is_literal is literal
@@ -85,7 +85,7 @@ def test_bad_targets_are_refused_in_one_line(text: str) -> None:
         ("", None),
     ],
 )
-def test_gossiped_addresses(text: str, address: tuple[str, int] | None) -> None:
+def test_gossiped_addresses_are_parsed(text: str, address: tuple[str, int] | None) -> None:
     assert parse_address(text) == address
 
 

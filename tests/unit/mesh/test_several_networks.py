@@ -43,7 +43,7 @@ def connected(stage: Stage, target: Address, number: int = 0) -> LinkId:
 
 
 @pytest.mark.parametrize("number", NUMBERS)
-def test_the_address_that_was_named_last_is_used(number: int) -> None:
+def test_the_address_that_was_specified_last_is_used(number: int) -> None:
     for first, last in ((PUBLIC, PRIVATE), (PRIVATE, PUBLIC)):
         stage = Stage()
         connected(stage, first)
@@ -55,7 +55,7 @@ def test_the_address_that_was_named_last_is_used(number: int) -> None:
 
 
 @pytest.mark.parametrize("number", NUMBERS)
-def test_what_a_user_of_the_other_end_prefers_is_used_too(number: int) -> None:
+def test_the_preference_of_the_other_end_is_used_too(number: int) -> None:
     stage = Stage()
     connected(stage, PUBLIC)
     stage.mesh.collect()
@@ -65,7 +65,7 @@ def test_what_a_user_of_the_other_end_prefers_is_used_too(number: int) -> None:
     assert changes(stage.mesh.collect()) == [CloseLink, LinkDown, LinkUp]
 
 
-def test_another_network_is_used_while_the_preferred_one_fails() -> None:
+def test_another_underlay_is_used_while_the_preferred_one_fails() -> None:
     stage = Stage()
     link = connected(stage, PRIVATE)
     stage.mesh.set_established(link, True, stage.now)

@@ -6,7 +6,7 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.short_ids import SHORT_IDS, ShortIds, draw
 
 
-def test_the_lowest_name_owns_it() -> None:
+def test_the_lowest_peer_id_owns_a_contested_short_id() -> None:
     ids = ShortIds()
     for name in (5, 3, 9):
         ids.claim(PeerName(name), 7)

@@ -12,7 +12,7 @@ from tulle.mesh.topology import topology
 ME = PeerName(1)
 
 
-def test_a_link_is_listed_with_the_address_it_has() -> None:
+def test_a_link_is_listed_with_its_actual_address() -> None:
     stage = Stage()
     inbound = stage.meet(2)
     stage.mesh.connect(["10.0.0.3"], False, stage.now)
@@ -35,7 +35,7 @@ def test_the_handshake_alone_makes_a_peer_known() -> None:
     assert stage.mesh.short_ids[2] == 2
 
 
-def test_established_is_told_and_routes_need_both_ends() -> None:
+def test_established_is_announced_and_routes_need_both_ends() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.mesh.set_established(link, True, stage.now)
@@ -66,7 +66,7 @@ def test_a_lost_peer_is_forgotten_after_a_second() -> None:
     assert PeerName(2) not in stage.mesh.peers()
 
 
-def test_a_link_that_comes_back_at_once_costs_nobody_anything() -> None:
+def test_a_link_that_returns_immediately_causes_no_update() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.tell(link, 2, summary(2, 1, version=1))
@@ -77,7 +77,7 @@ def test_a_link_that_comes_back_at_once_costs_nobody_anything() -> None:
     assert PeerName(2) in stage.mesh.peers()
 
 
-def test_a_taken_short_id_is_given_up_and_told() -> None:
+def test_a_taken_short_id_is_given_up_and_announced() -> None:
     stage = Stage(name=PeerName(9), short_id=77)
     link = stage.meet(2, short_id=None)
     stage.tell(link, 2, summary(2, 9, short_id=77, version=1))

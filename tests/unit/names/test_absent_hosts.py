@@ -41,7 +41,7 @@ def with_ipv6(server: Nameserver) -> list[IPv4Address]:
     return list(filter(server.has_ipv6, server.lookup("db")))
 
 
-def test_they_stay_until_the_next_daemon_has_had_time_to_advertise_its_containers() -> None:
+def test_aaaa_records_stay_until_the_next_daemon_has_had_time_to_advertise_its_containers() -> None:
     here = after_its_daemon_died()
     for seconds in range(5, 5000, 5):
         here.host_alive(THERE, at(seconds))
@@ -57,7 +57,7 @@ def test_they_stay_until_the_next_daemon_has_had_time_to_advertise_its_container
     assert here.generation > generation, "cached answers are dropped"
 
 
-def test_they_outlive_a_restart_of_this_daemon() -> None:
+def test_aaaa_records_outlive_a_restart_of_this_daemon() -> None:
     here = after_its_daemon_died()
     here.save_others(at(1))
     saved = [(event.kind, event.key, event.value) for event in here.collect() if isinstance(event, Save)]

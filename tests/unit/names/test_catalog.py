@@ -51,7 +51,7 @@ def test_the_encoding_is_that_of_released_versions() -> None:
         ("docker:00ff", Owner.CONTAINER),
     ],
 )
-def test_owners(container: str, owner: Owner) -> None:
+def test_the_owner_of_an_entry_is_decoded(container: str, owner: Owner) -> None:
     assert owner_of(container) is owner
 
 
@@ -97,7 +97,7 @@ def test_only_the_package_names_knows_the_encoding() -> None:
     assert importers == []
 
 
-def test_a_short_id_is_told_by_its_container_and_left_out_of_lists() -> None:
+def test_a_short_id_is_recognized_by_its_container_and_left_out_of_lists() -> None:
     name, other = f"0123456789ab.{DOMAIN}", f"web.{DOMAIN}"
     keys = [Key(name, PeerName(1), container, 1) for container in ("docker:1", "weave:extern")]
     assert [record.kind for record in decode(keys)] == [Kind.SHORT_ID, Kind.NAME]

@@ -4,7 +4,7 @@ from names.builders import OTHER, THIRD
 from tulle.names.clock_skew import TOLERATED_SKEW, ClockSkew
 
 
-def test_each_peer_is_named_once_until_its_clock_is_right_again_or_it_is_gone() -> None:
+def test_each_peer_is_logged_once_until_its_clock_is_right_again_or_it_is_gone() -> None:
     clocks = ClockSkew()
     assert clocks.compare(OTHER, TOLERATED_SKEW) == []
     (said,) = clocks.compare(OTHER, -TOLERATED_SKEW - 1)

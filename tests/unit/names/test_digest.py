@@ -26,7 +26,7 @@ ENTRIES = st.builds(Entry, KEYS, st.integers(0, 3), st.sampled_from([0, 7]))
 
 
 @given(st.lists(st.tuples(ENTRIES, st.booleans()), max_size=30))
-def test_what_is_kept_up_equals_what_is_made_from_scratch(changes: list[tuple[Entry, bool]]) -> None:
+def test_the_incremental_digest_equals_one_made_from_scratch(changes: list[tuple[Entry, bool]]) -> None:
     state = RecordTable(ONE, "x.")
     for entry, stays in changes:
         state.put(entry)

@@ -52,7 +52,7 @@ def test_the_generation_goes_up_with_every_change() -> None:
     assert listed.generation > before
 
 
-def test_an_address_leads_to_one_name_always_the_same() -> None:
+def test_an_address_always_resolves_to_the_same_name() -> None:
     listed = directory(entry("b", container="c2"), entry("a"), entry("c", origin=THIRD))
     assert listed.reverse(ip("10.32.0.1")) == f"a.{DOMAIN}"
     listed.discard(entry("a").key)
@@ -100,7 +100,7 @@ def test_names_that_no_query_can_ask_for_are_left_out() -> None:
         )
     )
 )
-def test_indexes_say_what_a_scan_of_all_entries_would(steps: list[tuple[bool, Entry]]) -> None:
+def test_indexes_agree_with_a_full_scan(steps: list[tuple[bool, Entry]]) -> None:
     listed, model = directory(), set[Entry]()
     for add, each in steps:
         if add:

@@ -9,7 +9,7 @@ from tulle.names.entries_before_peer import CHECK_INTERVAL, MAX_WAIT, EntriesBef
 LATER = START.later(CHECK_INTERVAL)
 
 
-def test_nothing_waits_at_first() -> None:
+def test_no_entry_waits_initially() -> None:
     early = EntriesBeforePeer()
     assert early.next_deadline() == math.inf
     assert early.take({OTHER}, START) == []
@@ -34,7 +34,7 @@ def test_of_several_states_the_newest_waits() -> None:
     assert early.take({OTHER}, LATER) == [entry(version=3)]
 
 
-def test_what_waits_too_long_is_dropped() -> None:
+def test_entries_that_wait_too_long_are_dropped() -> None:
     early = EntriesBeforePeer()
     early.add(entry("a"), START)
     early.add(entry("b"), START.later(MAX_WAIT - 1))
@@ -43,7 +43,7 @@ def test_what_waits_too_long_is_dropped() -> None:
     assert early.take({OTHER}, START.later(2 * MAX_WAIT)) == []
 
 
-def test_few_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_waiting_entries_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_ENTRIES", 3)
     early = EntriesBeforePeer()
     for number in range(10):

@@ -53,7 +53,7 @@ def test_the_name_of_a_container_may_have_dots(name: str, full: str) -> None:
     "name",
     ["", ".", "a..b", ".a", "x" * 64, "wéb", "a b", "a/b", "a.b\n", "x\0", ".".join(["abcdefg"] * 40), "*"],
 )
-def test_what_cannot_be_a_name_is_refused_with_a_reason(name: str) -> None:
+def test_an_invalid_name_is_refused_with_a_reason(name: str) -> None:
     with pytest.raises(UserError, match="host name"):
         complete(name, DOMAIN)
 

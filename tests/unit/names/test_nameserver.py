@@ -53,7 +53,7 @@ def state(server: Nameserver) -> list[Entry]:
 
 
 @pytest.mark.parametrize("vector", vectors("ns-merge"), ids=lambda vector: vector["name"])
-def test_merging_gives_what_the_original_gives(vector: dict[str, Any]) -> None:
+def test_merging_agrees_with_weave_net(vector: dict[str, Any]) -> None:
     server = nameserver()
     held = list(map(vector_entry, vector["req"]["Entries"]))
     heard = list(map(vector_entry, vector["req"]["Incoming"]))
@@ -141,7 +141,7 @@ def test_an_empty_state_is_sent_but_nothing_of_keys_that_are_gone() -> None:
     assert server.encode_some("weave", frozenset({entry().key, "foreign"}), START) == []
 
 
-def test_who_sends_an_old_copy_of_a_removed_name_receives_the_removal() -> None:
+def test_the_sender_of_an_old_copy_of_a_removed_name_receives_the_removal() -> None:
     """Also long after it was sent to everybody, and if the name is our own."""
     server = nameserver()
     server.add("c1", "mine", A, START)
@@ -663,7 +663,7 @@ def test_changes_answers_and_vanishing_peers_do_not_walk_through_all_names(
     assert server._state.entries.walks == 0  # type: ignore[attr-defined]
 
 
-def test_who_had_an_address_last_does_not_depend_on_clocks() -> None:
+def test_the_last_holder_of_an_address_does_not_depend_on_clocks() -> None:
     server = nameserver()
     assert server.latest_at(A) is None
     first, second = entry("web", version=1, tombstone=900), entry("db", THIRD, version=1, tombstone=5)

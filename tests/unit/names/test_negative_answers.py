@@ -34,14 +34,14 @@ FLAGS = st.sampled_from([0, int(dns.flags.RD), int(dns.flags.RD | dns.flags.CD),
 
 
 @given(st.lists(st.tuples(LABELS, st.sampled_from(["A", "AAAA", "TXT"]), st.booleans(), FLAGS), max_size=12))
-def test_both_ways_agree(asked: list[tuple[str, str, bool, int]]) -> None:
+def test_cached_and_computed_negative_answers_agree(asked: list[tuple[str, str, bool, int]]) -> None:
     practised = resolver()
     for one in asked:
         wire = query(*one)
         assert practised.answer_udp(wire) == resolver().answer_udp(wire)
 
 
-def test_the_second_of_one_length_takes_the_short_way() -> None:
+def test_a_second_query_of_the_same_length_uses_the_template() -> None:
     practised = resolver()
     first, second = query("none1", "A", True, 0), query("NONE2", "A", True, 0)
     assert practised._negative.answer(first) is None
@@ -50,7 +50,7 @@ def test_the_second_of_one_length_takes_the_short_way() -> None:
     assert practised._negative.answer(query("none12", "A", True, 0)) is None
 
 
-def test_names_that_exist_and_their_parents_are_left_to_the_long_way() -> None:
+def test_existing_names_and_their_parents_do_not_use_the_template() -> None:
     practised = resolver()
     for name in ("abc", "abcd"):
         practised.answer_udp(query(name, "A", False, 0))

@@ -89,7 +89,7 @@ def test_podmans_suffix_changes_no_answer() -> None:
         assert made.answer_udp(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) is Verdict.FORWARD
 
 
-def test_nobody_finds_what_is_out_of_reach() -> None:
+def test_unreachable_containers_are_not_resolved() -> None:
     made = answers()
     assert ask(made, IN_SHOP, "db.shop.tulle.internal") == {"10.1.0.1"}
     assert ask(made, IN_SHOP, "db.blog.tulle.internal") is None
@@ -140,7 +140,7 @@ def test_unhealthy_containers_are_only_answered_if_there_are_no_others() -> None
     assert ask(made, IN_SHOP, back, "PTR") == {"db.shop.tulle.internal."}
 
 
-def test_who_has_the_same_subnet_on_another_network_is_not_found() -> None:
+def test_a_container_with_the_same_subnet_on_another_network_is_not_found() -> None:
     """Engines that cannot see each other choose the same subnets."""
     here, there = (Nameserver(PeerName(number), "tulle.internal") for number in (1, 2))
     here.add("ours", "db.shop.tulle.internal", IPv4Address("10.1.0.1"), NOW)
@@ -162,7 +162,7 @@ def test_who_has_the_same_subnet_on_another_network_is_not_found() -> None:
     assert made.answer_udp(reverse, IN_SHOP.packed) is Verdict.FORWARD
 
 
-def test_what_changes_counts_at_once() -> None:
+def test_changes_apply_immediately() -> None:
     made = answers()
     assert ask(made, IN_SHOP, "db") == {"10.1.0.1"}
     made.set_views([SHOP, BLOG], {IN_SHOP: View(frozenset({Zone("blog", BLOG)}), False)})

@@ -83,7 +83,7 @@ def test_options_do_not_matter() -> None:
         b"\0\0\1\0\0\2\0\0\0\0\0\0" + b"\1a\0\0\1\0\1" * 2,
     ],
 )
-def test_what_is_not_the_usual_shape_is_left_to_dnspython(odd: bytes) -> None:
+def test_an_unusual_query_is_left_to_dnspython(odd: bytes) -> None:
     assert parse_usual(odd) is None
 
 
@@ -100,7 +100,7 @@ def test_the_longest_name_is_read() -> None:
     st.sampled_from(["A", "AAAA", "PTR"]),
     st.sampled_from([-1, 0]),
 )
-def test_both_ways_to_read_agree(labels: list[bytes], rtype: str, edns: int) -> None:
+def test_both_parsers_agree(labels: list[bytes], rtype: str, edns: int) -> None:
     name = dns.name.Name([*labels, b""])  # type: ignore[attr-defined]
     asked = dns.message.make_query(name, rtype, use_edns=edns).to_wire()
     assert parse_usual(asked) == parse_any(asked)
@@ -177,13 +177,13 @@ def test_any_bytes_can_be_parsed(data: bytes) -> None:
 @pytest.mark.parametrize(
     "broken", [b"", b"\3", b"\3www", b"\3www\0\0\1\0", b"\xc0\x0c\0\1\0\1", b"\1a" * 200 + bytes(5)]
 )
-def test_an_error_for_a_question_that_cannot_be_read_has_none(broken: bytes) -> None:
+def test_the_error_for_an_unreadable_question_has_no_question_section(broken: bytes) -> None:
     reply = bare_error(bytes(4) + b"\0\1" + bytes(6) + broken, dns.rcode.SERVFAIL)
     assert (reply[4:], reply[3] & 15) == (bytes(8), dns.rcode.SERVFAIL)
     assert question_type(bytes(12) + broken) == 0
 
 
-def test_a_long_reply_is_cut_to_its_question() -> None:
+def test_a_long_reply_is_truncated_to_its_question() -> None:
     asked = dns.message.make_query("a.", "TXT")
     response = dns.message.make_response(asked)
     response.answer.append(dns.rrset.from_text("a.", 1, "IN", "TXT", *(letter * 200 for letter in "abcde")))

@@ -58,7 +58,7 @@ def test_every_order_of_addresses_comes_up() -> None:
     assert all(count > 350 for count in orders.values())
 
 
-def test_what_fits_exactly_is_not_cut() -> None:
+def test_a_reply_that_fits_exactly_is_not_truncated() -> None:
     asked = question()
     exact = 12 + len(asked.section) + 3 * RECORD
     whole = AddressAnswer(asked, addresses(3), exact).next_answer()

@@ -121,7 +121,9 @@ TABLE = [
 
 @pytest.mark.parametrize("edns", [-1, 0])
 @pytest.mark.parametrize(("name", "rtype", "verdict", "expected"), TABLE)
-def test_answers(name: str, rtype: str, verdict: str, expected: list[str], edns: int) -> None:
+def test_each_query_gets_the_expected_answer(
+    name: str, rtype: str, verdict: str, expected: list[str], edns: int
+) -> None:
     asked = resolver()
     for tcp in (False, True, False):
         if verdict is FORWARD:
@@ -192,7 +194,7 @@ def test_the_very_first_answer_is_balanced_too() -> None:
 
 
 @pytest.mark.slow
-def test_a_cut_answer_is_balanced_as_well() -> None:
+def test_a_truncated_answer_is_balanced_as_well() -> None:
     asked = resolver()
     seen = Counter[str]()
     for _ in range(200):
@@ -206,7 +208,7 @@ def test_a_cut_answer_is_balanced_as_well() -> None:
 # -- size --------------------------------------------------------------------------------------------------
 
 
-def test_what_does_not_fit_is_cut_and_complete_over_tcp() -> None:
+def test_a_long_answer_is_truncated_over_udp_and_complete_over_tcp() -> None:
     asked = resolver()
     assert len(records(ask(asked, "many.tulle.internal."))) == (512 - 12 - 25 - 0) // 16
     assert len(records(ask(asked, "many.tulle.internal.", tcp=True))) == 100
@@ -250,7 +252,7 @@ def test_a_missing_name_is_found_once_it_is_there() -> None:
     assert records(ask(asked, "new.")) == ["10.32.0.9"]
 
 
-def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_MAX_CACHED", 10)
     monkeypatch.setattr(missing, "_MAX_TEMPLATES", 10)
     asked = resolver()
@@ -270,7 +272,7 @@ def test_names_that_do_not_exist_push_out_nothing(monkeypatch: pytest.MonkeyPatc
     assert len(asked._cache) == 1
 
 
-def test_what_never_comes_again_is_not_kept() -> None:
+def test_queries_that_never_repeat_are_not_cached() -> None:
     asked = resolver()
     for name in ("NoBody.tulle.internal.", "DB.tulle.internal."):
         ask(asked, name)
@@ -335,9 +337,7 @@ def test_a_plain_header_with_anything_after_it_never_raises(data: bytes) -> None
         ("www.example.org.", "A", False),
     ],
 )
-def test_where_others_are_asked_next_they_get_all_that_is_not_ours(
-    name: str, rtype: str, answered: bool
-) -> None:
+def test_as_first_server_it_forwards_all_that_is_not_ours(name: str, rtype: str, answered: bool) -> None:
     first = Resolver(served(), 1, random.Random(1), first=True)
     for tcp in (False, True):
         assert (respond(first, query(name, rtype), tcp) is not Verdict.FORWARD) == answered
@@ -373,7 +373,7 @@ def test_a_new_daemon_denies_no_name_before_it_has_heard_of_all() -> None:
     assert not first.may_learn(query("web."))
 
 
-def test_a_new_daemon_denies_names_at_last_if_nobody_tells() -> None:
+def test_a_new_daemon_denies_names_after_a_timeout() -> None:
     alone, told = nameserver(), nameserver()
     for server in (alone, told):
         server.learn(START)

@@ -63,7 +63,7 @@ def test_health_reaches_other_hosts_with_a_full_disk_but_new_names_do_not() -> N
     assert records(two) == {(WEB, int(ONE)), (WEB, int(TWO))}
 
 
-def test_the_plain_name_of_a_sick_container_exists_while_nobody_else_has_it() -> None:
+def test_the_plain_name_of_an_unhealthy_container_exists_while_nobody_else_has_it() -> None:
     one, two = pair()
     one.add("c1", WEB, ONE, NOW)
     settle(one, two)
@@ -83,7 +83,7 @@ def test_the_plain_name_of_a_sick_container_exists_while_nobody_else_has_it() ->
     assert records(two) == set()
 
 
-def test_sick_containers_on_two_hosts_both_keep_the_name() -> None:
+def test_unhealthy_containers_on_two_hosts_both_keep_the_name() -> None:
     servers = one, two = pair()
     one.add("c1", SICK, ONE, NOW)
     two.add("c2", SICK, TWO, NOW)
@@ -103,7 +103,7 @@ def test_a_container_that_recovers_has_its_name_without_a_gap() -> None:
     assert one.names_of("c1") == [WEB]
 
 
-def test_a_sick_container_that_gets_another_name_loses_both_forms() -> None:
+def test_an_unhealthy_container_that_gets_another_name_loses_both_forms() -> None:
     servers = one, two = pair()
     one.add("c1", SICK, ONE, NOW)
     settle(*servers)

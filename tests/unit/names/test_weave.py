@@ -12,7 +12,7 @@ from tulle.names import weave
 
 
 @pytest.mark.parametrize("vector", vectors("ns-encode"), ids=lambda vector: vector["name"])
-def test_messages_equal_those_of_the_original_byte_for_byte(vector: dict[str, Any]) -> None:
+def test_messages_equal_weave_nets_byte_for_byte(vector: dict[str, Any]) -> None:
     entries = [vector_entry(row) for row in vector["req"]["Entries"]]
     payload = bytes.fromhex(vector["res"]["hex"])
     assert weave.encode(vector["req"]["Timestamp"], {entry.key: entry for entry in entries}) == payload

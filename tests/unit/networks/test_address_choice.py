@@ -12,7 +12,9 @@ from tulle.networks.network import Network
 
 @pytest.mark.parametrize("allocation_range", ["10.32.0.0/12", "10.0.0.0/24", "192.168.0.0/16", "10.0.0.0/30"])
 @pytest.mark.parametrize("subnet", ["172.18.0.0/16", "10.9.0.0/24", "10.9.0.0/28"])
-def test_each_stands_for_one_in_the_upper_half(allocation_range: str, subnet: str) -> None:
+def test_each_ring_address_maps_to_one_in_the_upper_half_of_a_network(
+    allocation_range: str, subnet: str
+) -> None:
     network, whole = Network(name="shop", subnet=subnet), IPv4Network(allocation_range)
     window = Window.of(network, whole)
     assert window.ring.subnet_of(reserve_of(whole))
@@ -54,7 +56,7 @@ def test_each_owner_of_the_range_has_its_share_of_a_network(allocation_range: st
     assert not list(Shares.of(inside, IPv4Network("10.32.0.0/12")).of_owner([Range(0, 1 << 32)]))
 
 
-def test_what_a_container_holds_only_because_of_a_network() -> None:
+def test_stand_ins_are_the_addresses_held_only_for_a_network() -> None:
     network, whole = Network(name="shop", subnet="10.9.0.0/24"), IPv4Network("10.32.0.0/12")
     window, shares = Window.of(network, whole), Shares.of(network, whole)
     shared = IPv4Interface("10.32.0.1/12")

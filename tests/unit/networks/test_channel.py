@@ -79,7 +79,7 @@ def test_only_a_pruned_network_is_restored() -> None:
         assert (made.id in one.live) is pruned
 
 
-def test_two_networks_of_one_name_are_told_apart_alike_everywhere() -> None:
+def test_two_networks_with_one_name_are_distinguished_alike_on_all_hosts() -> None:
     """Their subnets differ, or different engines deal out their addresses."""
     one, two = hosts()
     first = one.create(shop(subnet="10.1.0.0/24"), NOW)
@@ -124,7 +124,7 @@ def test_networks_with_one_number_from_two_sides_of_a_partition_get_two() -> Non
     assert (made.id, three.number(made)) == (first.id, number_of(first.id))
 
 
-def test_hosts_on_another_network_with_the_same_subnet_are_strangers() -> None:
+def test_hosts_on_another_network_with_the_same_subnet_are_foreign() -> None:
     one, two, three = hosts(3)
     mine = one.create(shop(subnet="10.1.0.0/24", engine="1"), NOW)
     theirs = two.create(Network(name="blog", subnet="10.1.0.0/16", engine="2"), NOW)
@@ -140,7 +140,7 @@ def test_hosts_on_another_network_with_the_same_subnet_are_strangers() -> None:
 
 
 @pytest.mark.slow
-def test_what_a_host_says_of_a_new_container_does_not_grow_with_those_it_has() -> None:
+def test_the_advertisement_of_a_new_container_does_not_grow_with_the_others() -> None:
     one, two = hosts()
     networks = [one.create(Network(name=f"n{number}", subnet=""), NOW) for number in range(200)]
     given = [IPv4Interface((int(IPv4Address("10.32.0.1")) + number, 12)) for number in range(2000)]
@@ -165,7 +165,7 @@ def test_what_a_host_says_of_a_new_container_does_not_grow_with_those_it_has() -
     assert not any(any(block.bits) for block in two.hosts.changed_blocks().values())
 
 
-def test_what_a_host_says_does_not_depend_on_what_it_said_before() -> None:
+def test_an_advertisement_does_not_depend_on_earlier_ones() -> None:
     (one,) = hosts(1)
     rng = Random(1)
     networks = [one.create(Network(name=f"n{number}", subnet=""), NOW) for number in range(20)]
@@ -231,7 +231,7 @@ def test_subnets_are_outside_of_the_range_that_all_hosts_share() -> None:
     assert inside.subnet == "10.1.0.0/24"
 
 
-def test_hosts_know_the_addresses_that_no_ring_deals_out() -> None:
+def test_hosts_know_the_addresses_that_no_ring_allocates() -> None:
     one, two = hosts()
     made = one.create(shop(subnet="10.1.0.0/24"), NOW)
     address = IPv4Address("10.1.0.7")
@@ -295,7 +295,7 @@ def test_the_end_of_an_overlap_is_a_change() -> None:
     assert one.generation != before
 
 
-def test_what_was_saved_comes_back() -> None:
+def test_saved_networks_are_restored() -> None:
     (one,) = hosts(1)
     kept, gone = one.create(shop(), NOW), one.create(Network(name="blog", subnet=""), NOW)
     one.remove(gone, NOW)
@@ -306,7 +306,7 @@ def test_what_was_saved_comes_back() -> None:
     assert again.collect() == {}
 
 
-def test_a_name_is_taken_once_and_must_be_one() -> None:
+def test_a_name_must_be_unique_and_valid() -> None:
     (one,) = hosts(1)
     one.create(shop(), NOW)
     with pytest.raises(UserError, match="there is a network shop already"):
@@ -321,7 +321,7 @@ def test_a_name_is_taken_once_and_must_be_one() -> None:
             one.create(Network(name="y", subnet=subnet), NOW)
 
 
-def test_nonsense_is_refused_and_the_future_passed_over() -> None:
+def test_malformed_records_are_refused_and_future_formats_skipped() -> None:
     (one,) = hosts(1)
     assert one.merge("weave", b"\x02whatever", TWO, False, NOW).fresh == frozenset()
     assert one.merge("weave", b"\x01\x91\x91\x93\xc4\x01x\x01\x00", TWO, False, NOW).received == frozenset()
@@ -330,7 +330,7 @@ def test_nonsense_is_refused_and_the_future_passed_over() -> None:
             one.merge("weave", payload, TWO, False, NOW)
 
 
-def test_a_later_life_goes_beyond_what_an_earlier_one_said_of_its_host() -> None:
+def test_a_restarted_daemon_supersedes_its_earlier_advertisement() -> None:
     one, two = hosts()
     made = one.create(shop(), NOW)
     describe(one, [made], [])
@@ -343,7 +343,7 @@ def test_a_later_life_goes_beyond_what_an_earlier_one_said_of_its_host() -> None
 
 @pytest.mark.parametrize("version", [MAX_VERSION, MAX_VERSION - 1, 1 << 32, (1 << 64) - 1, -1, 0])
 @pytest.mark.parametrize("removed", [0, 1])
-def test_a_version_that_nobody_has_counted_does_not_win_for_ever(version: int, removed: int) -> None:
+def test_an_impossibly_high_version_does_not_win_for_ever(version: int, removed: int) -> None:
     """Networks can be removed and created again, and hosts keep those that they use."""
     one, two = hosts()
     made = one.create(shop(), NOW)
@@ -362,7 +362,7 @@ def test_a_version_that_nobody_has_counted_does_not_win_for_ever(version: int, r
         assert list(one.live) == [made.id]
 
 
-def test_records_that_cannot_be_are_left_out_and_the_others_count() -> None:
+def test_invalid_records_are_skipped_and_the_others_apply() -> None:
     one, _ = hosts()
     good = Network(name="good", subnet="10.1.0.0/24")
     wrong = [(b"x", 1, 0), (good.body, 1, 0, 1 << 16), (Network(name="a/b", subnet="10.1.0.0/24").body, 1, 0)]

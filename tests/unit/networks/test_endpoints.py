@@ -57,7 +57,7 @@ def test_a_container_whose_namespace_is_not_known_is_like_no_other() -> None:
     assert endpoints.beside(nobody) == []
 
 
-def test_a_new_container_with_the_name_of_another_is_not_beside_that() -> None:
+def test_a_new_container_with_a_reused_name_shares_no_endpoints_with_the_old_one() -> None:
     endpoints, former = Endpoints(), Container("netns:web", "boot-1", "netns:web")
     endpoints.put(Endpoint(former, SHARED, (), "", "tulle0", "tl1", 1))
     assert endpoints.beside(replace(former, namespace="boot-2")) == []

@@ -31,7 +31,7 @@ def test_both_versions_have_the_same_subnets(one: IPv4Address, other: IPv4Addres
     assert (with_prefix(other) in subnet_with_prefix(subnet)) == (other in subnet)
 
 
-def test_other_addresses_are_nobodys() -> None:
+def test_other_addresses_map_to_no_container() -> None:
     for text in ("::a20:5", "fe80::1", "fd74:756c:6c65:1::a20:5", "fd74:756c:6c65::1:a20:5"):
         assert without_prefix(IPv6Address(text)) is None
 

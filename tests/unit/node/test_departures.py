@@ -20,7 +20,7 @@ def told(payload: bytes) -> Departures:
     return one
 
 
-def test_everybody_learns_who_has_left() -> None:
+def test_all_hosts_learn_of_a_departure() -> None:
     leaving = Departures()
     leaving.leave(HOST, 77, NOW)
     assert leaving.outbox == [Broadcast(frozenset({HOST}))]

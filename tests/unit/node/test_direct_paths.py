@@ -81,7 +81,7 @@ def test_the_mesh_connects_to_a_peer_found_at_a_local_address(world: World, low:
     assert low.mesh.met_at == {HIGH: ("192.168.1.6", 6783)}
 
 
-def test_the_rendezvous_is_told_when_frames_went_where(
+def test_the_rendezvous_learns_which_peers_have_traffic(
     world: World, low: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.run(4)

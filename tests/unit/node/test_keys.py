@@ -162,7 +162,7 @@ def test_unknown_formats_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x01abc"], ids=["empty", "cut"])
-def test_nonsense_is_refused(payload: bytes) -> None:
+def test_malformed_messages_are_refused(payload: bytes) -> None:
     with pytest.raises(BadMessage):
         tell(keys(), payload)
 

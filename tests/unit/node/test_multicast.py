@@ -30,7 +30,7 @@ def sends(sender: Member, receiver: Member) -> bool:
     return branch is None or (branch, GROUP) in sender.groups.listening
 
 
-def test_a_join_takes_effect_everywhere_at_once_and_a_leave_soon() -> None:
+def test_a_join_takes_effect_everywhere_immediately_and_a_leave_soon() -> None:
     world = World()
     one, two = world.pair()
     wants(world, one)

@@ -45,7 +45,7 @@ def test_an_address_handed_out_is_on_disk_and_known_to_the_owner_only() -> None:
     assert two.holds("c1") == []
 
 
-def test_a_name_reaches_the_other_node_and_goes_with_its_peer() -> None:
+def test_a_name_reaches_the_other_node_and_is_removed_with_its_peer() -> None:
     world = World()
     one, two = world.pair()
     one.names.add("c1", "web", FOO, world.now)
@@ -266,7 +266,7 @@ def test_a_host_that_was_launched_with_its_own_address_waits_for_no_other() -> N
     assert one.answers.keys() == {1}
 
 
-def test_parts_may_be_missing() -> None:
+def test_a_node_works_without_ipam_and_dns() -> None:
     world = World()
     one = world.add(1)
     two = world.add(2, only_mesh=True)

@@ -12,7 +12,7 @@ from tulle.node.records import (
 )
 
 
-def test_what_is_saved_is_restored_among_other_records() -> None:
+def test_saved_records_are_restored_among_other_records() -> None:
     record = short_id_record(ShortId(4095))
     assert record.value is not None
     assert restored_short_id([("daemon", "name", b"x"), (record.kind, record.key, record.value)]) == 4095

@@ -22,7 +22,7 @@ def error_of(member: Member, ticket: int) -> str:
     return str(error)
 
 
-def test_each_answer_belongs_to_its_question() -> None:
+def test_each_response_matches_its_request() -> None:
     world = World()
     one, two = world.pair()
     ask(world, one, 1, {"from": "web", "port": 80})
@@ -36,7 +36,7 @@ def test_each_answer_belongs_to_its_question() -> None:
     assert error_of(one, 2) == "h2 does not answer: web is?not here"
 
 
-def test_a_missing_answer_is_explained_and_comes_too_late() -> None:
+def test_a_timeout_is_explained_and_the_late_response_ignored() -> None:
     world = World()
     one, two = world.pair()
     ask(world, one, 1)
@@ -93,7 +93,7 @@ def test_size_and_number_have_limits() -> None:
     assert len(two.rpc) == BURST + 1
 
 
-def test_an_answer_of_somebody_else_is_ignored() -> None:
+def test_a_response_from_another_host_is_ignored() -> None:
     world = World()
     one, two = world.pair()
     ask(world, one, 1)

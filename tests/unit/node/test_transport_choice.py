@@ -38,7 +38,7 @@ def flap(both: TransportChoice, now: float) -> float:
     return both.next_review() - (now + 1)
 
 
-def test_what_has_failed_is_on_trial_before_it_is_used_again() -> None:
+def test_a_failed_transport_is_on_trial_before_it_is_used_again() -> None:
     both = choice()
     both.fails("fast", 10.0)
     assert review(both, 10.0) == "slow"

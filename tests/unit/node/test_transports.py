@@ -39,7 +39,7 @@ class Two:
         return [(event.transport, event.reason) for event in happened if isinstance(event, TransportChanged)]
 
 
-def test_the_best_that_works_is_chosen_and_the_next_best_when_it_fails() -> None:
+def test_the_best_working_transport_is_chosen_and_the_next_best_when_it_fails() -> None:
     two = Two()
     two.slow.events = [Established(LINK, 1200)]
     assert two.choices() == [("slow", "full-size frames pass (mtu 1200)")]

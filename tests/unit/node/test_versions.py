@@ -16,7 +16,7 @@ NOW = Instant(0.0, 0.0)
 ONE, TWO = PeerName(1), PeerName(2)
 
 
-def test_the_package_and_the_program_have_one_version() -> None:
+def test_the_package_and_the_cli_have_one_version() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert project["version"] == __version__
 

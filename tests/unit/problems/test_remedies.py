@@ -25,7 +25,7 @@ FOLLOWED_WITHOUT_HELPER = {
     Code.SAVED_FIREWALL_OPEN: "netns/test_firewall_explicit_rules.py::test_a_rule_without_its_condition",
     Code.FIREWALL_RULE_BLOCKS: "systems/install/test_resolved.py::test_older_versions_behind_the_firewall",
     Code.FORWARDING_BLOCKED: "systems/install/test_firewalld.py::test_it_works_as_installed",
-    Code.KUBE_NETWORK_UNAVAILABLE: "systems/kubernetes/test_3_ordinary_nodes.py::test_what_tulle_cannot",
+    Code.KUBE_NETWORK_UNAVAILABLE: "systems/kubernetes/test_3_ordinary_nodes.py::test_failures_that_tulle",
 }
 
 UNTESTED = {

@@ -40,7 +40,7 @@ def last_line(report: Report) -> str:
     return status_tables.connections(report).splitlines()[-1]
 
 
-def test_a_direct_direct_path_is_a_line_of_its_own() -> None:
+def test_a_direct_path_is_a_line_of_its_own() -> None:
     assert last_line(report_with(DIRECT)) == (
         "~> 198.51.100.7:20000    direct      sleeve 02:00:00:00:00:02(cellar) mtu=1376 path-mtu=1500"
         " rtt=12.5ms sent=1kB received=2kB (direct path without a control connection)"
@@ -71,7 +71,7 @@ def test_when_the_other_end_decides_no_time_is_shown() -> None:
     assert last_line(report_with(LEFT_TO_THE_OTHER)).endswith("not reached (no packets get through)")
 
 
-def test_direct_direct_paths_stand_among_our_own_connections_in_the_list_of_peers() -> None:
+def test_direct_paths_are_listed_among_our_own_connections_in_the_list_of_peers() -> None:
     report = report_with(DIRECT, RELAYED)
     first, *rest = status_tables.peers(report).splitlines()
     assert report.router.name in first
@@ -80,7 +80,7 @@ def test_direct_direct_paths_stand_among_our_own_connections_in_the_list_of_peer
     assert status_tables.peers(report).count("~>") == 1
 
 
-def test_the_summary_counts_them_if_there_are_any() -> None:
+def test_the_summary_counts_direct_paths_if_there_are_any() -> None:
     assert "Shortcuts: 2 (1 direct, 1 relayed)\n" in status_tables.status(report_with(DIRECT, RELAYED))
     assert "Shortcuts" not in status_tables.status(report_with())
 

@@ -92,7 +92,7 @@ RENDERED = [
 
 
 @pytest.mark.parametrize(("template", "text"), RENDERED, ids=[row[0][:40] for row in RENDERED])
-def test_rendered(template: str, text: str) -> None:
+def test_valid_templates_are_rendered(template: str, text: str) -> None:
     assert render(template, DATA) == text
 
 
@@ -157,7 +157,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("template", "words"), WRONG, ids=[repr(row[0])[:40] for row in WRONG])
-def test_wrong(template: str, words: str) -> None:
+def test_invalid_templates_give_a_one_line_error(template: str, words: str) -> None:
     with pytest.raises(TemplateError) as caught:
         render(template, DATA)
     assert words in str(caught.value)
@@ -191,7 +191,7 @@ PIECES = """
 
 @settings(max_examples=500)
 @given(st.lists(st.sampled_from(PIECES.split()), max_size=25).map(" ".join))
-def test_no_template_fails_in_any_other_way(template: str) -> None:
+def test_any_template_renders_or_raises_template_error(template: str) -> None:
     with contextlib.suppress(TemplateError):
         render(template, DATA)
 

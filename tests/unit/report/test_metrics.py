@@ -48,7 +48,7 @@ def test_states_add_up_to_the_connections(name: str) -> None:
     assert total == len(report.router.connections)
 
 
-def test_a_peer_that_cannot_be_reached_keeps_its_nickname() -> None:
+def test_a_peer_that_cannot_be_reached_keeps_its_host_name() -> None:
     """Peers out of reach are not in the mesh, but the alert about them should say who they are."""
     report = troubled()
     left = [peer for peer in report.router.peers if peer.name == report.router.name]
@@ -57,7 +57,7 @@ def test_a_peer_that_cannot_be_reached_keeps_its_nickname() -> None:
     assert key("tulle_connection_sent_packets_total", **who) in scrape(away)
 
 
-def test_the_originals_metrics() -> None:
+def test_weave_nets_metrics() -> None:
     found = scrape(troubled())
     expected = {
         "weave_connection_terminations_total": 12.0,
@@ -113,7 +113,7 @@ def test_our_metrics() -> None:
     assert {name: found[key(name)] for name in expected} == expected
 
 
-def test_what_is_off_has_no_metrics() -> None:
+def test_disabled_features_have_no_metrics() -> None:
     report = msgspec.structs.replace(recorded("three-peers"), ipam=None, dns=None)
     names = {name for name, _ in scrape(report)}
     assert not {name for name in names if "ipam" in name or "dns" in name or name.startswith("weave_ip")}

@@ -61,7 +61,7 @@ def entry(peer: str, known: bool) -> IpamEntry:
     return IpamEntry(token="10.32.0.0", size=16, peer=peer, nickname="", is_known_peer=known, version=0)
 
 
-def test_what_cannot_be_offered_to_docker_is_a_problem() -> None:
+def test_a_failure_to_offer_a_network_to_docker_is_a_problem() -> None:
     docker = DockerReport(engine="not there", driver="failed: the path is taken", proxy="running")
     report = msgspec.structs.replace(recorded("three-peers"), docker=docker)
     line = provoked_alone(Code.DOCKER_SERVICE_FAILED, find_problems(report))
@@ -85,11 +85,11 @@ STATES: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("changes", "text"), STATES)
-def test_the_state_of_allocation_has_the_originals_words(changes: dict[str, Any], text: str) -> None:
+def test_the_state_of_allocation_has_weave_nets_wording(changes: dict[str, Any], text: str) -> None:
     assert ipam_status(with_ipam(**changes)) == text
 
 
-def test_who_waits_for_an_address_learns_which_owner_is_out_of_reach() -> None:
+def test_a_waiting_allocation_reports_the_unreachable_owner() -> None:
     entries = [entry("02:00:00:00:00:01", known=True), entry("02:00:00:00:00:09", known=False)]
     text = waiting_for(with_ipam(entries=entries, pending_allocates=["c1"]))
     assert text == "waiting for IP range grant from peers; out of reach: 02:00:00:00:00:09"
@@ -99,11 +99,11 @@ def test_allocation_that_is_off_has_no_state() -> None:
     assert ipam_status(msgspec.structs.replace(recorded("three-peers"), ipam=None)) == ""
 
 
-def test_all_is_well() -> None:
+def test_a_healthy_cluster_has_no_problems() -> None:
     assert lines_of(recorded("three-peers")) == []
 
 
-def test_a_peer_that_is_gone_names_the_remedy() -> None:
+def test_a_peer_that_is_gone_has_the_remedy() -> None:
     line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(recorded("peer-dead")))
     assert "02:00:00:00:00:03(h3) cannot be reached and owns 25.0%" in line
     assert "`tulle host rm --force h3`" in line
@@ -201,7 +201,7 @@ def test_one_line_says_all_about_a_missing_host() -> None:
     assert "was revoked and still owns 25.0% of the addresses; run `tulle host rm --force h3`" in line
 
 
-def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> None:
+def test_all_problems_are_listed_with_the_daemons_own_warnings_first() -> None:
     lines = [problem.text for problem in troubled().problems]
     assert lines[0].startswith("the state file was damaged")
     assert [line[:30] for line in lines[1:]] == [
@@ -378,7 +378,7 @@ def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() 
     assert "host rm" not in line, "it may be restarting"
 
 
-def test_the_owner_of_an_address_hears_who_else_has_it() -> None:
+def test_the_owner_of_an_address_reports_a_duplicate() -> None:
     report = recorded("three-peers")
     assert report.dns is not None
     entries = [
@@ -405,7 +405,7 @@ def test_the_owner_of_an_address_hears_who_else_has_it() -> None:
     assert line.startswith("10.32.0.1 of netns:mine is used by netns:other on 02:00:00:00:00:02(h2) too;")
 
 
-def test_a_host_with_another_domain_is_named() -> None:
+def test_a_host_with_another_domain_is_reported() -> None:
     report = recorded("three-peers")
     assert report.dns is not None
     common = {"container_id": "c", "address": "10.32.0.1"}
@@ -422,7 +422,7 @@ def test_a_host_with_another_domain_is_named() -> None:
     assert "do not find the names of 02:00:00:00:00:02(h2): those are not in the domain tulle" in line
 
 
-def test_a_nickname_that_somebody_else_has_now_is_no_remedy() -> None:
+def test_a_reused_host_name_is_not_used_in_a_remedy() -> None:
     report = recorded("peer-dead")
     heirs = [msgspec.structs.replace(peer, nick_name="h3") for peer in report.router.peers[:1]]
     router = msgspec.structs.replace(report.router, peers=heirs)
@@ -432,7 +432,7 @@ def test_a_nickname_that_somebody_else_has_now_is_no_remedy() -> None:
     assert "`tulle host rm --force 02:00:00:00:00:03`" in line
 
 
-def test_nor_is_one_that_two_lost_peers_had() -> None:
+def test_a_host_name_of_two_lost_peers_is_not_used_in_a_remedy() -> None:
     report = recorded("peer-dead")
     assert report.ipam is not None
     lost = next(entry for entry in report.ipam.entries if not entry.is_known_peer)

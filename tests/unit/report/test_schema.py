@@ -40,12 +40,12 @@ def missing(theirs: Any, ours: Any, path: str = "") -> list[str]:
 
 
 @pytest.mark.parametrize("name", ["three-peers", "peer-dead", "encrypted"])
-def test_every_key_of_the_original_comes_back(name: str) -> None:
+def test_every_key_of_weave_net_is_kept(name: str) -> None:
     theirs = json.loads((DATA / f"report-{name}.json").read_text())
     assert missing(theirs, json.loads(to_json(recorded(name)))) == []
 
 
-def test_json_there_and_back() -> None:
+def test_json_round_trip() -> None:
     report = troubled()
     assert msgspec.json.decode(to_json(report), type=type(report)) == report
 
@@ -59,7 +59,5 @@ def test_json_there_and_back() -> None:
         ("", None, "02:00:00:00:00:02(h2)"),
     ],
 )
-def test_a_connection_is_described_like_the_original_does(
-    transport: str, encrypted: bool | None, text: str
-) -> None:
+def test_a_connection_is_described_as_by_weave_net(transport: str, encrypted: bool | None, text: str) -> None:
     assert established_info(transport, "02:00:00:00:00:02", "h2", encrypted) == text

@@ -50,7 +50,7 @@ def test_a_connection_that_carried_nothing_says_nothing_of_it() -> None:
     assert "sent=" not in status_tables.connections(msgspec.structs.replace(report, router=router))
 
 
-def test_who_was_refused_for_its_addresses_is_in_the_views() -> None:
+def test_a_peer_refused_for_its_address_range_is_in_the_views() -> None:
     report = recorded("three-peers")
     assert report.ipam is not None
     text = "<-10.0.0.9:40000: its address range is 10.40.0.0/16 but ours is 10.32.0.0/12"
@@ -122,7 +122,7 @@ def test_shares_have_two_digits(share: float, text: str) -> None:
     assert status_tables.percentage(share) == text
 
 
-def test_a_connection_tells_what_its_path_is_like_and_what_is_in_the_way_of_a_better_one() -> None:
+def test_a_connection_shows_its_path_quality_and_what_blocks_a_better_transport() -> None:
     attrs = ConnectionAttrs(
         name="sleeve", mtu=1376, path_mtu=1492, rtt=1460.2, loss=0.012, reason="fastdp: no answer"
     )

@@ -47,7 +47,7 @@ def test_json_gives_any_part(part: str) -> None:
     assert "\n" not in printed
 
 
-def test_ours_has_what_theirs_has() -> None:
+def test_our_report_has_all_keys_of_weave_nets() -> None:
     """Keys that a template can rely on."""
     ours, theirs = msgspec.to_builtins(troubled()), _plain("three-peers")
     assert set(theirs) <= set(ours)

@@ -97,7 +97,7 @@ def test_settings_of_later_versions_are_passed_on() -> None:
     assert b"anna" in b"".join(restarted(channel).encode_all("weave", NOW))
 
 
-def test_what_exists_can_always_be_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_existing_setting_can_always_be_removed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(settings_channel, "MAX_SETTINGS", 1)
     monkeypatch.setattr(settings_channel, "MAX_REMOVED", 1)
     channel = SettingsChannel()

@@ -18,7 +18,7 @@ def hear(listener: GatewayReports, speaker: GatewayReports) -> bool:
     return any(listener.merge("weave", one, ONE, False, NOW).fresh for one in payloads)
 
 
-def test_who_has_heard_a_report_can_replace_it() -> None:
+def test_a_host_that_has_received_a_report_can_replace_it() -> None:
     one, two = GatewayReports(), GatewayReports()
     two.tell("anna", TWO, "")
     assert hear(one, two)

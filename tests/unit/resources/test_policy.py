@@ -37,7 +37,7 @@ WEB = "10.9.0.7"
         ("nobody, web", "web"),
     ],
 )
-def test_rules_as_people_write_them(text: str, rules: str) -> None:
+def test_rules_are_parsed_as_users_write_them(text: str, rules: str) -> None:
     assert format_rules(parse_rules(text)) == rules
 
 
@@ -67,7 +67,7 @@ def test_wrong_rules_are_explained(text: str, said: str) -> None:
 
 
 @given(st.text('ab01.:,/- "tcpud', max_size=30) | st.text(max_size=10))
-def test_what_is_stored_means_the_same(text: str) -> None:
+def test_stored_rules_keep_their_meaning(text: str) -> None:
     try:
         rules = parse_rules(text)
     except UserError:
@@ -107,7 +107,7 @@ def test_what_is_stored_means_the_same(text: str) -> None:
         ("0.0.0.0/0", SHOP, False, "192.0.2.1", TCP, 80, False),
     ],
 )
-def test_who_is_accepted(
+def test_rules_accept_the_expected_senders(
     rules: str,
     network: Network,
     outside: bool,

@@ -101,7 +101,7 @@ def test_other_text_is_refused(text: str) -> None:
         parse_ports(text)
 
 
-def test_a_setting_leads_to_all_healthy_containers_with_the_name() -> None:
+def test_a_setting_forwards_to_all_healthy_containers_with_the_name() -> None:
     there = containers(("web", "10.32.0.1"), ("web", "10.32.0.2"), ("_unhealthy.web", "10.32.0.2"))
     containers(("web", "10.32.0.3"), host=OLD, into=there)
     found = behind(there, PublishedPort("tcp", 443, "web", 8443))
@@ -175,7 +175,7 @@ def test_names_with_impossible_ports_publish_nothing() -> None:
     assert behind(containers(*((name, "10.32.0.1") for name in names))) == {}
 
 
-def test_only_the_share_of_a_container_that_ended_moves() -> None:
+def test_only_the_share_of_a_container_that_exited_moves() -> None:
     three = targets(*((f"10.32.0.{number}", 80) for number in range(1, 4)))
     before = hash_buckets(three)
     assert sorted(number for numbers in before.values() for number in numbers) == list(range(SHARES))

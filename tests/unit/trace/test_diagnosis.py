@@ -42,7 +42,7 @@ def problems(found: Trace) -> list[str]:
     return [f"{step.location}: {step.text}" for step in found.steps if step.status == "problem"]
 
 
-def test_a_healthy_way_has_a_line_for_each_place() -> None:
+def test_a_healthy_path_has_a_line_for_each_hop() -> None:
     found = diagnose(HEALTHY)
     assert found.reached
     assert lines(found) == [
@@ -106,7 +106,7 @@ DEAD = Hop(at="h1", to="h3", problem="no daemon runs on h3")
         ),
     ],
 )
-def test_each_fault_has_its_name(changes: dict[str, Any], problem: str) -> None:
+def test_each_failure_is_identified(changes: dict[str, Any], problem: str) -> None:
     found = diagnose(replace(HEALTHY, replies=SILENT, **changes))
     assert not found.reached
     assert len(problems(found)) == 1
@@ -156,7 +156,7 @@ def test_the_rule_that_closes_a_port_may_be_on_a_host() -> None:
     assert advice == "look for the rule in bridge f sub on h3"
 
 
-def test_a_name_that_also_leads_to_a_container_without_the_program() -> None:
+def test_a_name_that_also_resolves_to_a_container_without_a_listener() -> None:
     opened = msgspec.structs.replace(ANSWERED, port="open")
     for port, replies, is_named in ((80, ANSWERED, True), (80, opened, False), (None, ANSWERED, False)):
         found = diagnose(
@@ -192,7 +192,7 @@ def test_clocks_that_differ(ahead: int, told: bool) -> None:
     assert ("the clocks of the hosts differ by 120 minutes" in "".join(lines(found))) == told
 
 
-def test_firewalls_that_may_block_the_hosts_are_named() -> None:
+def test_firewalls_that_may_block_the_hosts_are_reported() -> None:
     blocked = Hop(at="h1", to="h3", problem="no packets get through", advice="open UDP")
     path = replace(HEALTHY, replies=SILENT, hops=[blocked], drops={"h3": ["ip filter INPUT"]})
     advice = "open UDP; look for rules that drop packets in ip filter INPUT on h3"
@@ -232,7 +232,7 @@ def test_only_plain_vxlan_needs_a_second_port(transport: str) -> None:
     assert ("6784" in advice) == (transport == "fastdp")
 
 
-def test_answers_that_come_too_late_are_not_dropped() -> None:
+def test_replies_that_come_too_late_are_not_dropped() -> None:
     seen = Sightings(sent=SENT, received=SENT)
     start, end = replace(HEALTHY.start, seen=seen), replace(HEALTHY.end, seen=seen)
     slow = msgspec.structs.replace(DIRECT, rtt=1200.0)
@@ -242,7 +242,7 @@ def test_answers_that_come_too_late_are_not_dropped() -> None:
     ]
 
 
-def test_names_size_and_what_cannot_be_known() -> None:
+def test_dns_mtu_and_unknown_results_are_diagnosed() -> None:
     unknown = replace(HEALTHY, names=DnsAnswer(server="10.0.0.1", answered=True))
     assert problems(diagnose(unknown)) == ["web: the name db does not exist for it"]
     small = replace(HEALTHY, replies=Replies(ping=True, full_size=1376))
@@ -259,7 +259,7 @@ def test_names_size_and_what_cannot_be_known() -> None:
     assert "does not answer ping, but TCP" in lines(diagnose(mute))[-1]
 
 
-def test_hosts_are_ends_too() -> None:
+def test_hosts_can_be_endpoints() -> None:
     first = msgspec.structs.replace(HOST, peer="1", host="h1", name="h1")
     both = TracedPath(start=End(first), end=End(HOST), hops=[DIRECT])
     assert diagnose(both).reached
@@ -273,7 +273,7 @@ def test_hosts_are_ends_too() -> None:
         assert "h3 : unknown: it does not tell whether it is connected" in str(lines(found))
 
 
-def test_ends_that_are_not_there() -> None:
+def test_missing_endpoints_are_diagnosed() -> None:
     absent = missing("db", Found(), [DEAD])
     assert [step.status for step in absent.steps] == ["problem", "unknown"]
     assert "all addresses" in missing("db", Found(full=True), []).steps[1].text

@@ -118,7 +118,7 @@ async def test_attach_may_be_repeated_and_added_to(rig: Rig) -> None:
     assert rig.veths.there[BOX].addresses == (FIRST, manual)
 
 
-async def test_the_name_is_the_one_asked_for_or_none(rig: Rig) -> None:
+async def test_attach_registers_the_requested_name_or_none(rig: Rig) -> None:
     await rig.attach(hostname="web")
     assert rig.names.known[BOX] == {("web", FIRST.ip)}
     rig.alive.add("netns:other")
@@ -137,7 +137,7 @@ async def test_its_default_name_follows_when_an_engine_renames_it(rig: Rig) -> N
     assert rig.names.known[BOX] == {("web", FIRST.ip), ("alias", FIRST.ip)}
 
 
-async def test_before_a_reset_all_are_taken_off_with_all_they_have(rig: Rig) -> None:
+async def test_detach_all_removes_every_container_and_its_addresses(rig: Rig) -> None:
     rig.alive.add("netns:other")
     await rig.attach(AutoAddress(None), ManualAddress(IPv4Interface("10.9.0.1/24")))
     await rig.attach(ident="netns:other")
@@ -182,7 +182,7 @@ async def test_a_repeated_detach_fails_as_long_as_the_disk_does(rig: Rig) -> Non
     assert await rig.detach() == []
 
 
-async def test_an_attach_that_fails_leaves_what_was_there_before(rig: Rig) -> None:
+async def test_an_attach_that_fails_leaves_the_earlier_state(rig: Rig) -> None:
     await rig.attach()
     rig.veths.refusal = UserError("no")
     with pytest.raises(UserError):
@@ -192,7 +192,7 @@ async def test_an_attach_that_fails_leaves_what_was_there_before(rig: Rig) -> No
     assert rig.names.known[BOX] == {("box", FIRST.ip)}
 
 
-async def test_an_attach_that_is_called_off_leaves_nothing(rig: Rig) -> None:
+async def test_a_cancelled_attach_leaves_nothing(rig: Rig) -> None:
     rig.addresses.wait = asyncio.Event()
     attach = asyncio.ensure_future(rig.attach())
     await asyncio.sleep(0)
@@ -217,7 +217,7 @@ async def test_a_container_that_is_not_there_is_refused(rig: Rig) -> None:
         await rig.detach(ident="netns:nobody")
 
 
-async def test_detach_takes_what_is_meant_and_with_the_last_the_rest(rig: Rig) -> None:
+async def test_detach_removes_the_given_address_and_with_the_last_one_everything(rig: Rig) -> None:
     manual = IPv4Interface("10.9.0.1/24")
     await rig.attach(AutoAddress(None), ManualAddress(manual))
     assert await rig.detach(ManualAddress(manual)) == [manual]
@@ -289,7 +289,7 @@ async def test_the_record_is_part_of_the_write_that_a_name_begins(
     assert records == [1]
 
 
-async def test_a_start_adopts_what_is_attached_and_buries_what_is_not(rig: Rig) -> None:
+async def test_a_start_adopts_attached_containers_and_forgets_the_others(rig: Rig) -> None:
     rig.veths.add(BOX, "10.40.0.9/16")
     rig.addresses.holding["netns:dead"] = [FIRST]
     rig.names.add_derived("netns:named", "x", [FIRST.ip])
@@ -369,7 +369,7 @@ async def test_an_address_that_a_container_added_is_not_claimed_for_it(rig: Rig)
     assert rig.veths.there[BOX].addresses == (FIRST,)
 
 
-async def test_what_is_being_attached_is_left_alone_by_reconcile(rig: Rig) -> None:
+async def test_reconcile_leaves_a_running_attach_alone(rig: Rig) -> None:
     rig.addresses.wait = asyncio.Event()
     attach = asyncio.ensure_future(rig.attach())
     await asyncio.sleep(0)
@@ -386,7 +386,7 @@ async def test_the_files_of_attached_containers_go_with_the_network(rig: Rig) ->
     assert rig.files.written == {}
 
 
-async def test_who_attaches_or_detaches_one_container_looks_at_no_other(
+async def test_attaching_or_detaching_one_container_inspects_no_other(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a thousand containers each attach would take longer."""

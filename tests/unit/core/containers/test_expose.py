@@ -80,7 +80,7 @@ async def test_a_failure_leaves_no_address_that_others_could_get(
     assert bool(rig.bridge.there) is stuck
 
 
-async def test_nor_does_a_client_that_goes_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_cancelled_expose_leaves_no_address(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig(monkeypatch)
     rig.bridge.firewall.clear()
     exposing = asyncio.ensure_future(rig.exposures.expose(ExposeRequest()))
@@ -100,7 +100,7 @@ async def test_other_hosts_are_told_of_the_address(monkeypatch: pytest.MonkeyPat
     assert rig.addresses.told == [EXPOSED_HOST]
 
 
-async def test_nor_do_two_commands_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_expose_and_hide_stay_consistent(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig(monkeypatch)
     await rig.exposures.expose(ExposeRequest())
     hiding = rig.exposures.hide(())
@@ -108,7 +108,7 @@ async def test_nor_do_two_commands_at_once(monkeypatch: pytest.MonkeyPatch) -> N
     assert rig.agree()
 
 
-async def test_a_request_that_is_called_off_releases_only_its_own_address(
+async def test_a_cancelled_request_releases_only_its_own_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rig = Rig(monkeypatch)
@@ -146,7 +146,7 @@ async def test_a_cancelled_request_leaves_the_address_that_another_one_gets(
 
 
 @pytest.mark.parametrize("seed", range(100))
-async def test_any_requests_at_once(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+async def test_any_concurrent_requests_stay_consistent(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """Without ``hide``, the host has exactly what it was told. Names are only at addresses that it has."""
     rig, rng, hides = Rig(monkeypatch), Random(seed), seed % 2
     choices = [(AutoAddress(),), (ManualAddress(SECOND),), (AutoAddress(), ManualAddress(SECOND))]

@@ -92,7 +92,7 @@ def test_extra_hosts_alone_name_nothing_else(etc: Etc) -> None:
 
 
 @pytest.mark.parametrize("ident", ["netns:/run/x", "pid:7", "weave:expose", "0123abcd"])
-def test_what_is_no_named_namespace_has_no_files(etc: Etc, ident: str) -> None:
+def test_only_a_named_namespace_gets_files(etc: Etc, ident: str) -> None:
     files = etc.files()
     files.update(ident)
     files.remove(ident)

@@ -22,7 +22,7 @@ def test_a_name_may_be_short(text: str, name: str, network: str, expected: bool)
     assert has_name(["other.tulle.internal.", name], text, "tulle.internal.", network) is expected
 
 
-def test_a_name_in_another_domain_is_meant_too() -> None:
+def test_a_name_in_another_domain_matches_too() -> None:
     names = ["db.company.test.", "_unhealthy.api.company.test."]
     assert begins_name(names, "db")
     assert begins_name(names, "DB.company.test")

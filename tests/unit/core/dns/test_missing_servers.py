@@ -10,7 +10,7 @@ from tulle.core.dns.server import missing_servers
 
 
 @pytest.mark.timeout(20)
-def test_what_is_no_resolv_conf_is_said(tmp_path: Path) -> None:
+def test_an_invalid_resolv_conf_is_reported(tmp_path: Path) -> None:
     names = ("good", "empty", "large", "directory", "pipe")
     good, empty, large, directory, pipe = (tmp_path / name for name in names)
     good.write_text("nameserver 192.0.2.1\n")

@@ -26,16 +26,16 @@ async def answer() -> str:
     return "10.32.0.1"
 
 
-async def test_work_for_a_container_that_runs_is_done() -> None:
+async def test_work_for_a_running_container_is_done() -> None:
     assert await if_alive(ID, answer(), Engine(1).runs) == "10.32.0.1"
 
 
-async def test_work_for_one_that_does_not_is_not_begun() -> None:
+async def test_work_for_a_stopped_container_is_not_started() -> None:
     with pytest.raises(RequestCancelled):
         await if_alive(ID, answer(), Engine(0).runs)
 
 
-async def test_work_for_one_that_ends_meanwhile_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_work_is_cancelled_when_its_container_exits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(addresses, "ALIVE_CHECK_INTERVAL", 0.001)
     given_up = asyncio.Event()
 
@@ -51,5 +51,5 @@ async def test_work_for_one_that_ends_meanwhile_is_given_up(monkeypatch: pytest.
         await given_up.wait()
 
 
-async def test_what_nobody_can_ask_about_is_taken_to_be_there() -> None:
+async def test_a_container_that_cannot_be_checked_is_assumed_to_run() -> None:
     assert await if_alive("some-script", answer()) == "10.32.0.1"

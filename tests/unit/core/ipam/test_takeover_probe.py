@@ -54,22 +54,20 @@ class Stage:
 
 
 @pytest.mark.parametrize("door", PortState)
-async def test_whatever_its_machine_says_it_is_no_consent(
-    monkeypatch: pytest.MonkeyPatch, door: PortState
-) -> None:
+async def test_no_probe_result_replaces_force(monkeypatch: pytest.MonkeyPatch, door: PortState) -> None:
     stage = Stage(monkeypatch, door)
     with pytest.raises(UserError, match=r"h3 may run\. .*10\.0\.0\.3:6783"):
         await stage.addresses.takeover("h3", force=False)
     assert (stage.taken, stage.knocked) == ([], [PLACE])
 
 
-async def test_force_does_not_knock(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_force_does_not_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage(monkeypatch, PortState.OPEN)
     await stage.addresses.takeover("h3", force=True)
     assert (stage.taken, stage.knocked) == ([True], [])
 
 
-async def test_who_can_be_reached_is_the_allocators_to_judge(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_reachable_peer_is_refused_without_a_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage(monkeypatch, PortState.OPEN)
     stage.reachable.add(LOST)
     with pytest.raises(UserError, match=r"^h3 may run$"):
@@ -77,7 +75,7 @@ async def test_who_can_be_reached_is_the_allocators_to_judge(monkeypatch: pytest
     assert (stage.taken, stage.knocked) == ([], [])
 
 
-async def test_a_peer_that_was_never_met(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_without_a_known_address_is_not_probed(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage(monkeypatch)
     stage.place = None
     with pytest.raises(UserError, match="last address is not known"):
@@ -86,7 +84,7 @@ async def test_a_peer_that_was_never_met(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("reachable", [True, False])
-async def test_a_member_without_addresses_stays_one_without_force(
+async def test_a_member_without_addresses_is_removed_only_by_force(
     monkeypatch: pytest.MonkeyPatch, reachable: bool
 ) -> None:
     stage = Stage(monkeypatch)

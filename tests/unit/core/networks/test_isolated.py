@@ -143,7 +143,7 @@ async def test_an_address_that_was_chosen_on_two_hosts_is_a_problem(networks: Is
     assert "10.9.0.5 on the network shop belongs to a container here and to one on" in said
 
 
-async def test_other_hosts_learn_a_new_subnet_of_this_host_at_once(
+async def test_other_hosts_learn_a_new_subnet_of_this_host_immediately(
     networks: IsolatedNetworks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else Docker there may choose the same one for the next network."""
@@ -189,7 +189,9 @@ async def test_a_failure_on_a_second_network_leaves_the_address_on_the_first(
     assert await networks.addresses.allocate(first, "db") != own
 
 
-async def test_of_two_networks_with_one_subnet_at_once_only_one_is_made(networks: IsolatedNetworks) -> None:
+async def test_only_one_of_two_concurrent_networks_with_one_subnet_is_created(
+    networks: IsolatedNetworks,
+) -> None:
     requests = [
         networks.make(NetworkRequest(name=name, subnet=IPv4Network("198.18.7.0/24"))) for name in "ab"
     ]

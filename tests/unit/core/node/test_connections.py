@@ -83,7 +83,7 @@ async def couple() -> AsyncIterator[Couple]:
     await there.links.close()
 
 
-async def test_bytes_go_both_ways(couple: Couple) -> None:
+async def test_bytes_pass_in_both_directions(couple: Couple) -> None:
     ours, theirs = await couple.connect()
     couple.here.to_send[ours] = [b"one ", b"two"]
     couple.here.links.writable(ours)
@@ -108,7 +108,7 @@ async def test_a_working_connection_is_acknowledged(couple: Couple) -> None:
     assert couple.here.links.unacknowledged(0) == []
 
 
-async def test_a_full_socket_is_not_pulled_for(couple: Couple) -> None:
+async def test_no_data_is_pulled_for_a_full_socket(couple: Couple) -> None:
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         couple.here.links.dial(deaf.getsockname())
         await couple.here.until(lambda: couple.here.dialled)
@@ -118,7 +118,7 @@ async def test_a_full_socket_is_not_pulled_for(couple: Couple) -> None:
         assert len(couple.here.to_send[link]) > 40
 
 
-async def test_a_closed_link_is_told_to_the_other_end_only(couple: Couple) -> None:
+async def test_a_closed_link_is_reported_to_the_other_end_only(couple: Couple) -> None:
     ours, theirs = await couple.connect()
     couple.here.links.close_link(ours)
     couple.here.links.close_link(ours)
@@ -127,7 +127,7 @@ async def test_a_closed_link_is_told_to_the_other_end_only(couple: Couple) -> No
     assert couple.here.closed == []
 
 
-async def test_last_words_arrive_before_the_end(couple: Couple) -> None:
+async def test_the_closing_message_arrives_before_the_close(couple: Couple) -> None:
     ours, theirs = await couple.connect()
     couple.here.links.close_link(ours, b"because of this")
     await couple.there.until(lambda: couple.there.closed)
@@ -136,7 +136,7 @@ async def test_last_words_arrive_before_the_end(couple: Couple) -> None:
     assert couple.here.closed == []
 
 
-async def test_what_was_sent_before_arrives_also_without_last_words(couple: Couple) -> None:
+async def test_earlier_data_arrives_even_without_a_closing_message(couple: Couple) -> None:
     ours, theirs = await couple.connect()
     couple.here.links.close_link(ours, b"")
     couple.there.to_send[theirs] = [b"our part"]
@@ -146,7 +146,7 @@ async def test_what_was_sent_before_arrives_also_without_last_words(couple: Coup
     assert couple.here.heard == {}
 
 
-async def test_whoever_heard_the_last_words_may_close_first(couple: Couple) -> None:
+async def test_the_receiver_of_a_closing_message_may_close_first(couple: Couple) -> None:
     ours, theirs = await couple.connect()
     couple.here.links.close_link(ours, b"because of this")
     await couple.there.until(lambda: couple.there.heard)
@@ -175,7 +175,7 @@ async def test_a_link_may_be_closed_when_it_could_go_on_writing(
     assert problems == []
 
 
-async def test_a_connection_may_be_turned_away(couple: Couple) -> None:
+async def test_a_connection_may_be_refused(couple: Couple) -> None:
     couple.there.accepting = False
     ours, _ = await couple.connect()
     await couple.here.until(lambda: couple.here.closed)
@@ -183,7 +183,7 @@ async def test_a_connection_may_be_turned_away(couple: Couple) -> None:
     assert couple.there.closed == []
 
 
-async def test_a_dial_that_nobody_takes_fails_in_plain_words(couple: Couple) -> None:
+async def test_a_refused_dial_fails_with_a_clear_reason(couple: Couple) -> None:
     await couple.there.links.close()
     couple.here.links.dial(couple.address)
     await couple.here.until(lambda: couple.here.failed)
@@ -195,7 +195,7 @@ async def test_a_port_in_use(couple: Couple) -> None:
         await couple.here.links.listen(*couple.address)
 
 
-async def test_a_peer_that_resets_the_connection_at_once(
+async def test_a_peer_that_resets_the_connection_immediately(
     couple: Couple, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The kernel does not tell any more then who the peer was."""

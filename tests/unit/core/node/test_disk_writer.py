@@ -90,7 +90,7 @@ async def test_a_rename_is_one_write(rig: Rig) -> None:
     assert rig.store.commits == commits_before + 1
 
 
-async def test_what_a_slow_disk_refuses_in_the_end_stays_with_nobody(rig: Rig) -> None:
+async def test_an_address_is_released_if_a_slow_write_fails(rig: Rig) -> None:
     rig.store.problem = StorageError("disk full")
     allocating = asyncio.ensure_future(rig.addresses.allocate("c1", RANGE))
     naming = asyncio.ensure_future(rig.names.add("c1", "web", [IP]))

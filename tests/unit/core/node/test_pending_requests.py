@@ -18,7 +18,7 @@ class Desk:
         return asyncio.ensure_future(self.tickets.ask(self.made.append))
 
 
-async def test_an_answer_finds_its_asker() -> None:
+async def test_a_response_reaches_its_caller() -> None:
     desk = Desk()
     one, two = desk.ask(), desk.ask()
     await asyncio.sleep(0)
@@ -30,12 +30,12 @@ async def test_an_answer_finds_its_asker() -> None:
     assert desk.withdrawn == []
 
 
-async def test_an_answer_may_come_at_once() -> None:
+async def test_a_response_may_come_immediately() -> None:
     tickets = Tickets(lambda ticket: None)
     assert await tickets.ask(lambda ticket: tickets.done(ticket, 5)) == 5
 
 
-async def test_who_goes_away_withdraws_and_late_answers_are_dropped() -> None:
+async def test_a_cancelled_request_is_withdrawn_and_its_late_response_dropped() -> None:
     desk = Desk()
     asker = desk.ask()
     await asyncio.sleep(0)
@@ -58,7 +58,7 @@ async def test_a_request_that_cannot_even_be_made_leaves_nothing_waiting() -> No
     tickets.fail_all(UserError("ending", 503))
 
 
-async def test_the_end_refuses_all_who_wait() -> None:
+async def test_shutdown_fails_all_pending_requests() -> None:
     desk = Desk()
     askers = [desk.ask() for _ in range(3)]
     await asyncio.sleep(0)

@@ -110,7 +110,7 @@ async def rig() -> AsyncIterator[Rig]:
     await made.runner.close()
 
 
-async def test_questions_are_answered_by_their_subject(rig: Rig) -> None:
+async def test_rpc_requests_are_dispatched_by_subject(rig: Rig) -> None:
     async def add(body: list[int]) -> int:
         return sum(body)
 
@@ -139,7 +139,7 @@ async def test_an_address_of_another_is_refused(rig: Rig) -> None:
         await rig.addresses.obtain("c2", manual)
 
 
-async def test_what_the_disk_refuses_stays_with_nobody(rig: Rig) -> None:
+async def test_an_address_is_released_if_its_write_fails(rig: Rig) -> None:
     await rig.addresses.prime()
     rig.member.disk.broken = True
     with pytest.raises(UserError, match="disk full"):
@@ -191,7 +191,7 @@ async def test_a_name_that_was_there_survives_a_refusal(rig: Rig) -> None:
     assert list(rig.names.holders()) == []
 
 
-async def test_everything_is_quiet_when_turned_off(rig: Rig) -> None:
+async def test_ipam_and_dns_can_be_turned_off(rig: Rig) -> None:
     rig.member.node.ipam = rig.member.node.names = None
     manual = ManualAddress(IPv4Interface("10.9.0.1/24"))
     assert await rig.addresses.obtain("c1", manual) == manual.interface
@@ -204,7 +204,9 @@ async def test_everything_is_quiet_when_turned_off(rig: Rig) -> None:
             refused()
 
 
-async def test_a_name_that_nobody_chose_may_be_none(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_invalid_derived_name_is_skipped_and_reported(
+    rig: Rig, caplog: pytest.LogCaptureFixture
+) -> None:
     rig.names.add_derived("c1", "not a name", [IP])
     assert "gets no name" in caplog.text
     assert "'not a name' is not a host name" in rig.names.unnamed["c1"]
@@ -213,14 +215,14 @@ async def test_a_name_that_nobody_chose_may_be_none(rig: Rig, caplog: pytest.Log
     assert not rig.names.unnamed
 
 
-async def test_the_groups_that_are_joined_here_are_said(rig: Rig) -> None:
+async def test_local_multicast_groups_are_announced(rig: Rig) -> None:
     group = group_of(IPv4Address("239.1.1.1"))
     rig.runner.groups_joined(Joined(frozenset({group})))
     said = rig.member.node.multicast.channel.interests
     assert list(said.values()) == [Interest(1, frozenset({group}))]
 
 
-async def test_a_mistake_in_a_turn_does_not_stop_the_clock(
+async def test_an_exception_in_a_tick_does_not_stop_the_timer(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     turned = asyncio.Event()
@@ -243,7 +245,7 @@ async def test_a_mistake_in_a_turn_does_not_stop_the_clock(
 
 
 @pytest.mark.parametrize("late", [0.0, 60.0])
-async def test_who_comes_late_hears_what_waits_before_it_judges(
+async def test_a_late_tick_reads_waiting_frames_first(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, late: float
 ) -> None:
     monkeypatch.setattr(module, "LATE", 30.0)  # on a busy machine, any timer can be a little late
@@ -258,7 +260,7 @@ async def test_who_comes_late_hears_what_waits_before_it_judges(
     assert rig.member.transport.frames == ([b"frame"] if late else [])
 
 
-async def test_what_comes_in_swarms_is_pumped_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_burst_of_events_is_pumped_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     pumped = []
     collect = rig.member.node.collect
     monkeypatch.setattr(rig.member.node, "collect", lambda at, **how: pumped.append(at) or collect(at, **how))
@@ -272,7 +274,7 @@ async def test_what_comes_in_swarms_is_pumped_once(rig: Rig, monkeypatch: pytest
     assert 1 <= len(pumped) <= 2
 
 
-async def test_the_node_is_told_what_the_sleeve_has_to_say(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sleeve_events_reach_the_node(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[object] = []
     for name in ("arrived", "refused", "counted"):
         monkeypatch.setattr(rig.member.node, name, lambda what, at: told.append(what))
@@ -294,7 +296,7 @@ async def test_background_work_that_fails_is_logged(rig: Rig, caplog: pytest.Log
     assert "lost" in caplog.text
 
 
-async def test_a_container_that_ends_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_exiting_container_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tulle.core.ipam.addresses.ALIVE_CHECK_INTERVAL", 0.0)
     never = asyncio.Event()
     with pytest.raises(RequestCancelled):
@@ -305,7 +307,7 @@ async def test_a_container_that_ends_ends_the_wait(monkeypatch: pytest.MonkeyPat
     assert await if_alive("some-id-of-an-runner", never.wait())
 
 
-async def test_what_cannot_be_done_does_not_cost_the_rest(
+async def test_a_failing_command_does_not_stop_the_later_ones(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse(tables: Tables) -> None:
@@ -320,9 +322,7 @@ async def test_what_cannot_be_done_does_not_cost_the_rest(
     assert "no memory" in caplog.text
 
 
-async def test_what_is_due_at_once_is_no_sign_of_an_overload(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_work_that_is_due_immediately_is_no_overload(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     deadlines, done = [float("-inf")] * 10, asyncio.Event()
 
     def next_deadline() -> float:

@@ -57,7 +57,7 @@ def test_equal_states_are_encoded_in_equal_parts() -> None:
     assert one.encode_all("weave", at(0)) == other.encode_all("weave", at(0))
 
 
-def test_a_join_is_sent_at_once_and_later_ones_after_the_interval() -> None:
+def test_a_join_is_sent_immediately_and_later_ones_after_the_interval() -> None:
     one = channel()
     one.want(named("239.1.1.1"), "", at(0))
     assert one.outbox == [Broadcast(frozenset({ME}))]

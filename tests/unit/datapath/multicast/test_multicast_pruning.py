@@ -66,7 +66,7 @@ def crowds(draw: st.DrawFn) -> tuple[Network, int, set[int]]:
 
 
 @given(crowds())
-def test_listeners_get_one_copy_and_a_host_without_any_behind_it_none(
+def test_listeners_get_one_copy_and_only_the_relays_they_need(
     crowd: tuple[Network, int, set[int]],
 ) -> None:
     network, source, listeners = crowd
@@ -82,7 +82,7 @@ def test_listeners_get_one_copy_and_a_host_without_any_behind_it_none(
     assert set(taken) == needed
 
 
-def test_in_a_line_relays_carry_what_those_behind_them_want() -> None:
+def test_relays_in_a_line_carry_the_groups_of_hosts_behind_them() -> None:
     network = Network(LINE)
     assert multicast(network, 1, everyone(network, [3])) == {2: 1, 3: 1}
     assert multicast(network, 4, everyone(network, [1])) == {3: 1, 2: 1, 1: 1}
@@ -90,7 +90,7 @@ def test_in_a_line_relays_carry_what_those_behind_them_want() -> None:
     assert multicast(network, 1, everyone(network, [])) == {}
 
 
-def test_who_has_not_spoken_and_who_wants_everything_gets_everything() -> None:
+def test_silent_hosts_and_hosts_that_want_all_groups_get_everything() -> None:
     network = Network(LINE)
     interests = everyone(network, [])
     del interests[4]
@@ -99,7 +99,9 @@ def test_who_has_not_spoken_and_who_wants_everything_gets_everything() -> None:
 
 
 @given(crowds(), st.data())
-def test_ghosts_get_everything(crowd: tuple[Network, int, set[int]], data: st.DataObject) -> None:
+def test_hosts_without_a_daemon_get_all_groups(
+    crowd: tuple[Network, int, set[int]], data: st.DataObject
+) -> None:
     network, source, listeners = crowd
     interests = everyone(network, listeners)
     dead = data.draw(st.sampled_from(sorted(network.nodes)))
@@ -113,7 +115,7 @@ def test_ghosts_get_everything(crowd: tuple[Network, int, set[int]], data: st.Da
         assert taken[dead] == 1
 
 
-def test_nothing_is_pruned_while_an_earlier_life_s_acquaintances_are_not_met() -> None:
+def test_nothing_is_pruned_until_the_previous_daemons_peers_are_back() -> None:
     network = Network(LINE)
     network.revive(2)
     assert pruned(network, 2, everyone(network, [])) == GroupTables()
@@ -128,7 +130,7 @@ def test_sources_with_the_same_listeners_behind_a_child_share_a_branch() -> None
     assert found.listening == {(shared, GROUP)}
 
 
-def test_what_the_kernel_cannot_hold_is_not_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_groups_beyond_the_kernels_capacity_are_not_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
     network = Network([(1, 2), (1, 3)])
     monkeypatch.setattr(pruning, "MAX_LISTENING", 1)
     found = pruned(network, 1, everyone(network, [2, 3]))

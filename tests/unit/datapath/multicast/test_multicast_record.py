@@ -34,7 +34,7 @@ def test_other_addresses_are_no_groups(address: str) -> None:
 @pytest.mark.parametrize(
     "address", ["224.0.0.1", "224.0.0.251", "ff02::1", "ff02::fb", "ff02::1:ff00:1", "ff12::1", "ff01::1"]
 )
-def test_the_groups_of_a_link_go_to_everybody(address: str) -> None:
+def test_link_local_groups_are_flooded(address: str) -> None:
     group = group_of(ip_address(address))
     assert is_flooded(group)
     assert prunable_groups([group]) == frozenset()

@@ -13,24 +13,24 @@ names = st.integers(1, (1 << 48) - 1).map(PeerName)
 
 
 @given(st.dictionaries(names, interests, max_size=4))
-def test_there_and_back(told: dict[PeerName, Interest]) -> None:
+def test_round_trip(told: dict[PeerName, Interest]) -> None:
     assert decode(encode(told)) == told
 
 
-def test_the_bytes() -> None:
+def test_the_encoding_has_the_expected_bytes() -> None:
     told = {PeerName(0x0A): Interest(3, named("239.1.2.3", "ff05::1"), True)}
     assert encode(told).hex() == (
         "01 00000000000a 0000000000000003 01 0001 0001 ef010203 ff050000000000000000000000000001"
     ).replace(" ", "")
 
 
-def test_the_largest_there_can_be() -> None:
+def test_the_largest_message_survives_the_round_trip() -> None:
     crowd = frozenset(Group(b"\xff\x0e" + number.to_bytes(14, "big")) for number in range(MAX_GROUPS))
     told = {PeerName(1): Interest(MAX_VERSION, crowd)}
     assert decode(encode(told)) == told
 
 
-def test_a_format_of_the_future_says_nothing_to_us() -> None:
+def test_an_unknown_format_is_ignored() -> None:
     assert decode(bytes([FORMAT + 1, 2, 3])) is None
 
 
@@ -52,6 +52,6 @@ def test_arbitrary_bytes_are_understood_or_refused(tail: bytes) -> None:
         "01 00000000000a 0000000000000003 00 ffff ffff",
     ],
 )
-def test_nonsense_is_refused(record: str) -> None:
+def test_malformed_messages_are_refused(record: str) -> None:
     with pytest.raises(BadMessage):
         decode(bytes.fromhex(record))

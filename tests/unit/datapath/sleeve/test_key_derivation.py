@@ -11,7 +11,7 @@ NEAR = Neighbour(LinkId(1), PeerName(2), None, "10.0.0.2", "10.0.0.1", 77, True,
 FAR = replace(NEAR, peer=PeerName(1), outbound=False)
 
 
-def test_what_one_end_sends_with_the_other_receives_with() -> None:
+def test_the_send_key_of_one_end_is_the_receive_key_of_the_other() -> None:
     ours, theirs = link_path(NEAR), link_path(FAR)
     assert ours.keys is not None
     assert theirs.keys is not None

@@ -28,7 +28,7 @@ class Path:
 
 
 @pytest.mark.parametrize(("loss", "group"), [(0.0, 0), (0.003, 16), (0.01, 8), (0.05, 4)])
-def test_the_more_is_lost_the_smaller_the_group(loss: float, group: int) -> None:
+def test_higher_loss_gives_smaller_groups(loss: float, group: int) -> None:
     path = Path()
     assert path.send(loss, 5, each=10_000)[-1] == group
     assert path.meter.loss == pytest.approx(loss, rel=0.3)
@@ -40,7 +40,7 @@ def test_a_slow_path_with_any_loss_has_no_groups(loss: float, each: int) -> None
     assert set(Path().send(loss, 30, each)[20:]) == {1}
 
 
-def test_loss_counts_at_once_and_is_forgiven_later() -> None:
+def test_loss_applies_immediately_and_decays_later() -> None:
     path = Path()
     path.send(0.0, 2)
     assert path.send(0.05, 0.5) == [1]
@@ -50,7 +50,7 @@ def test_loss_counts_at_once_and_is_forgiven_later() -> None:
     assert path.send(0.0, 5) == [0] * 10
 
 
-def test_near_a_border_it_does_not_go_up_and_down() -> None:
+def test_the_group_size_does_not_flap_near_a_threshold() -> None:
     groups = Path().send(0.007, 60, each=10_000)
     changes = sum(1 for before, after in pairwise(groups) if before != after)
     assert changes <= 2
@@ -74,7 +74,7 @@ def test_little_traffic_is_judged_slowly() -> None:
     assert path.meter.group == 1
 
 
-def test_what_was_too_large_on_purpose_is_no_loss() -> None:
+def test_oversized_probes_are_no_loss() -> None:
     path = Path()
     path.oversized = 10
     path.expected = 10
@@ -89,7 +89,7 @@ def test_oversized_probes_are_no_loss_if_the_peer_counts_them_later() -> None:
     assert meter.loss == 0
 
 
-def test_counts_that_go_back_are_a_new_beginning() -> None:
+def test_counters_that_go_back_restart_the_measurement() -> None:
     path = Path()
     path.send(0.0, 2)
     assert not path.meter.report(0, 0, 0, path.now)
@@ -97,7 +97,7 @@ def test_counts_that_go_back_are_a_new_beginning() -> None:
     assert path.meter.loss == 0
 
 
-def test_datagrams_that_overtake_each_other_are_no_loss() -> None:
+def test_reordered_datagrams_are_no_loss() -> None:
     path = Path()
     path.send(0.0, 2)
     for late in (1, 0) * 10:

@@ -66,7 +66,7 @@ def test_an_unchanged_path_is_measured_again_in_a_round_trip_with_few_probes(mos
 
 @given(st.integers(SAFE, MAX_SIZE), st.integers(SAFE, MAX_SIZE))
 @settings(max_examples=40, deadline=None)
-def test_a_change_under_way_is_noticed(before: int, after: int) -> None:
+def test_an_mtu_change_is_noticed(before: int, after: int) -> None:
     path = Path(before)
     path.run(12)
     path.most = after
@@ -84,7 +84,7 @@ def test_ethernet_needs_few_probes() -> None:
     assert path.asked <= 4
 
 
-def test_when_all_is_settled_little_is_asked() -> None:
+def test_a_stable_path_gets_few_probes() -> None:
     path = Path(1472)
     path.run(12)
     path.asked = 0
@@ -106,7 +106,7 @@ def test_silence_is_not_blamed_on_the_size_while_nothing_is_answered() -> None:
     assert size.size == 1472
 
 
-def test_a_late_answer_counts_too() -> None:
+def test_a_late_reply_is_accepted() -> None:
     size = PathSizeSearch(0.0)
     asked = dict(size.due_probes(RTT, True, 0.0))
     size.due_probes(RTT, True, 1.0)

@@ -61,7 +61,7 @@ def test_both_ends_find_each_other_though_only_one_knows_where() -> None:
         assert end.transport.status(LINK).rtt == pytest.approx(0.02, abs=0.001)
 
 
-def test_a_dialler_that_is_too_early_asks_again_at_once() -> None:
+def test_a_dialler_that_is_too_early_asks_again_immediately() -> None:
     wire = Wire()
     wire.blocked = {0}
     wire.link()
@@ -71,7 +71,7 @@ def test_a_dialler_that_is_too_early_asks_again_at_once() -> None:
     assert None not in targets_of(wire)
 
 
-def test_a_path_that_stands_by_is_asked_seldom_but_oftener_than_a_nat_forgets() -> None:
+def test_a_standby_path_is_probed_rarely_but_within_the_nat_timeout() -> None:
     wire = linked()
     stand_by(wire)
     wire.run(30)
@@ -83,7 +83,7 @@ def test_a_path_that_stands_by_is_asked_seldom_but_oftener_than_a_nat_forgets() 
     assert max(later - earlier for earlier, later in pairwise(gaps)) < 20
 
 
-def test_a_path_is_not_asked_at_first_while_another_way_is_tried_or_works() -> None:
+def test_a_path_is_not_probed_at_first_while_another_transport_is_tried_or_works() -> None:
     wire = Wire()
     wire.link()
     stand_by(wire)
@@ -98,7 +98,7 @@ def test_a_path_is_not_asked_at_first_while_another_way_is_tried_or_works() -> N
     assert 0 < wire.datagrams < 10
 
 
-def test_the_end_that_does_not_know_where_to_ask_is_told_though_the_other_has_a_better_way() -> None:
+def test_a_peer_learns_the_address_even_if_the_other_end_has_a_better_transport() -> None:
     wire = spared()
     wire.run(2)
     wire.ends[1].transport.stand_by(LINK, False, wire.now)
@@ -106,7 +106,7 @@ def test_the_end_that_does_not_know_where_to_ask_is_told_though_the_other_has_a_
 
 
 @pytest.mark.parametrize("doubted", [False, True])
-def test_a_path_that_was_never_asked_works_at_once_when_it_is_needed_or_may_be(doubted: bool) -> None:
+def test_an_unprobed_path_works_immediately_when_it_is_needed(doubted: bool) -> None:
     wire = spared()
     wire.run(5)
     for end in wire.ends:
@@ -165,7 +165,7 @@ def test_the_mtu_is_confirmed_often_only_for_large_frames() -> None:
     assert large_probes(frames_are_small=False) >= 30
 
 
-def test_a_path_that_stands_by_is_asked_at_once_when_the_other_way_falls_silent() -> None:
+def test_a_standby_path_is_probed_immediately_when_the_other_transport_fails() -> None:
     wire = linked()
     stand_by(wire)
     wire.run(30)
@@ -175,7 +175,7 @@ def test_a_path_that_stands_by_is_asked_at_once_when_the_other_way_falls_silent(
     until(wire, lambda: targets_of(wire) == [None, None], 1.2, flow=0)
 
 
-def test_a_way_that_works_in_one_direction_only_is_no_way() -> None:
+def test_a_path_that_works_in_one_direction_is_not_established() -> None:
     wire = linked()
     wire.blocked = {0}
     until(wire, lambda: targets_of(wire) == [None, None], 3)
@@ -189,7 +189,7 @@ def test_a_way_that_works_in_one_direction_only_is_no_way() -> None:
     assert "no answer" in wire.ends[0].transport.status(LINK).reason, "it was heard, but is no longer"
 
 
-def test_the_size_that_passes_is_found_for_each_direction_by_itself() -> None:
+def test_the_mtu_is_measured_for_each_direction() -> None:
     wire = linked()
     wire.most = {0: 1007, 1: 672}
     wire.run(8, flow=5)
@@ -197,7 +197,7 @@ def test_the_size_that_passes_is_found_for_each_direction_by_itself() -> None:
     assert [end.transport.status(LINK).path_mtu for end in wire.ends] == [1035, 700]
 
 
-def test_a_path_that_shrinks_and_grows_under_way() -> None:
+def test_the_mtu_shrinks_and_grows_during_traffic() -> None:
     wire = linked()
     end = wire.ends[0]
     wire.run(3, flow=5)
@@ -218,14 +218,14 @@ def test_loss_makes_groups_small_and_its_end_makes_them_large() -> None:
     assert [end.target.group for end in wire.ends if end.target is not None] == [0, 0]
 
 
-def test_much_loss_and_disorder_do_not_part_the_ends() -> None:
+def test_heavy_loss_and_reordering_do_not_lose_the_path() -> None:
     wire = linked()
     wire.loss, wire.jitter = 0.1, 0.2
     wire.run(120, flow=5)
     assert [end.news for end in wire.ends] == [[Established(LINK, 1376)]] * 2
 
 
-def test_a_nat_that_chooses_another_mapping_is_followed_at_once() -> None:
+def test_a_nat_that_chooses_another_mapping_is_followed_immediately() -> None:
     wire = linked()
     wire.mapping = ELSEWHERE
     until(wire, lambda: targets_of(wire)[1] == ELSEWHERE, 1.2)
@@ -235,7 +235,7 @@ def test_a_nat_that_chooses_another_mapping_is_followed_at_once() -> None:
     assert wire.ends[0].transport.sightings() == {2: ELSEWHERE}
 
 
-def test_the_end_that_leads_follows_one_that_moves() -> None:
+def test_the_leading_end_follows_a_peer_that_moves() -> None:
     wire = linked()
     wire.ends[1].at = ELSEWHERE
     until(wire, lambda: targets_of(wire)[0] == ELSEWHERE, 1.2)
@@ -256,7 +256,7 @@ def test_an_address_that_does_not_answer_gets_no_frames() -> None:
     assert ELSEWHERE not in targets_of(wire)
 
 
-def test_garbage_and_answers_to_nothing_are_ignored() -> None:
+def test_garbage_and_unsolicited_replies_are_ignored() -> None:
     wire = linked()
     end = wire.ends[0]
     (path,) = end.open
@@ -268,7 +268,7 @@ def test_garbage_and_answers_to_nothing_are_ignored() -> None:
     assert end.transport.sightings() == {2: UdpAddress("10.0.0.1", PORT)}
 
 
-def test_a_flood_of_questions_gets_a_bounded_number_of_answers() -> None:
+def test_a_flood_of_requests_gets_a_bounded_number_of_replies() -> None:
     wire = linked()
     end = wire.ends[0]
     (path,) = end.open
@@ -298,7 +298,7 @@ def test_a_peer_without_a_short_id_cannot_be_sent_frames_until_it_has_one() -> N
     assert isinstance(end.news[-1], Established)
 
 
-def test_a_path_that_nobody_answers_on_is_tried_for_ever_but_calmly() -> None:
+def test_a_silent_path_is_retried_for_ever_at_a_low_rate() -> None:
     wire = Wire()
     wire.blocked = {0, 1}
     wire.link()

@@ -13,17 +13,17 @@ COUNTS = st.integers(0, (1 << 64) - 1)
 
 
 @given(NUMBERS, st.booleans(), st.integers(0, 100))
-def test_a_question_survives_padding(number: int, here: bool, padding: int) -> None:
+def test_a_request_survives_padding(number: int, here: bool, padding: int) -> None:
     assert decode(ProbeRequest(number, here).encode() + bytes(padding)) == ProbeRequest(number, here)
 
 
 @given(NUMBERS, st.ip_addresses(v=4).map(str) | st.just("2001:db8::7"), st.integers(0, 65535), COUNTS, COUNTS)
-def test_an_answer_says_what_was_seen(number: int, ip: str, port: int, received: int, expected: int) -> None:
+def test_a_reply_reports_what_was_seen(number: int, ip: str, port: int, received: int, expected: int) -> None:
     answer = ProbeReply(number, UdpAddress(ip, port), received, expected)
     assert decode(answer.encode()) == answer
 
 
-def test_an_answer_is_not_larger_than_its_question() -> None:
+def test_a_reply_is_not_larger_than_its_request() -> None:
     answer = ProbeReply(1, UdpAddress("2001:db8::1", 65535), 1 << 63, 1 << 63)
     assert len(answer.encode()) <= len(ProbeRequest(1, False).encode())
 
@@ -37,6 +37,6 @@ def test_any_bytes_are_a_message_or_bad(data: bytes) -> None:
     assert data[0] in (1, 2)
 
 
-def test_too_short() -> None:
+def test_a_truncated_message_is_refused() -> None:
     with pytest.raises(BadMessage, match="too short"):
         decode(ProbeRequest(1, True).encode()[:-1])

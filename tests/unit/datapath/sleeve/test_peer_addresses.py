@@ -8,21 +8,21 @@ def place(number: int) -> UdpAddress:
     return UdpAddress("10.0.0.1", number)
 
 
-def test_where_it_is_comes_first_and_nothing_twice() -> None:
+def test_the_current_address_comes_first_and_none_twice() -> None:
     ways = PeerAddresses([place(1), place(2)])
     ways.add_source(place(3))
     ways.current = place(2)
     assert ways.all() == [place(2), place(3), place(1)]
 
 
-def test_what_is_known_is_no_news() -> None:
+def test_a_known_address_is_no_change() -> None:
     ways = PeerAddresses([place(1)])
     assert not ways.add_source(place(1))
     assert ways.add_source(place(3))
     assert not ways.add_source(place(3))
 
 
-def test_there_is_a_limit_to_what_is_remembered() -> None:
+def test_the_number_of_addresses_is_limited() -> None:
     ways = PeerAddresses(map(place, range(1000)))
     for number in range(2000, 3000):
         ways.add_source(place(number))

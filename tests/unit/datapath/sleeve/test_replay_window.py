@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from tulle.datapath.sleeve.replay_window import REACH, ReplayWindow
 
 
-def test_a_number_is_fresh_once() -> None:
+def test_a_sequence_number_is_accepted_once() -> None:
     window = ReplayWindow()
     assert window.is_fresh(0)
     window.mark(0)
@@ -15,14 +15,14 @@ def test_a_number_is_fresh_once() -> None:
     assert window.is_fresh(1)
 
 
-def test_reordering_is_allowed_as_far_as_it_reaches() -> None:
+def test_reordering_is_allowed_within_the_window() -> None:
     window = ReplayWindow()
     window.mark(10 * REACH)
     assert window.is_fresh(9 * REACH + 64)
     assert not window.is_fresh(9 * REACH - 64)
 
 
-def test_a_jump_beyond_all_reach_forgets_what_was_seen_and_refuses_what_is_old() -> None:
+def test_a_jump_beyond_the_window_resets_it_and_refuses_old_numbers() -> None:
     window = ReplayWindow()
     for number in range(0, 3 * REACH, 7):
         window.mark(number)
@@ -31,7 +31,7 @@ def test_a_jump_beyond_all_reach_forgets_what_was_seen_and_refuses_what_is_old()
     assert window.is_fresh((1 << 47) - REACH + 64)
 
 
-def test_how_many_were_expected_counts_all_of_a_unit() -> None:
+def test_the_expected_number_covers_a_whole_unit() -> None:
     window = ReplayWindow()
     window.mark(100, 46)
     window.mark(50, 10)
@@ -39,7 +39,7 @@ def test_how_many_were_expected_counts_all_of_a_unit() -> None:
 
 
 @given(st.lists(st.integers(0, 3 * REACH) | st.integers(0, 300), max_size=200))
-def test_it_never_takes_a_number_twice(numbers: list[int]) -> None:
+def test_no_number_is_accepted_twice(numbers: list[int]) -> None:
     window, seen, top = ReplayWindow(), set[int](), 0
     for number in numbers:
         fresh = window.is_fresh(number)

@@ -29,7 +29,7 @@ def neighbour(link: int, uid: int = 5, native: bool = True, key: bytes | None = 
     )
 
 
-def test_a_path_is_open_in_the_step_in_which_its_link_is_settled() -> None:
+def test_a_path_is_open_in_the_step_in_which_its_link_is_chosen() -> None:
     transport = SleeveTransport(PeerName(1), 1376, 6783)
     transport.link_up(neighbour(1), NOW)
     (opened,) = transport.collect()

@@ -96,7 +96,7 @@ class Wire:
 
 
 @pytest.mark.parametrize(("encrypted", "mtu"), [(False, 1438), (True, 1414)])
-def test_both_ends_come_to_work(encrypted: bool, mtu: int) -> None:
+def test_both_ends_establish_the_path(encrypted: bool, mtu: int) -> None:
     wire = Wire(encrypted)
     wire.run(3)
     for name, end in wire.ends.items():
@@ -109,7 +109,7 @@ def test_both_ends_come_to_work(encrypted: bool, mtu: int) -> None:
     assert wire.last_target(THERE).endpoint == HERE
 
 
-def test_who_accepted_says_nothing_before_it_has_heard() -> None:
+def test_the_accepting_end_is_silent_until_it_hears_the_dialler() -> None:
     end = conversation(is_initiator=False)
     end.start(ZERO)
     end.tick(ZERO.later(100))
@@ -139,14 +139,14 @@ def test_heartbeats_are_rare_afterwards() -> None:
     assert 10 <= len(beats(wire, HERE)) <= 13
 
 
-def test_each_end_says_once_that_it_has_heard() -> None:
+def test_each_end_acknowledges_once() -> None:
     wire = Wire()
     wire.run(100)
     for said in wire.heard.values():
         assert said.count(SendControlMessage(CONNECTION_ESTABLISHED, b"")) == 1
 
 
-def test_heartbeats_of_another_connection_do_not_count() -> None:
+def test_heartbeats_of_another_connection_are_ignored() -> None:
     end = conversation(is_initiator=False)
     end.arrived(ReceivedMessage(PATH, heartbeat(UID + 1), HERE, 42), ZERO)
     assert end.collect() == []
@@ -173,7 +173,7 @@ def test_a_path_smaller_than_the_kernel_knows() -> None:
     assert wire.last_target(HERE).size == 1272
 
 
-def test_a_path_that_shrinks_without_a_word() -> None:
+def test_the_path_mtu_shrinks_without_icmp() -> None:
     wire = Wire()
     wire.run(10)
     wire.takes = 800
@@ -183,7 +183,7 @@ def test_a_path_that_shrinks_without_a_word() -> None:
     assert wire.dialler.status().mtu == 800 - 62
 
 
-def test_a_path_that_passes_heartbeats_one_way_only() -> None:
+def test_a_path_that_passes_heartbeats_in_one_direction() -> None:
     wire = Wire()
     wire.run(10)
     wire.deaf = {HERE}
@@ -198,7 +198,7 @@ def test_a_path_that_passes_heartbeats_one_way_only() -> None:
     assert wire.dialler.status().mtu == 1438
 
 
-def test_a_doubt_finds_out_sooner() -> None:
+def test_check_now_detects_a_failure_sooner() -> None:
     wire = Wire()
     wire.run(10)
     wire.deaf = {HERE}
@@ -228,7 +228,7 @@ def test_fragments_that_do_not_pass() -> None:
     assert not wire.last_target(HERE).fragments
 
 
-def test_a_kernel_that_refuses_nothing() -> None:
+def test_the_mtu_is_found_without_errors_from_the_kernel() -> None:
     wire = Wire(local=100_000)
     wire.run(10)
     assert wire.dialler.status().mtu == 1438
@@ -248,7 +248,7 @@ def test_an_end_that_moves_is_followed_and_its_path_tested_anew() -> None:
     assert wire.ends[THERE].status().mtu == 1438
 
 
-def test_without_a_key_tests_from_strangers_are_not_answered() -> None:
+def test_without_a_key_tests_from_unknown_addresses_are_not_answered() -> None:
     end = conversation(is_initiator=True)
     end.start(ZERO)
     end.arrived(ReceivedMessage(PATH, bytes(1000), UdpAddress("192.0.2.1", 1), 1020), ZERO)
@@ -268,7 +268,7 @@ def test_a_flood_of_tests_is_answered_at_a_bounded_pace() -> None:
     assert len([item for item in end.collect() if isinstance(item, SendControlMessage)]) == REPLIES_PER_SECOND
 
 
-def test_another_short_id_aims_anew() -> None:
+def test_a_new_short_id_updates_the_target() -> None:
     wire = Wire()
     wire.run(1)
     wire.dialler.short_id_changed(ShortId(77), wire.now)
@@ -281,7 +281,7 @@ def test_another_short_id_aims_anew() -> None:
     assert "short id" in wire.dialler.status().reason
 
 
-def test_loss_is_said_when_enough_was_counted() -> None:
+def test_loss_is_reported_after_enough_datagrams() -> None:
     wire = Wire(encrypted=True)
     wire.dialler.counted(PathCounters(10, 9, 10, 0), wire.now)
     assert wire.dialler.status().loss is None
@@ -292,7 +292,7 @@ def test_loss_is_said_when_enough_was_counted() -> None:
     assert plain.dialler.status().loss is None
 
 
-def test_why_it_does_not_work() -> None:
+def test_the_status_explains_why_the_path_is_down() -> None:
     end = conversation(is_initiator=True)
     end.start(ZERO)
     assert "firewall" in end.status().reason
@@ -309,7 +309,7 @@ def test_why_it_does_not_work() -> None:
         max_size=30,
     )
 )
-def test_nothing_that_the_other_end_says_does_harm(said: list[tuple[int, bytes, bytes, float]]) -> None:
+def test_no_message_from_the_peer_does_harm(said: list[tuple[int, bytes, bytes, float]]) -> None:
     end, now = conversation(is_initiator=True), ZERO
     end.start(now)
     for tag, payload, message, pause in said:

@@ -153,7 +153,9 @@ def kinds(messages: Iterable[bytes]) -> list[bytes]:
 
 
 @pytest.mark.parametrize(("run", "recording", "is_initiator"), CONNECTIONS, ids=str)
-def test_we_say_what_the_original_said(run: str, recording: Recording, is_initiator: bool) -> None:
+def test_our_messages_equal_the_recorded_ones_of_weave_net(
+    run: str, recording: Recording, is_initiator: bool
+) -> None:
     replay = Replay(run, recording, is_initiator)
     replay.play()
     original = spoken(run, recording, by_client=is_initiator)

@@ -54,7 +54,9 @@ def answer_of(fitted: FittedFrame) -> dpkt.ethernet.Ethernet:
         (ipv6(4000, dst=bytes.fromhex("333300000001"), to=b"\xff" + bytes(15)), False, False),
     ],
 )
-def test_whole_frames_and_their_class(frame: bytes, fragments: bool, expected_df: bool) -> None:
+def test_frames_that_fit_pass_whole_with_their_df_class(
+    frame: bytes, fragments: bool, expected_df: bool
+) -> None:
     assert fit(frame, 1438, fragments, MAC) == FittedFrame([frame], expected_df)
 
 
@@ -94,12 +96,12 @@ def test_ipv6_on_a_path_below_its_least_mtu_goes_in_fragments_of_the_network() -
         ethernet(dpkt.ip.IP(src=IPS[0], dst=IPS[1], p=1, df=1, data=b"\x03\x04" + bytes(2000))),
     ],
 )
-def test_what_must_not_be_answered(frame: bytes) -> None:
+def test_some_oversized_packets_get_no_icmp_error(frame: bytes) -> None:
     assert fit(frame, 1438, True, MAC) == FittedFrame([], True, None)
 
 
 @given(st.integers(21, 5000), st.integers(68, 2000), st.integers(0, 100), st.booleans())
-def test_fragments_make_the_packet_again(size: int, mtu: int, offset: int, more: bool) -> None:
+def test_fragments_reassemble_to_the_packet(size: int, mtu: int, offset: int, more: bool) -> None:
     frame = ipv4(size, df=False, offset=offset, more=more)
     pieces = [dpkt.ethernet.Ethernet(piece).data for piece in fragmented(frame, mtu)]
     assert b"".join(bytes(piece.data) for piece in pieces) == frame[34:]

@@ -40,7 +40,7 @@ def test_the_usual_mtu_is_used_until_the_kernel_reports_one() -> None:
     assert path.tests == 0
 
 
-def test_an_mtu_reported_by_the_kernel_is_used_at_once_and_tested() -> None:
+def test_an_mtu_reported_by_the_kernel_is_used_immediately_and_tested() -> None:
     path = Path(1438)
     path.limit(1438)
     assert path.search.in_use == 1438
@@ -52,7 +52,7 @@ def test_an_mtu_reported_by_the_kernel_is_used_at_once_and_tested() -> None:
 
 
 @given(st.integers(MIN_MTU, 3000), st.integers(MIN_MTU, 3000), st.sampled_from([0.0001, 0.02, 0.3]))
-def test_it_finds_what_the_path_takes(takes: int, limit: int, rtt: float) -> None:
+def test_the_search_finds_the_path_mtu(takes: int, limit: int, rtt: float) -> None:
     path = Path(takes, rtt)
     path.limit(limit)
     path.run(60)
@@ -69,7 +69,7 @@ def test_a_black_hole_is_not_trusted_for_long() -> None:
 
 
 @given(st.integers(MIN_MTU, 1438), st.integers(MIN_MTU, 1438))
-def test_it_follows_a_path_that_changes(first: int, then: int) -> None:
+def test_the_search_follows_a_changing_path_mtu(first: int, then: int) -> None:
     path = Path(first)
     path.limit(1438)
     path.run(60)
@@ -83,7 +83,7 @@ def test_it_follows_a_path_that_changes(first: int, then: int) -> None:
     assert path.search.in_use == then
 
 
-def test_the_kernel_learns_that_the_path_takes_less() -> None:
+def test_the_kernel_learns_a_lower_path_mtu() -> None:
     path = Path(1438)
     path.limit(1438)
     path.run(10)
@@ -92,7 +92,7 @@ def test_the_kernel_learns_that_the_path_takes_less() -> None:
     assert path.search.in_use == 1200
 
 
-def test_more_is_tried_without_giving_up_what_passes() -> None:
+def test_a_larger_mtu_is_probed_while_the_working_one_stays() -> None:
     path = Path(1200)
     path.limit(1200)
     path.run(1)
@@ -102,7 +102,7 @@ def test_more_is_tried_without_giving_up_what_passes() -> None:
     assert path.search.in_use == 1200
 
 
-def test_what_is_in_use_is_tentative_only_while_more_is_tried() -> None:
+def test_the_mtu_is_tentative_only_while_a_larger_one_is_probed() -> None:
     path = Path(1000)
     path.limit(1438)
     assert not path.search.tentative
@@ -112,7 +112,7 @@ def test_what_is_in_use_is_tentative_only_while_more_is_tried() -> None:
     assert not path.search.tentative
 
 
-def test_a_path_that_takes_nothing_is_dead_until_something_passes() -> None:
+def test_a_path_that_passes_no_size_is_lost_until_one_passes() -> None:
     path = Path(1438)
     path.limit(1438)
     path.run(10)
@@ -126,7 +126,7 @@ def test_a_path_that_takes_nothing_is_dead_until_something_passes() -> None:
     assert path.search.in_use == 1200
 
 
-def test_check_now_tests_at_once() -> None:
+def test_check_now_tests_immediately() -> None:
     path = Path(1438)
     path.limit(1438)
     path.run(0.1)
@@ -156,7 +156,7 @@ def test_on_a_long_path_tests_are_not_sent_again_before_they_can_be_acknowledged
     assert path.tests - before <= 100 / RETEST
 
 
-def test_a_late_acknowledgement_counts() -> None:
+def test_a_late_acknowledgement_is_accepted() -> None:
     path = Path(1438, rtt=4.0)
     path.limit(1438)
     path.run(60)
@@ -164,7 +164,7 @@ def test_a_late_acknowledgement_counts() -> None:
 
 
 @pytest.mark.parametrize("mtu", [0, MIN_MTU - 1, 1439, 65535])
-def test_acknowledgements_of_what_cannot_be_are_ignored(mtu: int) -> None:
+def test_acknowledgements_of_impossible_sizes_are_ignored(mtu: int) -> None:
     path = Path(0)
     path.limit(1438)
     path.search.passed(mtu, path.now)
@@ -172,7 +172,7 @@ def test_acknowledgements_of_what_cannot_be_are_ignored(mtu: int) -> None:
     assert path.search.in_use == MIN_MTU
 
 
-def test_what_was_given_up_is_tested_at_a_bounded_pace() -> None:
+def test_a_lost_path_is_tested_at_a_bounded_rate() -> None:
     path = Path(0)
     path.limit(1438)
     path.run(60)

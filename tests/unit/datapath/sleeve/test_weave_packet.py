@@ -35,7 +35,7 @@ def encoded(many: list[WeaveFrame]) -> bytes:
 
 
 @pytest.mark.parametrize("vector", vectors("sleeve-encode"), ids=lambda vector: vector["name"])
-def test_datagrams_of_the_original(vector: dict[str, Any]) -> None:
+def test_datagrams_equal_weave_nets(vector: dict[str, Any]) -> None:
     request = vector["req"]
     key = bytes.fromhex(request["Key"]) if "Key" in request else None
     dialler, df = request.get("Outbound", False), request.get("DF", False)
@@ -87,7 +87,7 @@ def test_every_recorded_datagram_is_read_and_written_again_alike(run: str) -> No
             assert writer.write(encoded(contents), item.df) == item.data
 
 
-def test_sizes_are_those_that_the_original_reports() -> None:
+def test_sizes_are_those_that_weave_net_reports() -> None:
     assert overlay_mtu(1500 - 28, sealed=False) == 1438
     assert overlay_mtu(1500 - 28, sealed=True) == 1414
     assert datagram_size(1414, sealed=True) == 1472
@@ -100,7 +100,7 @@ def test_round_trip(many: list[WeaveFrame], df: bool, dialler: bool, key: bytes 
 
 
 @given(frames, st.binary(max_size=13))
-def test_what_stands_after_the_last_whole_frame_is_counted(many: list[WeaveFrame], rest: bytes) -> None:
+def test_trailing_bytes_after_the_last_frame_are_counted(many: list[WeaveFrame], rest: bytes) -> None:
     assert decode_frames(encoded(many) + rest) == (many, len(rest))
 
 
@@ -132,13 +132,13 @@ class TestSealed:
     def setup_method(self) -> None:
         self.writer, self.reader = PacketWriter(A, KEY, dialler=True), PacketReader(KEY, dialler=False)
 
-    def test_a_datagram_that_comes_again_is_refused(self) -> None:
+    def test_a_replayed_datagram_is_refused(self) -> None:
         first = self.writer.write(b"x", df=True)
         assert self.reader.read(first) == b"x"
         with pytest.raises(BadMessage, match="again"):
             self.reader.read(first)
 
-    def test_the_classes_count_apart(self) -> None:
+    def test_each_df_class_has_its_own_sequence(self) -> None:
         for df in (True, False):
             assert self.reader.read(self.writer.write(b"x", df)) == b"x"
         assert self.reader.expected == 2
@@ -147,7 +147,7 @@ class TestSealed:
         sent = [self.writer.write(bytes((number,)), df=True) for number in range(9)]
         assert [self.reader.read(one)[0] for one in reversed(sent)] == list(range(8, -1, -1))
 
-    def test_our_own_datagram_thrown_back_is_refused(self) -> None:
+    def test_a_reflected_datagram_is_refused(self) -> None:
         mine = PacketWriter(B, KEY, dialler=False)
         with pytest.raises(BadMessage, match="opened"):
             self.reader.read(mine.write(b"x", df=True))
@@ -169,6 +169,6 @@ class TestSealed:
 
 
 @pytest.mark.parametrize("size", range(6))
-def test_a_datagram_without_a_name(size: int) -> None:
+def test_a_datagram_too_short_for_a_peer_id_is_refused(size: int) -> None:
     with pytest.raises(BadMessage):
         sender_of(bytes(size))

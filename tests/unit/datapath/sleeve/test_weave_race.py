@@ -78,7 +78,7 @@ def neighbour(event: LinkUp) -> Neighbour:
 
 @pytest.mark.parametrize("we_dialled_the_winner", [True, False])
 @pytest.mark.parametrize("order", [(WINNER, LOSER), (LOSER, WINNER)])
-def test_the_connection_that_stays_has_its_path_at_once(
+def test_the_connection_that_stays_has_its_path_immediately(
     we_dialled_the_winner: bool, order: tuple[int, int]
 ) -> None:
     ours = Ours()

@@ -1,4 +1,4 @@
-"""What other hosts say about clients reaches neither a laptop's configuration nor the routes unchecked."""
+"""What other hosts report reaches neither a VPN client's configuration nor the routes unchecked."""
 
 from ipaddress import IPv4Network
 from unittest.mock import AsyncMock, MagicMock, Mock

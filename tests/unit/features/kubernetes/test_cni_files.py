@@ -51,7 +51,7 @@ def pod(annotation: str = "other", **spec: Any) -> Pod:
         (MULTUS | {"clusterNetwork": "an-object-of-the-api-server"}, False),
     ],
 )
-def test_a_network_that_comes_first(node: Path, first: Any, is_reported: bool) -> None:
+def test_a_cni_network_that_precedes_tulle(node: Path, first: Any, is_reported: bool) -> None:
     write(node, "00-first.conf", first)
     assert ["00-first.conf comes first" in str(problem) for problem in cni_files.problems()] == [
         True

@@ -81,7 +81,7 @@ def _no_programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_servers, "taken_ports", lambda udp: {})
 
 
-async def test_a_server_of_udp_is_prepared_once_although_its_port_is_closed_here() -> None:
+async def test_a_udp_server_is_prepared_once_although_its_port_is_closed_here() -> None:
     host = Host("_53-53._udp.dns")
     for _ in range(2):
         await host.publishing.update()

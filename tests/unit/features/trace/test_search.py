@@ -25,7 +25,9 @@ from tulle.trace.missing import missing
         ("pid:12", ("pid:12", None)),
     ],
 )
-def test_each_way_to_write_an_end_has_one_form(text: str, expected: tuple[str, int | None]) -> None:
+def test_each_notation_of_an_endpoint_has_one_canonical_form(
+    text: str, expected: tuple[str, int | None]
+) -> None:
     assert parse_end(text) == expected
 
 
@@ -35,7 +37,7 @@ def test_an_address_or_port_that_does_not_exist(text: str) -> None:
         parse_end(text)
 
 
-def test_names_and_addresses_that_nobody_has() -> None:
+def test_unknown_names_and_addresses() -> None:
     (step,) = missing("dbb", Found(), [], ["db"]).steps
     assert step.advice.startswith("did you mean db?")
     (step,) = missing("2001:db8::7", Found(), []).steps

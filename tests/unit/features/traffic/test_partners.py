@@ -44,7 +44,7 @@ def described(partners: Partners, mac: str, network: Network = SHARED) -> tuple[
     return found.kind, found.name, found.container, found.nickname
 
 
-def test_containers_here_and_there(partners: Partners, names: Nameserver) -> None:
+def test_local_and_remote_containers_are_identified(partners: Partners, names: Nameserver) -> None:
     assert described(partners, WEB) == ("container", "web", "netns:web", "h1")
     assert described(partners, FAR) == ("container", "10.1.0.2", "", "h2")
     names.add("netns:db", "db", ADDRESS, Instant(0, 0))
@@ -60,7 +60,7 @@ def test_a_name_on_another_network_is_not_taken(partners: Partners, names: Names
     assert described(partners, FAR, SHOP)[1] == "10.1.0.2"
 
 
-def test_hosts_groups_and_what_nobody_knows(partners: Partners) -> None:
+def test_hosts_groups_and_unknown_addresses_are_identified(partners: Partners) -> None:
     for host, nickname in ((ME, "h1"), (OTHER, "h2")):
         found = partners.describe(mac_bytes(bridge_mac(host)), ADDRESS.packed, SHARED)
         assert (found.kind, found.name, found.host) == ("host", nickname, format_name(host))

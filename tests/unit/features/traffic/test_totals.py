@@ -46,7 +46,7 @@ class Host:
         return {one.network: (one.sent_bytes, one.received_bytes) for one in self.totals.by_network()}
 
 
-def test_networks_keep_what_ended_containers_have_sent() -> None:
+def test_networks_keep_what_exited_containers_have_sent() -> None:
     host = Host(SHOP)
     host.attach(1)
     host.attach(2, SHOP)
@@ -62,7 +62,7 @@ def test_networks_keep_what_ended_containers_have_sent() -> None:
     assert host.networks() == {"tulle": (10, 0)}
 
 
-def test_containers_are_a_bounded_number_and_each_is_there_once() -> None:
+def test_the_number_of_containers_is_bounded_and_each_is_listed_once() -> None:
     host = Host()
     rows = [host.attach(number) for number in range(MAX_COUNTED + 20)]
     host.send(0, 5, 10)
@@ -80,7 +80,7 @@ def test_containers_are_a_bounded_number_and_each_is_there_once() -> None:
     assert (both.container, both.sent_bytes) == ("netns:7", 20)
 
 
-def test_the_traffic_of_many_ended_containers_is_read_before_they_are_forgotten() -> None:
+def test_the_traffic_of_many_exited_containers_is_read_before_they_are_forgotten() -> None:
     host = Host()
     for number in range(MAX_ENDED + 10):
         host.attach(number)

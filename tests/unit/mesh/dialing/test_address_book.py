@@ -164,7 +164,7 @@ def test_a_mesh_remembers_the_port_that_it_dialled() -> None:
     assert _met(stage) == []
 
 
-def test_a_restarted_mesh_dials_them_at_once_and_accepts_only_the_expected_peer() -> None:
+def test_a_restarted_mesh_dials_them_immediately_and_accepts_only_the_expected_peer() -> None:
     for peer in (2, 8):
         stage = Stage(name=5, known_peers={TWO: THERE})
         stage.mesh.connect([], True, stage.now)

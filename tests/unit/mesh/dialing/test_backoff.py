@@ -18,14 +18,14 @@ def test_fast_failures_are_retried_soon_at_first() -> None:
     assert waits == [0.25, 0.5, 1.0, 2.0, 3.0, 4.5]
 
 
-def test_others_wait_from_the_start_and_ever_longer() -> None:
+def test_other_failures_back_off_from_the_start() -> None:
     backoff = Backoff()
     waits = [backoff.wait(_Middle(), fast=False) for _ in range(20)]
     assert waits[:3] == [2.0, 3.0, 4.5]
     assert waits[-1] == MAX_SECONDS
 
 
-def test_reset_starts_over() -> None:
+def test_reset_restarts_the_backoff() -> None:
     backoff = Backoff()
     for _ in range(10):
         backoff.wait(_Middle(), fast=True)

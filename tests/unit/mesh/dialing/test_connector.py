@@ -25,7 +25,7 @@ def _connect(stage: Stage, *texts: str, replace: bool = False) -> list[Address]:
     return _dials(stage.pass_time(0))
 
 
-def test_targets_are_dialled_at_once_with_our_port_by_default() -> None:
+def test_targets_are_dialled_immediately_with_our_port_by_default() -> None:
     stage = Stage(port=7000)
     dials = _connect(stage, "10.0.0.2", "10.0.0.3:99", "[fd00::1]:5")
     assert sorted(dials) == [("10.0.0.2", 7000), ("10.0.0.3", 99), ("fd00::1", 5)]
@@ -40,7 +40,7 @@ def test_bad_targets_change_nothing() -> None:
     assert stage.mesh.targets() == ["10.0.0.2"]
 
 
-def test_refused_dials_are_repeated_soon_then_patiently() -> None:
+def test_refused_dials_are_repeated_soon_then_with_backoff() -> None:
     stage = Stage()
     moments = []
     _connect(stage, "10.0.0.2")
@@ -77,7 +77,7 @@ def test_states_and_reasons() -> None:
     assert state() == (TargetState.FAILED, "connection reset", True)
 
 
-def test_a_dial_nobody_reports_on_fails_in_the_end() -> None:
+def test_a_dial_without_a_result_times_out() -> None:
     stage = Stage()
     _connect(stage, "10.0.0.2")
     stage.pass_time(DIAL_SECONDS)
@@ -206,14 +206,14 @@ def test_a_host_that_moved_is_found_at_its_new_address() -> None:
     assert [view.address for view in stage.mesh.target_views()] == [("10.0.0.7", 6783)]
 
 
-def test_discovered_peers_are_dialled_at_once_from_the_lower_name() -> None:
+def test_discovered_peers_are_dialled_immediately_from_the_lower_peer_id() -> None:
     stage = Stage()
     neighbour = stage.meet(3)
     stage.tell(neighbour, 3, summary(3, 1, 4, version=2))
     assert _dials(stage.pass_time(0.1)) == [("10.0.0.4", 6783)]
 
 
-def test_and_after_a_second_from_the_higher() -> None:
+def test_the_higher_peer_id_dials_a_discovered_peer_after_a_second() -> None:
     stage = Stage(name=PeerName(9))
     neighbour = stage.meet(3)
     stage.tell(neighbour, 3, summary(3, 9, 4, version=2))
@@ -222,14 +222,14 @@ def test_and_after_a_second_from_the_higher() -> None:
     assert _dials(stage.pass_time(0.3)) == [("10.0.0.4", 6783)]
 
 
-def test_no_discovery_means_none() -> None:
+def test_without_discovery_no_peer_is_dialled() -> None:
     stage = Stage(discovery=False)
     neighbour = stage.meet(3)
     stage.tell(neighbour, 3, summary(3, 1, 4, version=2))
     assert not _dials(stage.pass_time(10))
 
 
-def test_addresses_that_nobody_speaks_of_any_more_are_dropped() -> None:
+def test_addresses_that_are_no_longer_gossiped_are_dropped() -> None:
     stage = Stage()
     neighbour = stage.meet(3)
     stage.tell(neighbour, 3, summary(3, 1, 4, version=2))

@@ -26,20 +26,20 @@ def _topology(*peers: object) -> Topology:
     return topology
 
 
-def test_outbound_as_it_is_and_inbound_with_our_port() -> None:
+def test_outbound_addresses_keep_their_port_and_inbound_ones_get_ours() -> None:
     topology = _topology(
         summary(2, edge(3, address="10.0.0.3:9999"), edge(4, outbound=False, address="10.0.0.4:45678"))
     )
     assert discover(topology, (), PORT) == {("10.0.0.3", 9999): 3, ("10.0.0.4", PORT): 4}
 
 
-def test_neither_ourselves_nor_linked_peers() -> None:
+def test_neither_this_host_nor_linked_peers_are_discovered() -> None:
     topology = _topology(summary(2, edge(1), edge(3), edge(4)), summary(3, edge(4)))
     assert set(discover(topology, names([2, 3]), PORT).values()) == {4}
     assert discover(topology, names([2, 3, 4]), PORT) == {}
 
 
-def test_nonsense_is_passed_over() -> None:
+def test_invalid_addresses_are_skipped() -> None:
     topology = _topology(summary(2, edge(3, address="somewhere"), edge(4, address="10.0.0.4")))
     assert discover(topology, (), PORT) == {}
 
@@ -49,7 +49,7 @@ def test_one_peer_cannot_make_us_dial_everybody() -> None:
     assert len(discover(_topology(*peers), names(range(10, 30)), PORT)) == MAX_PER_SOURCE
 
 
-def test_there_is_a_limit_on_all() -> None:
+def test_the_total_number_of_addresses_is_limited() -> None:
     entries = {
         host: HostAddresses(tuple((f"10.{site}.{host // 250}.{host % 250}", 1) for site in range(3)))
         for host in range(100, 3000)

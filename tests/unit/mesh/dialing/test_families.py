@@ -106,7 +106,7 @@ def test_the_other_address_of_a_connected_peer_is_not_dialled() -> None:
     assert [view.address for view in stage.mesh.target_views()] == [FOUR]
 
 
-def test_released_versions_and_weave_net_ignore_addresses_of_ipv6_in_gossip() -> None:
+def test_released_versions_and_weave_net_ignore_ipv6_addresses_in_gossip() -> None:
     """They would connect in vain to ``[2001:db8::2]:6783``; any other text is none to them."""
     stage = Stage()
     stage.mesh.connect(["2001:db8::2"], False, stage.now)

@@ -50,7 +50,7 @@ def test_a_dial_without_an_answer_has_a_deadline() -> None:
     assert target.deadline == 5.0 + DIAL_SECONDS
 
 
-def test_a_link_that_lasted_is_dialled_again_at_once() -> None:
+def test_a_link_that_lasted_is_dialled_again_immediately() -> None:
     target = _target()
     for mono in range(10):
         target.dial(mono)
@@ -69,7 +69,7 @@ def test_a_link_that_did_not_last_waits() -> None:
     assert target.error == "closed"
 
 
-def test_superseded_is_no_failure() -> None:
+def test_a_superseded_dial_is_no_failure() -> None:
     target = _target()
     target.error = "earlier"
     target.dial(0.0)
@@ -78,7 +78,7 @@ def test_superseded_is_no_failure() -> None:
     assert 1.0 < target.due < 1.5
 
 
-def test_given_up() -> None:
+def test_a_target_that_was_given_up_is_failed() -> None:
     target = _target()
     target.dial(0.0)
     target.give_up("our own")

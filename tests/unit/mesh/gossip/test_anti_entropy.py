@@ -79,7 +79,7 @@ def test_the_host_that_began_a_comparison_asks_once_for_what_it_lacks() -> None:
     assert not _gossip(stage.sent(link))
 
 
-def test_differences_are_not_answered_again_at_once() -> None:
+def test_differences_are_not_answered_again_immediately() -> None:
     stage, _, link = _stage()
     stage.give(link, _digest(b"1"))
     stage.sent(link)

@@ -19,7 +19,7 @@ def make() -> tuple[Coalescing, Told]:
     return Coalescing(tell), told
 
 
-def test_a_single_change_is_forwarded_at_once() -> None:
+def test_a_single_change_is_forwarded_immediately() -> None:
     coalescing, told = make()
     coalescing.add("colours", frozenset("a"), ONE, at(0))
     coalescing.add("tastes", frozenset("b"), OTHER, at(0))

@@ -7,7 +7,7 @@ SOURCE, OTHER, ONE, TWO = map(PeerName, (1, 2, 3, 4))
 LINKED = {ONE, TWO}
 
 
-def test_the_first_neighbour_is_the_one_until_it_is_silent_for_a_while() -> None:
+def test_the_first_neighbour_is_used_until_it_is_silent_for_a_while() -> None:
     duplicates = DuplicateFilter()
     assert duplicates.accept(SOURCE, ONE, LINKED, 0)
     assert not duplicates.accept(SOURCE, TWO, LINKED, 0.5 * HOLD_SECONDS)
@@ -17,13 +17,13 @@ def test_the_first_neighbour_is_the_one_until_it_is_silent_for_a_while() -> None
     assert not duplicates.accept(SOURCE, ONE, LINKED, 2 * HOLD_SECONDS)
 
 
-def test_each_source_has_its_own() -> None:
+def test_each_source_has_its_own_neighbour() -> None:
     duplicates = DuplicateFilter()
     assert duplicates.accept(SOURCE, ONE, LINKED, 0)
     assert duplicates.accept(OTHER, TWO, LINKED, 0)
 
 
-def test_who_is_no_neighbour_any_more_is_followed_by_another() -> None:
+def test_a_lost_neighbour_is_replaced_immediately() -> None:
     duplicates = DuplicateFilter()
     assert duplicates.accept(SOURCE, ONE, LINKED, 0)
     assert duplicates.accept(SOURCE, TWO, {TWO}, 0.1)

@@ -42,7 +42,7 @@ def test_a_record_stays_if_its_peer_appears_in_time() -> None:
     assert UNKNOWN not in records
 
 
-def test_invented_names_are_kept_up_to_a_limit() -> None:
+def test_unknown_peer_ids_are_kept_up_to_a_limit() -> None:
     records = EarlyRecords()
     assert all(records.admit(PeerName(number), at(0)) for number in range(10, 10 + MAX_RECORDS))
     assert not records.admit(UNKNOWN, at(0))

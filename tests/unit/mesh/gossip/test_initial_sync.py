@@ -16,7 +16,7 @@ def _initial_sync(*links: object) -> InitialSync:
     return InitialSync(table)
 
 
-def test_weave_peers_at_once_and_tulle_peers_when_no_more_appear() -> None:
+def test_weave_peers_are_synced_immediately_and_tulle_peers_when_no_more_appear() -> None:
     foreign, ours = make_link(1, 2, is_tulle=False), make_link(2, 3)
     sync = _initial_sync(foreign, ours)
     sync.plan(foreign, at(0))
@@ -36,7 +36,7 @@ def test_many_new_neighbours_delay_it_only_up_to_a_limit() -> None:
     assert sync.next_deadline() == MAX_DELAY_SECONDS
 
 
-def test_cancelled() -> None:
+def test_a_sync_can_be_cancelled() -> None:
     link = make_link(1, 2)
     sync = _initial_sync(link)
     sync.plan(link, at(0))

@@ -32,7 +32,7 @@ def _colours(stage: Stage, link: LinkId) -> list[Message]:
     return [message for message in messages if getattr(message, "channel", None) == COLOURS]
 
 
-def test_new_gossip_goes_on_in_our_name_and_old_does_not() -> None:
+def test_new_gossip_is_forwarded_as_our_own_and_old_gossip_is_not() -> None:
     stage, _, links = _star(2, 3)
     stage.give(links[2], GossipMessage(COLOURS, PeerName(2), b"blue"))
     assert _colours(stage, links[3]) == [GossipMessage(COLOURS, PeerName(1), b"blue")]
@@ -53,14 +53,14 @@ def test_broadcasts_keep_their_source_and_follow_its_tree() -> None:
     assert not _colours(stage, links[2])
 
 
-def test_a_broadcast_that_is_no_news_goes_on_all_the_same() -> None:
+def test_a_broadcast_without_news_is_still_forwarded() -> None:
     stage, channel, links = _star(2, 3)
     channel.state.add(b"blue")
     stage.give(links[2], BroadcastMessage(COLOURS, PeerName(2), b"blue"))
     assert _colours(stage, links[3])
 
 
-def test_of_copies_by_several_ways_those_of_one_neighbour_go_on() -> None:
+def test_only_one_neighbours_copies_of_a_broadcast_are_forwarded() -> None:
     """They come so, and in circles, while peers see different topologies."""
     stage, _, links = _star(2, 3, 4)
     stage.tell(links[2], 2, summary(2, 1, 9, version=6), summary(9, 2, version=6))
@@ -77,7 +77,7 @@ def test_of_copies_by_several_ways_those_of_one_neighbour_go_on() -> None:
     assert _colours(stage, links[3]) == _colours(stage, links[4]) == [blue]
 
 
-def test_what_is_news_in_a_copy_that_does_not_go_on_goes_on_as_gossip() -> None:
+def test_news_in_a_suppressed_broadcast_is_forwarded_as_gossip() -> None:
     stage, _, links = _star(2, 3)
     stage.give(links[2], BroadcastMessage(COLOURS, PeerName(2), b"blue"))
     assert _colours(stage, links[3])
@@ -102,7 +102,7 @@ def test_unicasts_are_delivered_or_passed_on_unread() -> None:
     assert _colours(stage, links[3]) == [other]
 
 
-def test_unicasts_without_a_way_are_dropped() -> None:
+def test_unicasts_without_a_route_are_dropped() -> None:
     stage, _, links = _star(2, 3)
     stage.tell(links[2], 2, summary(2, 1, 9, version=6))
     nowhere = UnicastMessage(COLOURS, PeerName(2), PeerName(99), b"")
@@ -112,7 +112,7 @@ def test_unicasts_without_a_way_are_dropped() -> None:
     assert not _colours(stage, links[3])
 
 
-def test_what_channels_want_said() -> None:
+def test_the_outbox_of_a_channel_is_sent() -> None:
     stage, channel, links = _star(2, 3)
     channel.state |= {b"blue", b"red"}
     channel.outbox += [Broadcast(frozenset((b"blue",))), Unicast(PeerName(3), b"hello")]
@@ -183,7 +183,7 @@ def test_unknown_channels_are_passed_on() -> None:
     ]
 
 
-def test_unknown_channels_are_not_remembered_without_end() -> None:
+def test_the_memory_of_unknown_channels_is_bounded() -> None:
     stage, _, links = _star(2, 3)
     for number in range(200):
         stage.give(links[2], GossipMessage(f"channel {number}", PeerName(2), b"x"))
@@ -225,7 +225,7 @@ def test_bad_messages_from_further_away_are_not_the_neighbours_fault(kind: str) 
     assert not _colours(stage, links[3])
 
 
-def test_too_many_unicasts_are_dropped_not_hoarded() -> None:
+def test_excess_unicasts_are_dropped() -> None:
     stage, _, links = _star(2, 3)
     for _ in range(20):
         stage.give(links[2], UnicastMessage(COLOURS, PeerName(2), PeerName(3), bytes(1024 * 1024)))
@@ -241,7 +241,7 @@ def test_states_too_large_for_a_message_are_not_sent() -> None:
     assert any(isinstance(event, Log) and event.level == "error" for event in stage.mesh.collect())
 
 
-def test_two_channels_of_one_name_are_a_mistake() -> None:
+def test_two_channels_of_one_name_are_an_error() -> None:
     stage, _, _ = _star()
     with pytest.raises(ValueError, match="colours already"):
         stage.mesh.add_channel(RecordingChannel(COLOURS))
@@ -264,7 +264,7 @@ def test_an_edge_without_a_link_gets_nothing() -> None:
     assert edge(2).name not in stage.mesh.routes.unicast_all
 
 
-def test_who_sends_an_old_state_receives_the_newer_one() -> None:
+def test_the_sender_of_an_old_state_receives_the_newer_one() -> None:
     stage, channel, links = _star(2, 3)
     channel.state.add(b"blue")
     channel.outdated = frozenset({b"blue"})

@@ -36,7 +36,7 @@ def test_dialects_are_not_mixed() -> None:
     assert unknown.encode_some("native", weave.fresh, at(0)) == []
 
 
-def test_memory_fades() -> None:
+def test_remembered_payloads_expire() -> None:
     unknown = UnknownChannel("colours")
     unknown.merge("weave", b"blue", SENDER, False, at(0))
     assert unknown.merge("weave", b"blue", SENDER, False, at(31)).fresh

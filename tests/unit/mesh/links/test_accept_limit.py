@@ -39,13 +39,13 @@ def test_no_source_keeps_out_others(rate: int, flooder: Callable[[int], str]) ->
     assert accepted(Stage(), "10.0.0.7", rate, flooder) == RARE
 
 
-def test_a_crowd_of_strangers_does_not_keep_out_a_known_host() -> None:
+def test_a_flood_from_unknown_addresses_does_not_keep_out_a_known_host() -> None:
     stage = Stage()
     stage.mesh.closed(stage.meet(7), "the network was interrupted", stage.now)
     assert accepted(stage, "10.0.0.7", 100, lambda n: f"10.1.{n % 200}.1") == RARE
 
 
-def test_the_work_is_limited_whoever_connects() -> None:
+def test_the_work_is_limited_for_any_set_of_sources() -> None:
     limit, count = AcceptLimit(), 0
     for number in range(100_000):
         count += limit.take(f"host {number % 5000}", lambda: True, number / 1000)

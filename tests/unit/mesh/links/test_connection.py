@@ -13,7 +13,7 @@ from tulle.mesh.views import LinkState
 from tulle.mesh.wire_protocol import Heartbeat
 
 
-def test_the_first_bytes_wait_at_once() -> None:
+def test_the_first_bytes_are_queued_immediately() -> None:
     assert make_link(peer=None).queue.take_raw() == b"hello"
 
 
@@ -50,7 +50,7 @@ def test_a_duplicate_waits_a_moment() -> None:
     assert not link.is_up
 
 
-def test_view() -> None:
+def test_the_view_shows_the_state_of_a_link() -> None:
     link = make_link(4, peer=2, conn_uid=77)
     link.promote(at(1))
     link.receive(b"123", at(2))

@@ -19,7 +19,7 @@ from tulle.mesh.links.handshake import (
 GOOD = features(config(2, transports=("fastdp", "sleeve")), 77, 123, "10.0.0.1")
 
 
-def test_what_we_tell_is_what_the_protocol_knows() -> None:
+def test_the_features_are_those_of_the_protocol() -> None:
     assert GOOD == {
         "PeerNameFlavour": "mac",
         "Name": "00:00:00:00:00:02",
@@ -39,14 +39,14 @@ def test_what_we_tell_is_what_the_protocol_knows() -> None:
     assert "ShortID" not in features(config(2), None, 123, "10.0.0.1")
 
 
-def test_trust_goes_by_the_others_address() -> None:
+def test_trust_depends_on_the_peers_address() -> None:
     trusting = config(2, trusted_subnets=(ip_network("10.0.0.0/8"), ip_network("fd00::/8")))
     assert features(trusting, None, 1, "10.9.9.9")["Trusted"] == "true"
     assert features(trusting, None, 1, "fd00::1")["Trusted"] == "true"
     assert features(trusting, None, 1, "192.0.2.1")["Trusted"] == "false"
 
 
-def test_reading_back() -> None:
+def test_features_are_read_back() -> None:
     greeting = read_features(GOOD)
     assert (greeting.name, greeting.nickname, greeting.uid, greeting.conn_id) == (2, "h2", 1002, 123)
     assert (greeting.short_id, greeting.trusted, greeting.transports) == (77, False, ("fastdp", "sleeve"))
@@ -54,7 +54,7 @@ def test_reading_back() -> None:
     assert greeting.port == 6783
 
 
-def test_what_may_be_missing() -> None:
+def test_optional_features_have_defaults() -> None:
     few = {key: GOOD[key] for key in ("PeerNameFlavour", "Name", "NickName", "UID", "ConnID")}
     greeting = read_features(few)
     assert (greeting.short_id, greeting.trusted, greeting.transports) == (None, False, ("sleeve",))
@@ -86,7 +86,7 @@ def test_what_may_be_missing() -> None:
         {"Trusted": "maybe"},
     ],
 )
-def test_bad_features(wrong: dict[str, str | None]) -> None:
+def test_invalid_features_are_refused(wrong: dict[str, str | None]) -> None:
     values = {key: value for key, value in {**GOOD, **wrong}.items() if value is not None}
     with pytest.raises(BadMessage):
         read_features(values)
@@ -100,7 +100,7 @@ def test_any_features_are_read_or_bad(values: dict[str, str]) -> None:
         return
 
 
-def test_our_own_address_and_a_stranger_with_our_name() -> None:
+def test_this_host_itself_and_a_duplicate_peer_id_are_refused() -> None:
     ours = config(2)
     theirs = read_features(GOOD)
     with pytest.raises(Unacceptable, match="this host itself") as caught:
@@ -130,5 +130,7 @@ def test_common_transports_are_in_our_order() -> None:
         ({"From": "nonsense"}, True),
     ],
 )
-def test_a_nat_shows_in_what_both_ends_see(said: dict[str, str], translated: bool) -> None:
+def test_nat_is_detected_from_the_addresses_that_both_ends_see(
+    said: dict[str, str], translated: bool
+) -> None:
     assert read_features(GOOD | said).is_translated("10.0.0.1", "10.0.0.2") is translated

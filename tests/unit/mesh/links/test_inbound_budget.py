@@ -20,7 +20,7 @@ def test_a_burst_is_fine_and_a_flood_is_not() -> None:
     budget.spend("10.0.0.2", BYTES_PER_SECOND, 1.0)
 
 
-def test_what_is_remembered_of_hosts_is_bounded() -> None:
+def test_the_memory_of_hosts_is_bounded() -> None:
     budget = InboundBudget()
     budget.spend("10.0.0.2", BURST_BYTES, 0.0)
     for number in range(MAX_HOSTS):
@@ -28,7 +28,7 @@ def test_what_is_remembered_of_hosts_is_bounded() -> None:
     budget.spend("10.0.0.2", BURST_BYTES, 0.0)
 
 
-def test_a_new_connection_is_no_new_beginning() -> None:
+def test_a_new_connection_does_not_reset_the_budget() -> None:
     stage = Stage(channels=(RecordingChannel(),))
     flood = GossipMessage("colours", PeerName(2), bytes(8 << 20))
     links = [stage.meet(2)]

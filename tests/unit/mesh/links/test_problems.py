@@ -37,7 +37,7 @@ def test_wrong_descriptions_long_after_a_restart_come_from_another_host() -> Non
     assert "--name" in text
 
 
-def test_strangers_displace_no_other_problem() -> None:
+def test_unauthenticated_hosts_displace_no_other_problem() -> None:
     problems = Problems(PeerName(1))
     problems.note(ProblemKind.TERMS, "another range", 0.0)
     for number in range(1000):

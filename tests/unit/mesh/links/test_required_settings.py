@@ -15,12 +15,12 @@ COLOUR = RequiredSetting("Colour", "red", "its colour is {theirs}, ours is red: 
 
 
 @pytest.mark.parametrize("theirs", [{}, {"Colour": "red"}, {"Shape": "round"}])
-def test_who_says_the_same_or_nothing_agrees(theirs: dict[str, str]) -> None:
+def test_a_peer_with_equal_or_missing_settings_agrees(theirs: dict[str, str]) -> None:
     check_settings([COLOUR], theirs)
     check_settings([], {"Colour": "blue"})
 
 
-def test_who_says_something_else_is_refused_with_both_values() -> None:
+def test_a_peer_with_other_settings_is_refused_with_both_values() -> None:
     with pytest.raises(Disagreement, match=r"its colour is bl\?ue {x}, ours is red") as caught:
         check_settings([COLOUR], {"Colour": "bl\nue {x}"})
     assert not caught.value.for_ever

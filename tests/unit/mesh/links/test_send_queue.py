@@ -7,7 +7,7 @@ from tulle.mesh.wire_protocol import Control, Heartbeat, UnicastMessage
 A, B = PeerName(1), PeerName(2)
 
 
-def test_order_of_leaving() -> None:
+def test_messages_leave_in_order_of_priority() -> None:
     queue = SendQueue()
     queue.add_broadcast("names", A, frozenset("b"))
     queue.add_gossip("names", frozenset("g"))

@@ -15,7 +15,7 @@ def test_the_lower_uid_survives(old: int, new: int, survivor: Survivor) -> None:
     assert choose_survivor(make_link(1, conn_uid=old), make_link(2, conn_uid=new)) is survivor
 
 
-def test_the_choice_between_two_processes_with_one_name_is_undecided() -> None:
+def test_the_choice_between_two_processes_with_one_peer_id_is_undecided() -> None:
     assert (
         choose_survivor(make_link(1, uid=1, conn_uid=1), make_link(2, uid=2, conn_uid=9))
         is Survivor.UNDECIDED
@@ -26,7 +26,7 @@ def test_the_choice_between_two_processes_with_one_name_is_undecided() -> None:
     )
 
 
-def test_table() -> None:
+def test_the_table_tracks_links_and_duplicates() -> None:
     table = LinkTable()
     one, duplicate, stranger = make_link(1, 2), make_link(2, 2, outbound=False), make_link(3, None)
     for link in (one, duplicate, stranger):

@@ -12,12 +12,12 @@ from tulle.mesh.wire_protocol import GossipMessage
 TWO = PeerName(2)
 
 
-def test_the_order_does_not_matter_nor_who_was_only_mentioned() -> None:
+def test_the_digest_ignores_order_and_placeholders() -> None:
     one, two = summary(1, 2), summary(2, 1)
     assert digest([one, two]) == digest([two, one, placeholder(PeerName(3))])
 
 
-def test_every_part_of_what_makes_a_description_newer_counts() -> None:
+def test_version_uid_and_short_id_change_the_digest() -> None:
     one = summary(1)
     others = [replace(one, version=one.version + 1), replace(one, uid=one.uid + 1), replace(one, short_id=77)]
     assert len({digest([peer]) for peer in (one, *others)}) == 4
@@ -25,7 +25,7 @@ def test_every_part_of_what_makes_a_description_newer_counts() -> None:
     assert digest([replace(one, short_id=None)]) != digest([replace(one, short_id=0)])
 
 
-def test_a_difference_in_calm_is_answered_but_not_again_at_once() -> None:
+def test_a_difference_in_a_quiet_mesh_is_answered_at_a_limited_rate() -> None:
     replies = DigestReplies()
     assert replies.must_reply(TWO, True, 100.0)
     assert not replies.must_reply(TWO, True, 100.1)
@@ -40,7 +40,7 @@ def test_when_the_topology_has_changed_all_are_answered_again() -> None:
     assert replies.must_reply(TWO, True, 100.1)
 
 
-def test_while_there_is_news_only_who_differs_twice_is_answered() -> None:
+def test_during_changes_only_a_repeated_difference_is_answered() -> None:
     replies = DigestReplies()
     assert not replies.must_reply(TWO, False, 100.0)
     assert replies.must_reply(TWO, False, 130.0)
@@ -49,7 +49,7 @@ def test_while_there_is_news_only_who_differs_twice_is_answered() -> None:
     assert not replies.must_reply(TWO, False, 190.0)
 
 
-def test_those_of_our_kind_are_sent_digests_and_others_complete_descriptions() -> None:
+def test_tulle_peers_get_digests_and_others_complete_descriptions() -> None:
     stage = Stage()
     natives, other = stage.meet(2), stage.meet(3, is_tulle=False)
     stage.pass_time(10)
@@ -62,7 +62,7 @@ def test_those_of_our_kind_are_sent_digests_and_others_complete_descriptions() -
     assert message.payload == digest(stage.mesh.peers().values())
 
 
-def test_whoever_lacks_something_is_told_everything() -> None:
+def test_a_peer_that_lacks_something_gets_everything() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.pass_time(10)
@@ -73,7 +73,7 @@ def test_whoever_lacks_something_is_told_everything() -> None:
     assert set(stage.told(link)) == {1, 2}
 
 
-def test_nobody_else_can_make_us_tell_everything() -> None:
+def test_a_weave_net_peer_cannot_request_everything_by_digest() -> None:
     stage = Stage()
     link = stage.meet(2, is_tulle=False)
     stage.pass_time(10)

@@ -26,7 +26,7 @@ def _full(*peers: int, is_tulle: bool = True) -> tuple[Stage, dict[int, LinkId]]
     return stage, links
 
 
-def test_our_own_changes_are_told_to_all_after_a_moment() -> None:
+def test_our_own_changes_are_sent_to_all_after_a_moment() -> None:
     stage, links = _full(2, 3, 4)
     stage.mesh.set_established(links[2], True, stage.now)
     assert all(not stage.told(link) for link in links.values())
@@ -70,7 +70,7 @@ def test_news_goes_only_where_its_sender_does_not_reach() -> None:
     assert 9 in stage.told(outsider)
 
 
-def test_news_from_another_kind_goes_to_all_of_ours() -> None:
+def test_news_from_weave_net_goes_to_all_tulle_peers() -> None:
     stage, links = _full(2, 3)
     foreign = stage.meet(4, is_tulle=False)
     stage.pass_time(5)
@@ -82,7 +82,7 @@ def test_news_from_another_kind_goes_to_all_of_ours() -> None:
     assert 4 not in stage.told(foreign)
 
 
-def test_nobody_is_told_what_it_told_us() -> None:
+def test_news_is_not_sent_back_to_its_sender() -> None:
     stage, links = _full(2, 3, 4)
     outsiders = [stage.meet(peer) for peer in (5, 6)]
     stage.pass_time(5)
@@ -97,7 +97,7 @@ def test_nobody_is_told_what_it_told_us() -> None:
     assert not stage.told(outsiders[1])
 
 
-def test_outdated_news_is_answered_with_better_unless_the_peer_itself_will() -> None:
+def test_outdated_news_is_corrected_unless_the_peer_itself_will() -> None:
     stage, links = _full(2, 3)
     loner = stage.meet(4)
     stage.pass_time(10)
@@ -131,7 +131,7 @@ def test_an_earlier_run_is_corrected_whoever_reaches_the_peer() -> None:
     assert stage.told(links[2])[3].uid == 1003
 
 
-def test_what_is_missing_is_asked_for() -> None:
+def test_missing_descriptions_are_requested() -> None:
     stage, links = _full(2)
     stage.tell(links[2], 2, summary(2, 1, 9, version=6))
     stage.pass_time(2)
@@ -154,7 +154,7 @@ def test_requests_for_descriptions_are_answered() -> None:
     assert stage.told(asker)[9].version == 3
 
 
-def test_what_a_lost_link_may_have_lost_is_told_when_it_returns() -> None:
+def test_news_lost_with_a_link_is_resent_when_it_returns() -> None:
     stage, links = _full(2, 3)
     loner = stage.meet(4)
     stage.tell(loner, 4, summary(4, 1, 3, version=2))
@@ -185,7 +185,7 @@ def test_we_forward_changes_for_a_neighbour_that_lost_a_link() -> None:
     assert 9 in stage.told(links[4])
 
 
-def test_newcomers_are_told_everything_but_their_own_neighbours() -> None:
+def test_newcomers_get_everything_but_their_own_neighbours() -> None:
     stage, links = _full(2, 3)
     stage.tell(links[2], 2, summary(2, 1, 3, 9, version=6), summary(9, 2, version=3))
     stage.pass_time(5)
@@ -195,7 +195,7 @@ def test_newcomers_are_told_everything_but_their_own_neighbours() -> None:
     assert set(stage.told(newcomer)) == {1, 2, 9}
 
 
-def test_newcomers_of_another_kind_are_told_everything_at_once() -> None:
+def test_new_weave_net_peers_get_everything_immediately() -> None:
     stage, _ = _full(2, 3)
     newcomer = stage.meet(7, is_tulle=False)
     assert set(stage.told(newcomer)) == {1, 2, 3, 7}
@@ -212,7 +212,7 @@ def test_known_peers_are_not_introduced() -> None:
     assert set(stage.told(known)) == {1}
 
 
-def test_a_restarted_peer_is_told_what_others_believe_of_it() -> None:
+def test_a_restarted_peer_gets_its_previous_description() -> None:
     stage, links = _full(2, 3)
     stage.mesh.closed(links[2], "reset", stage.now)
     reborn = stage.meet(2, uid=77)
@@ -221,7 +221,7 @@ def test_a_restarted_peer_is_told_what_others_believe_of_it() -> None:
     assert stage.told(reborn)[2].uid == 1002
 
 
-def test_peers_that_go_while_news_of_them_waits_are_not_told() -> None:
+def test_pending_news_of_departed_peers_is_not_sent() -> None:
     stage, links = _full(2)
     outsider = stage.meet(4)
     stage.pass_time(10)
@@ -312,7 +312,7 @@ def test_a_large_topology_goes_in_several_messages() -> None:
     assert max(sizes) < 1_000_000
 
 
-def test_the_budget_puts_off_what_is_too_much(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_budget_delays_excess_updates(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "BURST_BYTES", 10_000)
     monkeypatch.setattr(module, "BYTES_PER_SECOND", 200)
     stage, links = _full(2)

@@ -49,7 +49,7 @@ ALL = st.lists(peers(), max_size=5, unique_by=lambda peer: peer.name)
 
 
 @given(ALL)
-def test_what_is_written_is_read(said: list[PeerSummary]) -> None:
+def test_descriptions_survive_the_round_trip(said: list[PeerSummary]) -> None:
     payload = Descriptions({}).encode(said)
     assert Descriptions({}).decode(payload) == said
     assert decode_topology(encode_topology(said)) == said
@@ -63,7 +63,7 @@ def test_what_was_read_is_passed_on_as_the_same_bytes(said: list[PeerSummary]) -
 
 
 @given(st.binary(max_size=200), ALL, st.integers(0, 400), st.integers(0, 255))
-def test_hostile_bytes_are_refused_or_read_as_something_lawful(
+def test_hostile_bytes_are_refused_or_read_as_valid_descriptions(
     junk: bytes, said: list[PeerSummary], at: int, byte: int
 ) -> None:
     good = bytearray(Descriptions({}).encode(said))
@@ -102,7 +102,7 @@ def test_a_description_that_changed_is_written_anew() -> None:
     assert Descriptions({}).decode(writer.encode([one])) == [one]
 
 
-def test_what_a_stranger_makes_us_remember_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_is_bounded_for_any_input(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(descriptions, "MAX_PEERS", 4)
     reader = Descriptions({})
     for name in range(1, 50):
@@ -123,7 +123,7 @@ def test_what_a_stranger_makes_us_remember_is_bounded(monkeypatch: pytest.Monkey
         (summary(2, edge(3, address="a\tb")), "address"),
     ],
 )
-def test_what_must_not_be_said(peer: PeerSummary, text: str) -> None:
+def test_invalid_descriptions_are_refused(peer: PeerSummary, text: str) -> None:
     with pytest.raises(BadMessage, match=text):
         Descriptions({}).decode(Descriptions({}).encode([peer]))
 
@@ -139,7 +139,7 @@ def test_one_peer_is_described_once() -> None:
         Descriptions({}).decode(Descriptions({}).encode([summary(2)]) * 2)
 
 
-def test_only_those_who_offer_it_are_told_in_the_short_form() -> None:
+def test_only_peers_that_offer_the_short_form_get_it() -> None:
     stage = Stage()
     ours, foreign = stage.meet(2), stage.meet(3, is_tulle=False)
     stage.pass_time(1)

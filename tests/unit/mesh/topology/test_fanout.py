@@ -26,20 +26,20 @@ def _fanout(me: int, neighbours: dict[int, set[int]], foreign: frozenset[int] = 
     return Fanout(topology, Routes(topology.graph, PeerName(me)), links, Random(0))
 
 
-def test_our_own_news_is_for_everybody() -> None:
+def test_our_own_news_goes_to_all_neighbours() -> None:
     assert _fanout(1, {2: {1}, 3: {1, 2}}).targets(None) == {2, 3}
 
 
-def test_what_the_teller_reaches_is_left_to_it() -> None:
+def test_neighbours_of_the_sender_are_left_to_it() -> None:
     assert _fanout(1, {2: {1, 3}, 3: {1, 2}, 4: {1}}).targets(PeerName(2)) == {4}
 
 
-def test_news_from_another_kind_is_for_all_of_ours() -> None:
+def test_news_from_weave_net_goes_to_all_tulle_peers() -> None:
     fanout = _fanout(1, {2: {1, 3, 4}, 3: {1, 2}, 4: {1, 2}}, foreign=frozenset((2,)))
     assert fanout.targets(PeerName(2)) == {3, 4}
 
 
-def test_those_of_another_kind_are_chosen_at_random() -> None:
+def test_weave_net_peers_are_chosen_at_random() -> None:
     peers = {peer: {1} for peer in range(2, 40)}
     fanout = _fanout(1, peers, foreign=frozenset(range(10, 40)))
     chosen = fanout.targets(None)
@@ -56,7 +56,7 @@ def _networks(draw: st.DrawFn) -> dict[int, set[int]]:
 
 
 @given(_networks(), st.integers(1, 9))
-def test_news_reaches_everybody_there_is_a_path_to(network: dict[int, set[int]], origin: int) -> None:
+def test_news_reaches_every_connected_peer(network: dict[int, set[int]], origin: int) -> None:
     at = {me: _fanout(me, {other: network[other] for other in network[me]}) for me in network}
     copies = dict.fromkeys(network, 0)
     heard, waiting = {origin}, [(origin, None)]
@@ -74,7 +74,7 @@ def test_news_reaches_everybody_there_is_a_path_to(network: dict[int, set[int]],
     assert heard == reachable
 
 
-def test_in_a_dense_network_few_tell_the_same_peer() -> None:
+def test_in_a_dense_mesh_few_hosts_send_to_the_same_peer() -> None:
     everybody = set(range(1, 22))
     network = {name: everybody - {name} for name in everybody}
     network[21] -= {1}
@@ -94,7 +94,7 @@ def test_what_a_new_neighbour_needs_from_us() -> None:
     assert fanout.must_tell(PeerName(4), PeerName(99))
 
 
-def test_not_neighbours_of() -> None:
+def test_not_neighbours_of_excludes_a_peers_neighbours() -> None:
     fanout = _fanout(1, {2: {1, 3}})
     assert fanout.not_neighbours_of(PeerName(2), map(PeerName, (1, 2, 3, 4))) == {2, 4}
     assert fanout.neighbours_of(PeerName(77)) == fanout.neighbours_of(None) == set()

@@ -13,7 +13,7 @@ def _mutual(graph: Graph, name: int) -> set[int]:
     return {graph.names[other] for other in bits(graph.mutual[bit])}
 
 
-def test_bits() -> None:
+def test_bits_lists_the_set_bits() -> None:
     assert list(bits(0b1010_0001)) == [0, 5, 7]
     assert list(bits(0)) == []
 
@@ -41,7 +41,7 @@ def test_reach_follows_connections_of_any_state() -> None:
     assert graph.reach(PeerName(3)) == {3}
 
 
-def test_a_connection_to_oneself_does_not_count() -> None:
+def test_a_connection_to_oneself_is_ignored() -> None:
     graph = Graph()
     graph.put(summary(1, 1))
     assert _mutual(graph, 1) == set()
@@ -71,7 +71,7 @@ def test_generation_grows_with_changes_only() -> None:
     assert graph.generation > generation
 
 
-def test_removing_an_unknown_peer_is_a_mistake() -> None:
+def test_removing_an_unknown_peer_is_an_error() -> None:
     with pytest.raises(KeyError):
         Graph().remove(names([1]))
 

@@ -16,7 +16,7 @@ def _maintenance(**me: object) -> tuple[Topology, TopologyMaintenance, list[Mesh
     return topology, TopologyMaintenance(topology, Load(), Random(0), events.append), events
 
 
-def test_the_first_change_is_told_at_once_and_more_together() -> None:
+def test_the_first_change_is_sent_immediately_and_more_together() -> None:
     _, maintenance, events = _maintenance()
     for moment in (0.0, 0.01, 0.02, 0.05):
         maintenance.changed(at(moment))
@@ -39,7 +39,7 @@ def test_unreachable_peers_go_after_a_second() -> None:
     assert maintenance.tick(at(9.0)) == ()
 
 
-def test_our_short_id_gives_way_to_a_lower_name() -> None:
+def test_our_short_id_yields_to_a_lower_peer_id() -> None:
     topology, maintenance, events = _maintenance(short_id=9)
     topology.merge([summary(8, short_id=9)])
     assert not maintenance.changed(at(0))

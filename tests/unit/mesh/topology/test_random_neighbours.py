@@ -24,7 +24,7 @@ def test_number_grows_with_the_logarithm() -> None:
     assert [chosen(count) for count in (1, 2, 3, 4, 8, 20, 100)] == [0, 1, 2, 3, 6, 8, 13]
 
 
-def test_they_differ_and_are_allowed() -> None:
+def test_chosen_neighbours_are_distinct_and_allowed() -> None:
     routes = _routes((1, *range(2, 40)))
     for seed in range(50):
         chosen = random_neighbours(routes, Random(seed), names(range(2, 30)), skip=PeerName(5))

@@ -61,7 +61,7 @@ def test_sources_of_descriptions() -> None:
     assert sources.since(0.0) == {Q}
 
 
-def test_who_never_became_a_neighbour_may_end_as_one() -> None:
+def test_removing_an_unknown_neighbour_changes_nothing() -> None:
     receipts = Receipts()
     receipts.neighbour_up(A)
     receipts.add(A, [P])

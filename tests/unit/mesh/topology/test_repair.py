@@ -35,7 +35,7 @@ class _Fixture:
         )
 
 
-def test_the_neighbour_on_the_way_is_asked() -> None:
+def test_the_neighbour_on_the_route_is_asked() -> None:
     fixture = _Fixture(True, True)
     fixture.topology.merge([summary(3, 1, 9)])
     fixture.missing_peers.topology_changed(10.0)
@@ -46,7 +46,7 @@ def test_the_neighbour_on_the_way_is_asked() -> None:
     assert fixture.requested == [(3, 9)]
 
 
-def test_another_is_asked_if_that_one_would_not_answer() -> None:
+def test_another_neighbour_is_asked_if_the_first_cannot_respond() -> None:
     fixture = _Fixture(True, False)
     fixture.topology.merge([summary(3, 1, 9)])
     fixture.missing_peers.topology_changed(0.0)
@@ -54,7 +54,7 @@ def test_another_is_asked_if_that_one_would_not_answer() -> None:
     assert fixture.requested == [(2, 9)]
 
 
-def test_nobody_to_ask() -> None:
+def test_no_request_is_sent_without_a_neighbour_to_ask() -> None:
     fixture = _Fixture(False)
     fixture.topology.merge([summary(2, 1, 9)])
     fixture.missing_peers.topology_changed(0.0)
@@ -63,7 +63,7 @@ def test_nobody_to_ask() -> None:
     assert fixture.missing_peers.due == 3.0
 
 
-def test_asking_slows_down_and_ends() -> None:
+def test_requests_back_off_and_end() -> None:
     fixture = _Fixture(True)
     fixture.topology.merge([summary(2, 1, 9)])
     fixture.missing_peers.topology_changed(0.0)
@@ -80,7 +80,7 @@ def test_asking_slows_down_and_ends() -> None:
     assert fixture.missing_peers.due == math.inf
 
 
-def test_not_all_is_asked_at_once() -> None:
+def test_requests_are_not_all_sent_together() -> None:
     fixture = _Fixture(True)
     fixture.topology.merge([summary(2, *names(range(100, 400)))])
     fixture.missing_peers.topology_changed(0.0)

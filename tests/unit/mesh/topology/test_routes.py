@@ -62,7 +62,7 @@ def test_every_reachable_peer_gets_exactly_one_copy(network: tuple[int, Graph]) 
 
 
 @given(shuffled_graphs())
-def test_unicast_gets_there_by_a_shortest_way(network: tuple[int, Graph]) -> None:
+def test_unicast_takes_a_shortest_path(network: tuple[int, Graph]) -> None:
     count, graph = network
     at = {name: Routes(graph, PeerName(name)) for name in range(1, count + 1)}
     for start in map(PeerName, at):
@@ -87,7 +87,7 @@ def _distance(graph: Graph, start: PeerName, goal: PeerName) -> int:
     return steps
 
 
-def test_lowest_name_of_a_level_takes_the_common_neighbour() -> None:
+def test_lowest_peer_id_of_a_level_takes_the_common_neighbour() -> None:
     graph = _graph(_peers(4, {(1, 2), (1, 3), (2, 4), (3, 4)}))
     assert Routes(graph, PeerName(2)).trees.position(PeerName(1)).children == (4,)
     assert Routes(graph, PeerName(3)).trees.position(PeerName(1)).children == ()
@@ -133,7 +133,7 @@ def test_hundreds_of_peers() -> None:
 
 
 @given(st.data())
-def test_what_is_kept_equals_what_is_computed_from_scratch(data: st.DataObject) -> None:
+def test_incremental_routes_equal_those_computed_from_scratch(data: st.DataObject) -> None:
     """Whatever happens to a graph, and whatever was asked in between."""
     graph = Graph()
     graph.put(summary(1))

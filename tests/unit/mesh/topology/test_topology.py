@@ -137,7 +137,7 @@ def test_our_version_cannot_overflow() -> None:
     assert topology.me.version == MAX_VERSION
 
 
-def test_a_version_that_nobody_can_have_counted_says_nothing() -> None:
+def test_an_impossibly_high_version_is_ignored() -> None:
     """The host itself could never correct what another one says of it in this way."""
     topology = Topology(summary(1))
     for version in (MAX_VERSION + 1, 2**64 - 1):
@@ -167,7 +167,7 @@ def test_introduce_only_fills_gaps() -> None:
     assert topology.add_from_handshake(summary(4, version=0))
 
 
-def test_garbage_is_what_no_path_leads_to() -> None:
+def test_unreachable_peers_are_garbage() -> None:
     topology = _after([summary(2, 1, short_id=4), summary(3, 4, short_id=5)])
     topology.connect(edge(2))
     assert topology.collect_garbage() == (3, 4)
@@ -192,7 +192,7 @@ def _small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_small")
-def test_a_hostile_peer_cannot_make_it_grow() -> None:
+def test_a_hostile_peer_cannot_make_the_topology_grow() -> None:
     topology = Topology(summary(1, version=0))
     result = topology.merge([summary(2, *range(10, 20)), *(summary(name) for name in range(20, 40))])
     assert result.refused == 17

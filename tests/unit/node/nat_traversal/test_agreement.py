@@ -16,7 +16,7 @@ PRIVATE_LOW, PRIVATE_HIGH = b"l" * 32, b"h" * 32
 ENDS = End(LOW, public_key(PRIVATE_LOW)), End(HIGH, public_key(PRIVATE_HIGH))
 
 
-def test_what_one_end_sends_with_the_other_receives_with() -> None:
+def test_the_send_key_of_one_end_is_the_receive_key_of_the_other() -> None:
     low = agree(PRIVATE_LOW, *ENDS, b"secret")
     high = agree(PRIVATE_HIGH, *reversed(ENDS), b"secret")
     assert low.keys is not None
@@ -53,7 +53,7 @@ def test_names_and_keys_are_part_of_the_secret() -> None:
     assert other_name.send_index != usual.send_index
 
 
-def test_the_secret_is_made_as_the_standard_says() -> None:
+def test_the_secret_is_made_as_specified() -> None:
     """HKDF-SHA256 (RFC 5869) written out."""
     shared = crypto_scalarmult(PRIVATE_LOW, ENDS[1].key)
     extracted = hmac.digest(sha256(b"tulle shortcut 1secret").digest(), shared, sha256)

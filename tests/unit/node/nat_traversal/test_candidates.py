@@ -29,7 +29,7 @@ def test_candidates_are_interface_addresses_and_those_seen_by_others(here: Local
     assert here.candidates() == (local("192.168.1.5"), Candidate(Origin.SEEN, SEEN))
 
 
-def test_an_address_that_others_see_unchanged_is_told_once(here: LocalAddresses) -> None:
+def test_an_address_that_others_see_unchanged_is_announced_once(here: LocalAddresses) -> None:
     here.set_seen([UdpAddress("192.168.1.5", 6783)])
     assert here.candidates() == (local("192.168.1.5"),)
 
@@ -56,7 +56,7 @@ def test_only_hosts_with_ipv6_send_there(here: LocalAddresses) -> None:
     assert here.valid_candidates(theirs) == (local("2001:db8::9"),)
 
 
-def test_changes_are_told_apart_from_repetitions(here: LocalAddresses) -> None:
+def test_changes_are_distinguished_from_repetitions(here: LocalAddresses) -> None:
     assert here.set_seen([SEEN])
     assert not here.set_seen([SEEN, SEEN])
     assert not here.set_local(outside([HOME]))
@@ -82,7 +82,7 @@ def test_overlay_and_loopback_addresses_are_no_candidates(here: LocalAddresses) 
         "192.168.1.5",
     ],
 )
-def test_addresses_that_nothing_is_sent_to(here: LocalAddresses, ip: str) -> None:
+def test_unusable_addresses_are_not_tried(here: LocalAddresses, ip: str) -> None:
     assert here.valid_candidates([local(ip), local("203.0.113.9")]) == (local("203.0.113.9"),)
 
 
@@ -90,7 +90,7 @@ def test_port_zero_is_no_port(here: LocalAddresses) -> None:
     assert here.valid_candidates([local("203.0.113.9", 0)]) == ()
 
 
-def test_an_address_told_twice_is_tried_once(here: LocalAddresses) -> None:
+def test_an_address_announced_twice_is_tried_once(here: LocalAddresses) -> None:
     assert here.valid_candidates([local("203.0.113.9")] * 3) == (local("203.0.113.9"),)
 
 
@@ -107,14 +107,14 @@ def test_reserved_addresses_that_clouds_use_are_tried(here: LocalAddresses) -> N
     assert here.valid_candidates([local("240.1.0.6")]) == (local("240.1.0.6"),)
 
 
-def test_the_most_useful_addresses_are_told(here: LocalAddresses) -> None:
+def test_the_most_useful_addresses_are_announced(here: LocalAddresses) -> None:
     bridges = [IPv4Interface(f"172.{n}.0.1/16") for n in range(17, 27)]
     here.set_local(outside([HOME, *bridges]))
     assert here.candidates()[0] == local("192.168.1.5")
 
 
 def test_nothing_is_sent_through_a_vpn(here: LocalAddresses) -> None:
-    """It may lead through the container network, and tulle would then send its packets through itself."""
+    """Its route may use the container network, and tulle would then send its packets through itself."""
     vpn = IPv4Interface("100.64.0.1/24")
     here.set_local({HOME: Reach.NETWORK, vpn: Reach.TUNNEL})
     here.set_seen([UdpAddress("100.64.0.1", 6783)])

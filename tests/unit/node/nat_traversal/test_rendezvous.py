@@ -158,7 +158,7 @@ def test_both_send_at_the_same_moment(world: World, low: Side, high: Side) -> No
     assert low.introductions[0][0] == pytest.approx(high.introductions[0][0], abs=1e-6)
 
 
-def test_each_is_told_where_the_other_may_be(world: World, low: Side, high: Side) -> None:
+def test_each_end_gets_the_others_candidates(world: World, low: Side, high: Side) -> None:
     world.run(3)
     assert low.introductions[0][1].endpoints == (
         UdpAddress("192.168.2.2", 6783),
@@ -177,7 +177,7 @@ def test_both_have_the_same_secrets(world: World, low: Side, high: Side) -> None
     assert (ours.receive_index, ours.keys.receive) == (theirs.send_index, theirs.keys.send)
 
 
-def test_only_the_lower_name_makes_offers(world: World) -> None:
+def test_only_the_lower_peer_id_makes_offers(world: World) -> None:
     world.run(3)
     assert [type(message) for _, _, message in world.said] == [Offer, Answer, Go]
     assert [speaker for _, speaker, _ in world.said] == [LOW, HIGH, LOW]
@@ -270,7 +270,7 @@ def test_a_lost_direct_path_is_arranged_again_when_the_mesh_reaches_the_peer(wor
     assert len(low.introductions) == 2
 
 
-def test_attempts_end_with_the_mesh(world: World, low: Side) -> None:
+def test_attempts_end_when_the_mesh_loses_the_peer(world: World, low: Side) -> None:
     world.run(3)
     assert low.path is Path.TRYING
     low.rendezvous.set_peers(set(), set(), set(), world.now)
@@ -303,7 +303,7 @@ def test_a_peer_is_relay_only_from_a_failed_try_until_a_success(
     assert low.rendezvous.relay_only == set()
 
 
-def test_hopeless_pairs_try_every_few_minutes_only(world: World, low: Side) -> None:
+def test_failing_pairs_retry_every_few_minutes_only(world: World, low: Side) -> None:
     world.run(3600)
     before = len(low.introductions)
     world.run(3600)
@@ -313,7 +313,7 @@ def test_hopeless_pairs_try_every_few_minutes_only(world: World, low: Side) -> N
     assert "NAT" in view.reason
 
 
-def test_a_peer_of_another_kind_is_asked_every_few_minutes_only(low: Side) -> None:
+def test_a_weave_net_peer_is_asked_every_few_minutes_only(low: Side) -> None:
     alone = World(low)
     low.rendezvous.set_peers({HIGH}, set(), set(), alone.now)
     alone.run(3600)
@@ -353,7 +353,7 @@ def test_a_new_address_of_either_end_means_a_new_try_soon(world: World, mover: P
     assert world.now.mono - start < 15
 
 
-def test_a_path_that_is_lost_is_sought_again_at_once(world: World, low: Side, high: Side) -> None:
+def test_a_path_that_is_lost_is_sought_again_immediately(world: World, low: Side, high: Side) -> None:
     meet(world)
     world.run(STABLE_SECONDS)
     low.rendezvous.path_lost(HIGH, "end_exchange", world.now)
@@ -443,7 +443,7 @@ def test_an_offer_alone_opens_no_path(world: World, high: Side) -> None:
     assert high.rendezvous.collect() == []
 
 
-def test_a_go_that_does_not_fit_is_ignored(world: World, high: Side) -> None:
+def test_a_mismatched_go_message_is_ignored(world: World, high: Side) -> None:
     hears(high, Go(1), world.now)
     hears(high, Offer(1, KEY, PLACE), world.now)
     hears(high, Go(2), world.now)
@@ -453,7 +453,7 @@ def test_a_go_that_does_not_fit_is_ignored(world: World, high: Side) -> None:
     assert len(high.rendezvous.collect()) == 1
 
 
-def test_an_answer_that_does_not_fit_is_ignored(world: World, low: Side) -> None:
+def test_a_mismatched_answer_is_ignored(world: World, low: Side) -> None:
     world.loses = lambda message: True
     world.run(3)
     assert hears(low, Answer(12345, KEY, PLACE), world.now, src=HIGH) == []
@@ -490,7 +490,7 @@ def test_a_flood_of_nudges_makes_few_offers(world: World, low: Side) -> None:
     assert world.count(Offer, LOW) <= 20 / PAUSE_SECONDS + 1
 
 
-def test_addresses_that_nobody_may_be_at_are_left_out(world: World, high: Side) -> None:
+def test_invalid_candidate_addresses_are_left_out(world: World, high: Side) -> None:
     lies = tuple(
         Candidate(Origin.SEEN, UdpAddress(ip, 53)) for ip in ("224.0.0.1", "127.0.0.1", "255.255.255.255")
     )
@@ -549,7 +549,7 @@ class Crowd(World):
 
 
 @pytest.mark.slow
-def test_there_are_only_so_many_direct_paths() -> None:
+def test_the_number_of_direct_paths_is_limited() -> None:
     crowd = Crowd()
     assert len(crowd.met) == MAX_DIRECT_PATHS
     assert all(str(MAX_DIRECT_PATHS) in view.reason for view in crowd.rest)

@@ -50,7 +50,7 @@ OFFER = Offer(7, b"k" * 32, (Candidate(Origin.SEEN, UdpAddress("192.0.2.1", 6783
 
 
 @given(_messages)
-def test_what_is_written_is_read(message: Message) -> None:
+def test_messages_survive_the_round_trip(message: Message) -> None:
     assert decode(encode(message)) == message
 
 
@@ -62,19 +62,19 @@ def test_any_bytes_are_parsed_or_raise_bad_message(data: bytes, of_this_version:
         return
 
 
-def test_the_layout() -> None:
+def test_messages_have_the_expected_bytes() -> None:
     assert encode(OFFER) == bytes.fromhex("01010000000000000007") + b"k" * 32 + bytes.fromhex(
         "01c00002011a7f"
     )
     assert encode(Nudge()) == bytes.fromhex("01040000000000000000")
 
 
-def test_the_first_version_has_no_addresses_of_ipv6() -> None:
+def test_the_first_version_has_no_ipv6_addresses() -> None:
     six = Candidate(Origin.LOCAL, UdpAddress("2001:db8::7", 6783))
     assert decode(encode(Offer(7, b"k" * 32, (six, *OFFER.candidates)))) == OFFER
 
 
-def test_a_cut_off_message_is_refused() -> None:
+def test_a_truncated_message_is_refused() -> None:
     whole = encode(OFFER)
     for size in range(len(whole)):
         if size != len(whole) - 7:
@@ -90,7 +90,7 @@ def test_a_cut_off_message_is_refused() -> None:
         (encode(Offer(1, b"k" * 32, ())) + b"\x09\xc0\x00\x02\x01\x1a\x7f", "origin"),
     ],
 )
-def test_what_cannot_be_is_refused(data: bytes, complaint: str) -> None:
+def test_invalid_messages_are_refused(data: bytes, complaint: str) -> None:
     with pytest.raises(BadMessage, match=complaint):
         decode(data)
 

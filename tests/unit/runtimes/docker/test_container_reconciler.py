@@ -154,7 +154,7 @@ def rig(monkeypatch: pytest.MonkeyPatch) -> Rig:
     return made
 
 
-async def test_what_ends_keeps_its_addresses_for_a_moment_but_not_its_name(
+async def test_an_exited_container_keeps_its_addresses_briefly_but_not_its_name(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await rig.attach()
@@ -173,7 +173,7 @@ async def test_what_ends_keeps_its_addresses_for_a_moment_but_not_its_name(
     assert (rig.held, rig.names.holders()) == ([ADDRESS], [ID])
 
 
-async def test_what_its_policy_will_start_again_keeps_its_addresses(rig: Rig) -> None:
+async def test_a_container_with_a_restart_policy_keeps_its_addresses(rig: Rig) -> None:
     await rig.attach()
     rig.engine.state = State(running=True, restarting=True)
     await rig.interface_goes()
@@ -182,7 +182,7 @@ async def test_what_its_policy_will_start_again_keeps_its_addresses(rig: Rig) ->
     assert (rig.held, rig.names.holders()) == ([ADDRESS], [])
 
 
-async def test_an_interface_that_somebody_removes_comes_back(rig: Rig) -> None:
+async def test_a_removed_interface_is_restored(rig: Rig) -> None:
     await rig.attach()
     await rig.interface_goes()
     await until(lambda: rig.veths.there and rig.names.holders())
@@ -254,9 +254,7 @@ async def test_a_refused_attach_leaves_no_trace_and_adds_to_no_trouble(rig: Rig)
     assert (rig.record.addresses, rig.record.chosen) == (tuple(rig.held), ())
 
 
-async def test_a_process_id_that_is_another_container_by_now_is_not_believed(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_reused_process_id_is_not_trusted(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     async def changes(reference: str, ident: str | None = None) -> Container:
         rig.engine.state = State(running=True, pid=78)
         return await rig.find(reference, ident)
@@ -276,7 +274,7 @@ async def test_attached_without_a_record_means_that_the_state_was_lost(rig: Rig)
     assert rig.names.holders() == [ID]
 
 
-async def test_what_was_attached_can_be_detached_without_an_engine(rig: Rig) -> None:
+async def test_an_attached_container_can_be_detached_without_an_engine(rig: Rig) -> None:
     await rig.attach()
     rig.engine.state = EngineUnreachable("/docker.sock", "it ended")
     freed = await rig.reconciler.detach(DetachRequest(ContainerRef(ID[:6], "", None)))
@@ -302,7 +300,7 @@ async def test_names_that_were_added_come_back_where_their_address_does(rig: Rig
     assert rig.names.known[ID] == {("web.tulle.internal.", ADDRESS.ip)}
 
 
-async def test_who_detaches_what_docker_has_connected_is_told_how(rig: Rig) -> None:
+async def test_detaching_a_container_that_docker_connected_gives_the_remedy(rig: Rig) -> None:
     endpoint = "cd" * 32
     rig.veths.add("", "10.40.0.9/16", veth=veth_of(endpoint))
     rig.engine.networks = NetworkSettings({"shop": EndpointSettings(endpoint=endpoint)})
@@ -312,7 +310,7 @@ async def test_who_detaches_what_docker_has_connected_is_told_how(rig: Rig) -> N
     assert await rig.reconciler.detach(DetachRequest(ContainerRef("web", "", None))) == [ADDRESS]
 
 
-async def test_only_events_of_attached_containers_cause_a_look(rig: Rig) -> None:
+async def test_only_events_of_attached_containers_cause_an_inspection(rig: Rig) -> None:
     await rig.attach()
     before = rig.engine.asked
     rig.reconciler.on_event(Event("container", "rename", Actor("cd" * 32)))

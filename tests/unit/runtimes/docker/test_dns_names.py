@@ -37,6 +37,6 @@ def test_a_chosen_host_name_comes_before_the_name(
 
 
 @pytest.mark.parametrize("name", ["/web..1", "/" + "x" * 64])
-def test_names_that_dns_cannot_have_are_said(name: str) -> None:
+def test_invalid_dns_names_are_reported(name: str) -> None:
     with pytest.raises(UserError):
         own_name(Inspected(ID, name, State(), Config(hostname=ID[:12])), DOMAIN)

@@ -112,7 +112,7 @@ async def follow(engine: FakeEngine, heard: Heard) -> None:
         await client.close()
 
 
-async def test_a_thousand_events_at_once_are_all_heard_in_order(tmp_path: Path) -> None:
+async def test_a_burst_of_a_thousand_events_arrives_in_order(tmp_path: Path) -> None:
     async with FakeEngine(tmp_path) as engine:
         engine.lines = [b"".join(line("die", number) for number in range(1000))]
         heard = Heard(1000, 1)
@@ -122,7 +122,7 @@ async def test_a_thousand_events_at_once_are_all_heard_in_order(tmp_path: Path) 
     assert "container" in json.loads(engine.asked[0]["filters"])["type"]
 
 
-async def test_after_a_gap_it_asks_for_what_was_since_the_newest(tmp_path: Path) -> None:
+async def test_after_a_gap_events_since_the_newest_are_requested(tmp_path: Path) -> None:
     async with FakeEngine(tmp_path) as engine:
         engine.lines, engine.ends = [line("start", 7_000_000_021), line("die", 5)], True
         await follow(engine, Heard(2, 2))
@@ -131,9 +131,7 @@ async def test_after_a_gap_it_asks_for_what_was_since_the_newest(tmp_path: Path)
 
 
 @pytest.mark.parametrize("nonsense", [b"{\n", b"[]\n", b'{"Actor": 3}\n', b"x" * (2 << 20), b'"\xff"\n'])
-async def test_an_engine_that_talks_nonsense_is_left_and_followed_again(
-    tmp_path: Path, nonsense: bytes
-) -> None:
+async def test_a_malformed_event_stream_is_reopened(tmp_path: Path, nonsense: bytes) -> None:
     async with FakeEngine(tmp_path) as engine:
         engine.lines = [nonsense]
         heard = Heard(0, 2)
@@ -141,7 +139,7 @@ async def test_an_engine_that_talks_nonsense_is_left_and_followed_again(
     assert heard.events == []
 
 
-async def test_an_error_is_told_in_the_engines_words(tmp_path: Path) -> None:
+async def test_an_error_has_the_engines_message(tmp_path: Path) -> None:
     async with FakeEngine(tmp_path) as engine:
         engine.list_status = 500
         client = DockerClient(engine.path)

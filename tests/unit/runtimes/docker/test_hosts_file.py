@@ -21,7 +21,7 @@ DOCKERS = "127.0.0.1\tlocalhost web\n::1\tlocalhost\n10.9.9.9\tother\n172.17.0.2
 NAMES = ["web.tulle.internal", "web"]
 
 
-def test_own_names_lead_to_our_addresses(tmp_path: Path) -> None:
+def test_own_names_resolve_to_our_addresses(tmp_path: Path) -> None:
     path = tmp_path / "hosts"
     path.write_text(DOCKERS)
     inode = path.stat().st_ino
@@ -50,7 +50,7 @@ def test_the_full_and_the_short_host_name_stay(
 
 
 @given(st.text(max_size=200))
-def test_twice_is_once(text: str) -> None:
+def test_rewriting_is_idempotent(text: str) -> None:
     address = [IPv4Interface("10.32.0.1/12")]
     once = rewritten_hosts(text, NAMES, address)
     assert rewritten_hosts(once, NAMES, address) == once

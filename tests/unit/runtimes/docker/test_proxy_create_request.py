@@ -61,7 +61,7 @@ def test_without_a_command_the_error_is_left_to_the_engine(asked: Any, image: An
     assert rewritten(asked, image, "web", joining()) is None
 
 
-def test_what_was_asked_for_stays() -> None:
+def test_the_users_settings_are_kept() -> None:
     asked = {"Cmd": ["a"], "Odd": {"x": 1}, "HostConfig": {"Binds": ["/a:/b"], "Memory": 5}}
     got = rewritten(asked, {}, "", joining())
     assert got is not None
@@ -159,7 +159,7 @@ def test_addresses(environment: list[str], mode: str, no_default: bool, expected
     assert addresses_wanted(environment, mode, no_default) == expected
 
 
-def test_the_image_has_a_say_too() -> None:
+def test_the_images_environment_applies_too() -> None:
     image = {"Cmd": ["c"], "Env": ["TULLE_CIDR=none"]}
     assert rewritten({}, image, "", joining()) is None
     assert rewritten({"Env": ["TULLE_CIDR=net:default"]}, image, "", joining()) is not None
@@ -177,7 +177,7 @@ def test_the_image_has_a_say_too() -> None:
         {"Cmd": ["a"], "HostConfig": {"NetworkMode": {}}},
     ],
 )
-def test_nonsense_is_refused(asked: Any) -> None:
+def test_malformed_requests_are_refused(asked: Any) -> None:
     with pytest.raises(UserError):
         rewritten(asked, {}, "web", joining())
 
@@ -203,7 +203,7 @@ def test_the_host_config_of_a_start(wrap: Any) -> None:
         ({"Entrypoint": ["f"]}, [HELPER, "e"], {"Entrypoint": ["f"]}),
     ],
 )
-def test_an_image_of_a_container(asked: Any, entrypoint: list[str], expected: Any) -> None:
+def test_a_commit_request_is_rewritten(asked: Any, entrypoint: list[str], expected: Any) -> None:
     container = {"Env": ["A=b"], "Entrypoint": entrypoint, "Cmd": ["c"]}
     assert rewritten_commit(asked, container) == expected
 

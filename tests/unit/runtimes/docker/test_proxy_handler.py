@@ -30,7 +30,7 @@ async def proxy(tmp_path: Path) -> AsyncGenerator[Proxied]:
         yield made
 
 
-async def test_an_answer_comes_back_byte_by_byte(proxy: Proxied) -> None:
+async def test_a_response_passes_byte_by_byte(proxy: Proxied) -> None:
     answer = b"HTTP/1.1 299 Odd  Reason\r\nX-oDd:  two  spaces\r\n\r\nnot even\x00framed\xff"
     seen: list[bytes] = []
 
@@ -73,7 +73,7 @@ async def test_bytes_sent_together_with_the_head_are_not_lost(proxy: Proxied) ->
 
 
 @pytest.mark.slow
-async def test_large_bodies_pass_both_ways_at_once(proxy: Proxied) -> None:
+async def test_large_bodies_pass_in_both_directions_concurrently(proxy: Proxied) -> None:
     block = bytes(range(256)) * 4096
     rounds = 24
 
@@ -155,14 +155,14 @@ MALFORMED = [
 
 
 @pytest.mark.parametrize(("sent", "status"), MALFORMED, ids=range(len(MALFORMED)))
-async def test_malformed_requests_are_refused_in_words(proxy: Proxied, sent: bytes, status: int) -> None:
+async def test_malformed_requests_are_refused_with_a_reason(proxy: Proxied, sent: bytes, status: int) -> None:
     got, value = parsed(await proxy.ask(sent))
     assert got == status
     assert value["message"]
     assert proxy.engine.seen == []
 
 
-async def test_a_request_that_ends_in_its_body_goes_nowhere(proxy: Proxied) -> None:
+async def test_a_request_with_a_truncated_body_is_not_forwarded(proxy: Proxied) -> None:
     reader, writer = await proxy.connect()
     writer.write(b"POST /containers/create HTTP/1.1\r\nHost: docker\r\nContent-Length: 10\r\n\r\n{")
     writer.write_eof()
@@ -189,7 +189,7 @@ class Given:
     st.integers(1, 50),
 )
 @settings(max_examples=300)
-def test_no_bytes_do_more_than_be_refused(data: bytes, size: int) -> None:
+def test_any_bytes_are_at_worst_refused(data: bytes, size: int) -> None:
     async def read() -> None:
         stream: Any = Given(data, size)
         try:
@@ -204,7 +204,7 @@ def test_no_bytes_do_more_than_be_refused(data: bytes, size: int) -> None:
     assert all(400 <= status < 500 for status in statuses)
 
 
-async def test_without_an_engine_clients_are_told(tmp_path: Path) -> None:
+async def test_without_an_engine_clients_get_an_error(tmp_path: Path) -> None:
     async with proxied(tmp_path) as proxy:
         (tmp_path / "engine.sock").unlink()
         status, value = parsed(await proxy.ask(b"GET /info HTTP/1.1\r\nHost: docker\r\n\r\n"))
@@ -247,7 +247,7 @@ async def test_every_version_is_understood(proxy: Proxied, target: str) -> None:
     assert (await created(proxy, {"Image": "busybox"}, target))["Entrypoint"][0] == "/.tulle/wait"
 
 
-async def test_a_body_in_chunks_is_put_together(proxy: Proxied) -> None:
+async def test_a_chunked_body_is_reassembled(proxy: Proxied) -> None:
     body = json.dumps({"Image": "busybox", "Labels": {"x": "y" * 100_000}}).encode()
     seen: list[bytes] = []
 
@@ -267,7 +267,7 @@ async def test_a_body_in_chunks_is_put_together(proxy: Proxied) -> None:
     "body",
     [b"", b"not json", b"[]", b'{"Image": 3}', b'{"Image": ""}', b"[" * 100_000, b'{"Image": "else\xff"}'],
 )
-async def test_what_is_not_understood_is_left_to_the_engine(proxy: Proxied, body: bytes) -> None:
+async def test_unknown_requests_are_left_to_the_engine(proxy: Proxied, body: bytes) -> None:
     asked: list[bytes] = []
 
     async def create(exchange: Exchange) -> None:
@@ -279,11 +279,11 @@ async def test_what_is_not_understood_is_left_to_the_engine(proxy: Proxied, body
     assert asked == [body]
 
 
-async def test_an_image_that_is_not_there_is_the_engines_matter(proxy: Proxied) -> None:
+async def test_a_missing_image_is_left_to_the_engine(proxy: Proxied) -> None:
     assert await created(proxy, {"Image": "absent"}) == {"Image": "absent"}
 
 
-async def test_addresses_that_are_none_are_refused_before_anything_is_made(proxy: Proxied) -> None:
+async def test_invalid_addresses_are_refused_before_anything_is_created(proxy: Proxied) -> None:
     proxy.engine.answers["/images/busybox/json"] = ok(IMAGE)
     status, value = await proxy.post(
         "/containers/create", {"Image": "busybox", "Env": ["TULLE_CIDR=10.1.1.1"]}
@@ -293,7 +293,7 @@ async def test_addresses_that_are_none_are_refused_before_anything_is_made(proxy
     assert not any("create" in line for line in proxy.engine.seen)
 
 
-async def test_a_client_that_waits_to_be_told_to_go_on_is_told(proxy: Proxied) -> None:
+async def test_expect_100_continue_is_answered(proxy: Proxied) -> None:
     proxy.engine.answers = {
         "/images/busybox/json": ok(IMAGE),
         "/containers/create": ok({"Id": ID}, "201 Created"),

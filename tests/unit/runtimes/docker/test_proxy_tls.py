@@ -168,7 +168,7 @@ SERVER = {"tlscert": "server.pem", "tlskey": "server-key.pem"}
         ({"tlsverify": True, **SERVER, "tlscacert": "ca-key.pem"}, "not a CA's certificate"),
     ],
 )  # fmt: skip
-def test_files_that_will_not_do(certificates: Path, options: dict[str, object], words: str) -> None:
+def test_invalid_tls_files_are_refused(certificates: Path, options: dict[str, object], words: str) -> None:
     given = {
         name: str(certificates / value) if isinstance(value, str) else value
         for name, value in options.items()

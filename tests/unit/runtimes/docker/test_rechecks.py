@@ -44,7 +44,7 @@ async def rest() -> None:
         await asyncio.sleep(0)
 
 
-async def test_all_requests_during_a_check_lead_to_one_more(rechecks: Rechecks) -> None:
+async def test_all_requests_during_a_check_cause_one_more_check(rechecks: Rechecks) -> None:
     check = Check()
     check.may_end.clear()
     for _ in range(100):
@@ -75,7 +75,7 @@ async def test_a_check_is_repeated_when_it_asks_for_that_or_after_a_request(rech
     assert len(check.seen) == 3
 
 
-async def test_it_is_tried_until_it_succeeds_and_each_error_is_logged_once(
+async def test_a_check_is_retried_until_it_succeeds_and_each_error_is_logged_once(
     rechecks: Rechecks, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "RETRY_DELAY", 0.001)

@@ -70,6 +70,6 @@ def test_resume_takes_the_engine_of_the_last_run_and_a_plain_launch_does_not() -
 
 
 @pytest.mark.parametrize("text", ["tcp://10.0.0.1:2375", "docker.sock", "unix://docker.sock", "/a\0b"])
-def test_only_a_unix_socket_will_do(text: str) -> None:
+def test_only_a_unix_socket_is_accepted(text: str) -> None:
     with pytest.raises(FlagError, match="--docker-api"):
         parse_options({"docker_api": text})

@@ -70,7 +70,7 @@ async def test_a_container_passes_when_it_is_attached(fence: Fence) -> None:
     assert fence.attached == [ID]
 
 
-async def test_a_refusal_is_told_to_who_waits_for_it(fence: Fence) -> None:
+async def test_a_refusal_reaches_the_waiting_client(fence: Fence) -> None:
     fence.error = UserError("no address is free")
     fence.let.set()
     with fence.gate.expect(ID) as waiting:
@@ -101,7 +101,7 @@ async def test_a_command_that_cannot_run(fence: Fence) -> None:
         writer.close()
 
 
-async def test_who_ends_while_it_waits_is_not_attached(fence: Fence) -> None:
+async def test_a_container_that_exits_while_it_waits_is_not_attached(fence: Fence) -> None:
     _, writer = await fence.knock()
     await fence.began.wait()
     writer.close()
@@ -110,7 +110,7 @@ async def test_who_ends_while_it_waits_is_not_attached(fence: Fence) -> None:
     assert not fence.gate.waiting()
 
 
-async def test_attaching_is_done_once_for_all_who_want_it(fence: Fence) -> None:
+async def test_concurrent_callers_share_one_attach(fence: Fence) -> None:
     knocks = [await fence.knock() for _ in range(3)]
     asked = asyncio.create_task(fence.gate.attach(ID))
     await fence.began.wait()
@@ -133,7 +133,9 @@ async def test_attaching_is_done_once_for_all_who_want_it(fence: Fence) -> None:
         (250, b"\xff", False, "unknown"),
     ],
 )
-def test_docker_has_words_for_each_failure(error: int, failure: bytes, started: bool, words: str) -> None:
+def test_each_failure_has_a_docker_style_message(
+    error: int, failure: bytes, started: bool, words: str
+) -> None:
     got = explained(error, failure[0], "serve")
     assert got[0] == started
     assert got[1].endswith(words)
@@ -151,7 +153,7 @@ async def test_the_helper_is_there_and_may_be_run_by_all(fence: Fence) -> None:
     assert helper.stat().st_ino == before
 
 
-def test_who_waits_can_be_told_to_end() -> None:
+def test_a_waiting_helper_can_be_terminated() -> None:
     """The first process of a container ignores signals that it has no handler for."""
     helper = resources.files("tulle.host.programs") / f"wait-{platform.machine()}"
     process = subprocess.Popen([str(helper), "echo", "never"], stdout=subprocess.PIPE)

@@ -42,7 +42,7 @@ def test_mac_addresses_that_users_choose() -> None:
         chosen_mac("02:AB:00:00:00:07", shop, ())
 
 
-def test_nobody_has_chosen_the_mac_address_that_tulle_gave_a_former_container() -> None:
+def test_the_mac_address_of_a_former_container_is_not_taken_as_chosen() -> None:
     isolated, shared = "76:6e:00:07:00:01", "76:6F:01:02:03:04"
     assert chosen_mac(isolated, SHARED, ()) is None
     assert chosen_mac(shared, SHARED, ()) == shared.lower()  # it fits still

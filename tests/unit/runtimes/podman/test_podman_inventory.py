@@ -49,7 +49,7 @@ def test_a_label_of_the_image_in_any_form_that_podman_reads(tmp_path: Path, imag
     assert stored(tmp_path, {LABEL: "443"}, image) == Labels(inherited={LABEL: "443"})
 
 
-def test_another_value_than_in_the_image_counts(tmp_path: Path) -> None:
+def test_a_value_that_differs_from_the_images_applies(tmp_path: Path) -> None:
     labels = stored(tmp_path, {LABEL: "80"}, '{"config": {"Labels": {"tulle.publish": "443"}}}')
     assert labels == Labels(own={LABEL: "80"})
 

@@ -43,14 +43,14 @@ def streams_of_the_original() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize(("stream", "kinds"), list(streams_of_the_original()))
-def test_the_streams_of_the_original_are_read_and_written_byte_for_byte(
+def test_the_streams_of_weave_net_are_read_and_written_byte_for_byte(
     stream: bytes, kinds: tuple[gob.Type, ...]
 ) -> None:
     values = gob.decode(stream, *kinds)
     assert gob.encode(*zip(kinds, values, strict=True)) == stream
 
 
-def test_values_come_out_as_they_were_given_to_the_original() -> None:
+def test_values_come_out_as_they_were_given_to_weave_net() -> None:
     (vector,) = (vector for vector in vectors("ipam-encode") if vector["name"] == "ipam-ring")
     (state,) = gob.decode(bytes.fromhex(vector["res"]["hex"]), IPAM)
     assert state["Now"] == 1700000000
@@ -64,7 +64,7 @@ def test_values_come_out_as_they_were_given_to_the_original() -> None:
     }
 
 
-def test_an_empty_map_is_told_from_an_absent_one() -> None:
+def test_an_empty_map_differs_from_an_absent_one() -> None:
     assert gob.decode(gob.encode((IPAM, {"Paxos": {}})), IPAM)[0]["Paxos"] == {}
     assert gob.decode(gob.encode((IPAM, {"Paxos": None})), IPAM)[0]["Paxos"] is None
     assert gob.decode(gob.encode((IPAM, {})), IPAM)[0]["Nicknames"] == {}
@@ -155,9 +155,7 @@ def test_a_damaged_stream_raises_bad_message_or_nothing(data: st.DataObject) -> 
 
 
 @given(st.data(), st.sampled_from(all_bodies()))
-def test_damaged_messages_of_the_original_raise_bad_message_or_nothing(
-    data: st.DataObject, body: bytes
-) -> None:
+def test_damaged_messages_of_weave_net_raise_bad_message_or_nothing(data: st.DataObject, body: bytes) -> None:
     damaged = damage(data, body)
     for kinds in (*FIXED_KINDS.values(), (PEER, CONNECTIONS)):
         reads_or_refuses(damaged[1:], *kinds)
@@ -286,7 +284,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("stream", REFUSED.values(), ids=REFUSED.keys())
-def test_what_is_not_the_wanted_value_is_refused(stream: bytes) -> None:
+def test_a_value_of_the_wrong_type_is_refused(stream: bytes) -> None:
     with pytest.raises(BadMessage):
         gob.decode(stream, ONE)
 
@@ -327,7 +325,7 @@ def test_text_that_is_not_utf8_is_refused() -> None:
     ("kind", "wrong"),
     [(gob.UINT, -1), (gob.UINT, 2**64), (gob.INT, 2**63), (gob.INT, -(2**63) - 1), (gob.STRING, 5)],
 )
-def test_a_value_that_does_not_fit_its_schema_is_our_own_mistake(kind: gob.Type, wrong: Any) -> None:
+def test_a_value_that_does_not_fit_its_schema_is_a_programming_error(kind: gob.Type, wrong: Any) -> None:
     with pytest.raises((ValueError, TypeError, OverflowError, AttributeError)):
         gob.encode((kind, wrong))
 

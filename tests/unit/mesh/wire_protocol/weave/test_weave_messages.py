@@ -55,7 +55,7 @@ def test_a_close_reason_is_text_of_limited_length() -> None:
 
 
 @pytest.mark.parametrize("vector", vectors("gossip-msg"), ids=lambda vector: vector["name"])
-def test_gossip_is_encoded_as_by_the_original(vector: dict[str, Any]) -> None:
+def test_gossip_is_encoded_as_by_weave_net(vector: dict[str, Any]) -> None:
     said = vector["req"]
     src, payload = parse_name(said["Src"]), bytes.fromhex(said["Hex"])
     encoded = bytes.fromhex(vector["res"]["hex"])
@@ -64,7 +64,7 @@ def test_gossip_is_encoded_as_by_the_original(vector: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("vector", vectors("unicast-msg"), ids=lambda vector: vector["name"])
-def test_unicast_is_encoded_as_by_the_original(vector: dict[str, Any]) -> None:
+def test_unicast_is_encoded_as_by_weave_net(vector: dict[str, Any]) -> None:
     said = vector["req"]
     message = UnicastMessage(
         said["Channel"], parse_name(said["Src"]), parse_name(said["Dst"]), bytes.fromhex(said["Hex"])
@@ -73,7 +73,7 @@ def test_unicast_is_encoded_as_by_the_original(vector: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("vector", vectors("features-encode"), ids=lambda vector: vector["name"])
-def test_features_are_encoded_as_by_the_original(vector: dict[str, Any]) -> None:
+def test_features_are_encoded_as_by_weave_net(vector: dict[str, Any]) -> None:
     encoded = bytes.fromhex(vector["res"]["hex"])
     assert encode_features(vector["req"]["Features"]) == encoded
     assert decode_features(encoded) == vector["req"]["Features"]
@@ -97,7 +97,7 @@ def test_every_recorded_message_is_understood_and_written_back(
 
 
 @pytest.mark.parametrize("body", [b"", b"\x08", b"\xffanything"])
-def test_what_says_nothing_to_us_is_ignored(body: bytes) -> None:
+def test_irrelevant_messages_are_ignored(body: bytes) -> None:
     assert decode_message(body) is None
 
 
@@ -126,6 +126,6 @@ def gossip(channel: str, src: int) -> bytes:
         gossip("x" * (MAX_CHANNEL_NAME + 1), 1),
     ],
 )
-def test_what_is_malformed_is_refused(body: bytes) -> None:
+def test_malformed_messages_are_refused(body: bytes) -> None:
     with pytest.raises(BadMessage):
         decode_message(body)

@@ -37,7 +37,7 @@ def sessions(dialler: dict[str, str], acceptor: dict[str, str], password: bytes 
 @given(
     st.lists(st.binary(max_size=600) | st.integers(1, 3000).map(lambda size: b"\x04ab" * size), max_size=8)
 )
-def test_every_message_is_understood_at_once(bodies: list[bytes]) -> None:
+def test_every_message_is_understood_immediately(bodies: list[bytes]) -> None:
     packer, unpacker = Packer(), Unpacker()
     for body in bodies:
         if body[:1] != bytes((PACKED,)):
@@ -51,7 +51,7 @@ def test_small_and_huge_messages_are_left_as_they_are() -> None:
     assert len(packer.pack(b"\4" * MAX_SIZE)) < 6000
 
 
-def test_what_is_no_gossip_is_not_packed() -> None:
+def test_only_gossip_is_packed() -> None:
     assert Packer().pack(b"\7" * 1000) == b"\7" * 1000
 
 
@@ -59,12 +59,12 @@ def test_what_is_no_gossip_is_not_packed() -> None:
     "body",
     [b"", b"\xff" * 20, raw(b"\4" * (MAX_SIZE + 1)), raw(b"\7" * 200), zlib.compress(b"\4" * 200, wbits=-15)],
 )
-def test_what_cannot_be_or_is_too_long_is_bad(body: bytes) -> None:
+def test_invalid_or_oversized_packed_messages_are_refused(body: bytes) -> None:
     with pytest.raises(BadMessage):
         Unpacker().unpack(bytes((PACKED,)) + body)
 
 
-def test_what_is_said_again_is_short() -> None:
+def test_repeated_content_is_compressed() -> None:
     ends = sessions({FEATURE: "1"}, {FEATURE: "1"}, None)
     for sender, receiver in (ends, ends[::-1]):
         sizes = []
@@ -79,7 +79,7 @@ def test_what_is_said_again_is_short() -> None:
     ("dialler", "acceptor", "password"),
     [({FEATURE: "1"}, {}, None), ({}, {FEATURE: "1"}, None), ({FEATURE: "1"}, {FEATURE: "1"}, b"secret")],
 )
-def test_nothing_is_packed_for_others_nor_where_its_length_could_tell_something(
+def test_nothing_is_packed_for_other_peers_or_where_its_length_could_leak(
     dialler: dict[str, str], acceptor: dict[str, str], password: bytes | None
 ) -> None:
     one, other = sessions(dialler, acceptor, password)

@@ -24,7 +24,7 @@ def vector_name(vector: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize("vector", vectors("session-key"), ids=vector_name)
-def test_the_session_key_is_that_of_the_original(vector: dict[str, Any]) -> None:
+def test_the_session_key_is_weave_nets(vector: dict[str, Any]) -> None:
     said = vector["req"]
     key = session_key(
         bytes.fromhex(said["RemotePub"]), bytes.fromhex(said["LocalPriv"]), said["Password"].encode()
@@ -53,7 +53,7 @@ def test_a_public_key_that_makes_every_secret_alike_is_refused(weak: bytes) -> N
 
 
 @pytest.mark.parametrize("vector", vectors("tcp-seal"), ids=vector_name)
-def test_messages_are_sealed_as_by_the_original(vector: dict[str, Any]) -> None:
+def test_messages_are_sealed_as_by_weave_net(vector: dict[str, Any]) -> None:
     said = vector["req"]
     key, plain = bytes.fromhex(said["Key"]), [bytes.fromhex(message) for message in said["Msgs"]]
     sealer = Sealer(key, from_dialler=said["Outbound"])
@@ -63,7 +63,7 @@ def test_messages_are_sealed_as_by_the_original(vector: dict[str, Any]) -> None:
     assert [opener.open(message) for message in sealed] == plain
 
 
-def test_the_nonce_is_the_use_zeros_and_the_number() -> None:
+def test_the_nonce_is_the_purpose_zeros_and_the_sequence_number() -> None:
     assert nonce(0xC0, 258) == b"\xc0" + bytes(15) + b"\x00\x00\x00\x00\x00\x00\x01\x02"
 
 

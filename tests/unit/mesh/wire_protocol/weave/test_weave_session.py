@@ -56,7 +56,7 @@ PASSWORDS = pytest.mark.parametrize("password", [None, b"secret"], ids=["plain",
 
 
 @PASSWORDS
-def test_messages_pass_both_ways(password: bytes | None) -> None:
+def test_messages_pass_in_both_directions(password: bytes | None) -> None:
     dialler, acceptor = joined(password)
     for sender, receiver in ((dialler, acceptor), (acceptor, dialler)):
         for message in SOME:
@@ -72,7 +72,7 @@ def test_both_ends_hold_the_same_session_key_after_the_handshake(password: bytes
     assert (dialler.session_key is None) == (password is None)
 
 
-def test_we_offer_version_two_only_and_say_all_at_once_without_a_password() -> None:
+def test_we_offer_only_version_two_and_send_the_features_immediately_without_a_password() -> None:
     features = encode_features({"Name": "a"})
     assert session(Name="a").start() == PLAIN_START + len(features).to_bytes(4, "big") + features
 
@@ -120,11 +120,11 @@ def test_a_handshake_that_cannot_succeed_says_why(
 
 
 @pytest.mark.parametrize(("lowest", "highest"), [(1, 2), (2, 2), (1, 9), (2, 3)])
-def test_any_range_of_versions_that_holds_two_will_do(lowest: int, highest: int) -> None:
+def test_any_version_range_that_includes_two_is_accepted(lowest: int, highest: int) -> None:
     assert session().receive(b"weave" + bytes((lowest, highest)) + b"\x00") == []
 
 
-def test_another_password_is_found_out() -> None:
+def test_a_wrong_password_is_detected() -> None:
     dialler, acceptor = session(True, b"one"), session(False, b"two", b"\x02" * 32)
     dialler.start()
     acceptor.receive(dialler.start())
@@ -241,7 +241,7 @@ def test_a_recorded_connection_is_understood_from_either_end(
 
 
 @given(st.data(), st.sampled_from(all_recordings()), st.booleans())
-def test_pieces_of_any_size_say_the_same(
+def test_a_session_works_in_pieces_of_any_size(
     data: st.DataObject, recording: Recording, ours_is_client: bool
 ) -> None:
     stream = recording.stream(from_client=not ours_is_client)
@@ -281,7 +281,7 @@ def test_a_damaged_connection_is_refused_or_goes_on(
     survives(ends(recording, ours_is_client), [bytes(stream)])
 
 
-def test_a_stranger_gets_little_memory() -> None:
+def test_an_unauthenticated_host_gets_little_memory() -> None:
     acceptor = WeaveSession(False, {}, None, bytes(32))
     acceptor.receive(b"weave\x02\x02\x00")
     with pytest.raises(BadMessage, match="are allowed"):
@@ -298,7 +298,7 @@ def test_a_stranger_gets_little_memory() -> None:
         (b"weave\x01\x02\x01" + public_key(b"\x02" * 32), b"ours", "another password"),
     ],
 )
-def test_a_peer_that_gives_up_without_a_word_is_explained(
+def test_a_peer_that_closes_without_a_reason_is_explained(
     heard: bytes, password: bytes | None, said: str
 ) -> None:
     """Weave Net resets the connection, and what it had to say may be lost with that."""

@@ -42,7 +42,7 @@ def peer_of(said: dict[str, Any]) -> PeerSummary:
 
 
 @pytest.mark.parametrize("vector", vectors("topology-encode"), ids=lambda vector: vector["name"])
-def test_the_topology_is_written_and_read_as_by_the_original(vector: dict[str, Any]) -> None:
+def test_the_topology_is_written_and_read_as_by_weave_net(vector: dict[str, Any]) -> None:
     peers = [peer_of(said) for said in vector["req"]["Peers"]]
     payload = bytes.fromhex(vector["res"]["hex"])
     assert encode_topology(peers) == payload
@@ -62,7 +62,7 @@ def test_every_recorded_topology_is_understood_and_keeps_its_meaning() -> None:
         assert decode_topology(encode_topology(peers)) == peers
 
 
-def test_no_peers_are_no_bytes() -> None:
+def test_no_peers_encode_to_no_bytes() -> None:
     assert encode_topology([]) == b""
     assert decode_topology(b"") == []
 
@@ -119,7 +119,7 @@ OTHER = bytes((2, 0, 0, 0, 0, 2))
         ({"NameByte": NAME}, [{"NameByte": OTHER, "RemoteTCPAddr": "１０.0.0.1"}]),
     ],
 )
-def test_a_peer_that_cannot_be_is_refused(summary: Any, connections: Any) -> None:
+def test_an_invalid_peer_is_refused(summary: Any, connections: Any) -> None:
     with pytest.raises(BadMessage):
         decode_topology(gob.encode((PEER, summary), (CONNECTIONS, connections)))
 
@@ -132,7 +132,7 @@ def test_a_peer_listed_twice_or_without_connections_is_refused() -> None:
         decode_topology(gob.encode(peer[0]))
 
 
-def test_more_connections_than_the_original_could_send_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_connections_than_weave_net_could_send_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(topology, "MAX_CONNECTIONS", 40)
     link = [ConnectionSummary(PeerName(900 + n), "10.0.0.1:6783", True, True) for n in range(20)]
     peers = [PeerSummary(PeerName(n), "", 0, 0, None, tuple(link)) for n in range(1, 4)]

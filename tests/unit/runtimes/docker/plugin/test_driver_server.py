@@ -22,7 +22,7 @@ async def client(docker: Docker) -> AsyncGenerator[TestClient]:  # type: ignore[
         yield made
 
 
-async def test_the_plugin_says_what_it_is(client: TestClient) -> None:  # type: ignore[type-arg]
+async def test_the_plugin_reports_its_capabilities(client: TestClient) -> None:  # type: ignore[type-arg]
     answer = await client.post("/Plugin.Activate")
     assert answer.content_type == "application/vnd.docker.plugins.v1.1+json"
     assert json.loads(await answer.read()) == {"Implements": ["NetworkDriver", "IpamDriver"]}

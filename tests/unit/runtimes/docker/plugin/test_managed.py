@@ -20,7 +20,7 @@ def test_without_a_swarm_there_are_none() -> None:
     assert peers({"LocalNodeState": "inactive", "NodeAddr": "", "RemoteManagers": None}) == []
 
 
-def test_a_setting_that_nobody_set_is_left_at_its_default() -> None:
+def test_an_unset_setting_is_left_at_its_default() -> None:
     environment = {"TULLE_PASSWORD": "", "TULLE_MTU": "1300", "HOME": ""}
     assert settings(environment) == {"TULLE_MTU": "1300", "HOME": ""}
 

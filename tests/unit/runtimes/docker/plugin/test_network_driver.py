@@ -1,4 +1,4 @@
-"""Docker's network driver: networks kept over lives, endpoints, and what a joining container is told."""
+"""Docker's network driver: persistent networks, endpoints, and what a joining container is told."""
 
 from contextlib import nullcontext
 from ipaddress import IPv4Address, IPv4Network
@@ -87,7 +87,7 @@ async def test_a_container_is_not_in_a_subnet_and_in_a_part_of_it(docker: Docker
 UNPUBLISHED: dict[str, list[object]] = {PORTS: []}
 
 
-async def test_the_host_is_the_gateway_of_networks_with_a_way_out(docker: Docker) -> None:
+async def test_the_host_is_the_gateway_of_networks_with_egress(docker: Docker) -> None:
     await docker.network("n1")
     await docker.network("n2", "10.40.0.0/24", gateway="10.40.0.1")
     await docker.network("n3", "10.41.0.0/24", **{"com.docker.network.internal": True})
@@ -164,7 +164,7 @@ async def test_each_routed_network_of_a_container_can_have_the_default_route(
     )
 
 
-async def test_docker_provides_the_way_out_where_it_publishes_ports(docker: Docker) -> None:
+async def test_docker_provides_egress_where_it_publishes_ports(docker: Docker) -> None:
     await docker.network("n1")
     published = {PORTS: [{"Proto": 6, "Port": 80, "HostPort": 8080}]}
     for options in (published, {}):
@@ -182,7 +182,7 @@ async def test_docker_chooses_between_the_host_and_another_gateway(docker: Docke
     assert joined["Gateway"] == "169.254.53.53"
 
 
-async def test_where_the_host_cannot_be_a_gateway_docker_is(docker: Docker) -> None:
+async def test_docker_is_the_gateway_where_the_host_cannot_be(docker: Docker) -> None:
     docker.no_firewall = True
     await docker.network("n1")
     joined = await docker.endpoint("n1", ONE, "10.32.0.1/16", BOX, **UNPUBLISHED)
@@ -230,7 +230,7 @@ async def test_options_for_mtu_and_multicast(docker: Docker) -> None:
         ({"tulle.multicast": "maybe"}, "true or false"),
     ],
 )
-async def test_options_that_mean_nothing_are_refused(
+async def test_unknown_options_are_refused(
     docker: Docker, refused: Refused, options: dict[str, str], said: str
 ) -> None:
     with refused(said):
@@ -279,7 +279,7 @@ def plain(pool: str) -> list[dict[str, str]]:
     return [{"AddressSpace": "LocalDefault", "Pool": pool, "Gateway": pool.replace("0/", "1/")}]
 
 
-async def test_addresses_that_docker_deals_out_are_claimed(docker: Docker, refused: Refused) -> None:
+async def test_addresses_that_docker_allocates_are_claimed(docker: Docker, refused: Refused) -> None:
     await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", IPv4Data=plain("10.40.0.0/24"))
     await docker.endpoint("n1", ONE, "10.40.0.2/24")
     assert docker.daemon.addresses == {"10.40.0.2"}
@@ -290,7 +290,7 @@ async def test_addresses_that_docker_deals_out_are_claimed(docker: Docker, refus
     assert docker.daemon.addresses == set()
 
 
-async def test_what_cannot_be_made_is_not_held(docker: Docker, refused: Refused) -> None:
+async def test_a_failed_endpoint_holds_no_address(docker: Docker, refused: Refused) -> None:
     await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", IPv4Data=plain("10.40.0.0/24"))
     docker.veths.refusal = UserError("there is no bridge", 503)
     with refused("no bridge"):
@@ -298,9 +298,7 @@ async def test_what_cannot_be_made_is_not_held(docker: Docker, refused: Refused)
     assert docker.daemon.addresses == set()
 
 
-async def test_addresses_outside_the_range_are_for_a_swarm_to_deal_out(
-    docker: Docker, refused: Refused
-) -> None:
+async def test_addresses_outside_the_range_are_left_to_a_swarm(docker: Docker, refused: Refused) -> None:
     data = plain("10.0.1.0/24")
     with refused("--ipam-driver tulle"):
         await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", IPv4Data=data)

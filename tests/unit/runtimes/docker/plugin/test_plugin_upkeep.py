@@ -23,7 +23,7 @@ def upkeep(docker: Docker) -> Leftovers:
     return Leftovers(docker.driver, AsyncMock(return_value=False))
 
 
-async def test_what_is_in_use_stays(docker: Docker, upkeep: Leftovers) -> None:
+async def test_addresses_and_endpoints_in_use_stay(docker: Docker, upkeep: Leftovers) -> None:
     pool = await docker.network("n1")
     address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
     await docker.endpoint("n1", ONE, address, BOX)
@@ -34,7 +34,7 @@ async def test_what_is_in_use_stays(docker: Docker, upkeep: Leftovers) -> None:
     assert docker.daemon.addresses == {"10.32.0.1"}
 
 
-async def test_what_containers_have_is_held_again_after_the_state_was_lost(
+async def test_addresses_of_containers_are_claimed_again_after_the_state_was_lost(
     docker: Docker, upkeep: Leftovers
 ) -> None:
     address = (await docker.call("IpamDriver.RequestAddress", PoolID=await docker.network("n1")))["Address"]
@@ -47,7 +47,9 @@ async def test_what_containers_have_is_held_again_after_the_state_was_lost(
         assert docker.daemon.addresses == {"10.32.0.1"}
 
 
-async def test_what_nobody_uses_goes_at_the_second_look(docker: Docker, upkeep: Leftovers) -> None:
+async def test_unused_addresses_and_endpoints_are_removed_at_the_second_check(
+    docker: Docker, upkeep: Leftovers
+) -> None:
     docker.daemon.dns = DnsService("tulle.internal.", IPv4Address("169.254.53.53"), 53)
     pool = await docker.network("n1")
     address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
@@ -76,7 +78,7 @@ async def test_an_endpoint_stays_for_as_long_as_docker_is_starting_a_container(d
     assert docker.driver.endpoints() == []
 
 
-async def test_one_that_is_started_between_two_looks_stays(docker: Docker, upkeep: Leftovers) -> None:
+async def test_an_endpoint_started_between_two_checks_stays(docker: Docker, upkeep: Leftovers) -> None:
     address = (await docker.call("IpamDriver.RequestAddress", PoolID=await docker.network("n1")))["Address"]
     await upkeep.remove()
     await docker.endpoint("n1", ONE, address, BOX)
@@ -87,9 +89,7 @@ async def test_one_that_is_started_between_two_looks_stays(docker: Docker, upkee
     assert docker.daemon.addresses == {"10.32.0.1"}
 
 
-async def test_an_address_that_was_given_out_again_has_two_looks_of_its_own(
-    docker: Docker, upkeep: Leftovers
-) -> None:
+async def test_a_reallocated_address_gets_two_checks_of_its_own(docker: Docker, upkeep: Leftovers) -> None:
     pool = await docker.network("n1")
     await docker.call("IpamDriver.RequestAddress", PoolID=pool)
     await upkeep.remove()
@@ -132,7 +132,7 @@ async def test_a_container_that_starts_across_a_restart_keeps_its_address(
     assert docker.daemon.addresses == {"10.40.0.2"}
 
 
-async def test_what_a_network_reserves_stays(docker: Docker, upkeep: Leftovers) -> None:
+async def test_reserved_addresses_of_a_network_stay(docker: Docker, upkeep: Leftovers) -> None:
     await docker.network("n1", "10.40.0.0/24", gateway="10.40.0.1")
     for _ in range(3):
         await upkeep.remove()
@@ -157,7 +157,7 @@ def listed(**more: object) -> ListedNetwork:
     return msgspec.json.decode(msgspec.json.encode(body), type=ListedNetwork)
 
 
-def test_a_network_that_docker_lists_is_the_one_that_it_asked_for() -> None:
+def test_a_network_is_rebuilt_from_dockers_list() -> None:
     network = listed().as_network("tulle", 1376, True)
     assert (network.ident, str(network.subnet), network.gateway) == ("n1", "10.40.0.0/24", "10.40.0.1")
     assert (network.internal, network.mtu, network.multicast, network.own_ipam) == (True, 1200, True, True)

@@ -31,7 +31,7 @@ def test_an_id_that_is_no_pool_is_refused(ident: str) -> None:
         parse_pool(ident)
 
 
-def test_the_pool_that_a_user_means() -> None:
+def test_the_requested_pool_is_found() -> None:
     assert choose_pool(PoolRequest(), DEFAULT, WHOLE).subnet == DEFAULT
     chosen = choose_pool(PoolRequest(pool="10.40.0.0/16", sub_pool="10.40.1.0/24"), DEFAULT, WHOLE)
     assert chosen == Pool(IPv4Network("10.40.0.0/16"), IPv4Network("10.40.1.0/24"))
@@ -46,7 +46,7 @@ def test_the_pool_that_a_user_means() -> None:
         (PoolRequest(pool="fd00::/64"), "not an IPv4 subnet"),
     ],
 )
-def test_a_pool_that_cannot_be_is_refused(request_: PoolRequest, said: str) -> None:
+def test_an_invalid_pool_is_refused(request_: PoolRequest, said: str) -> None:
     with pytest.raises(UserError, match=said):
         choose_pool(request_, DEFAULT, WHOLE)
 
@@ -120,14 +120,14 @@ async def test_names_go_with_the_address(docker: Docker) -> None:
     assert [request.container for request in docker.daemon.names_removed] == [ident]
 
 
-async def test_names_of_containers_that_ended_without_the_daemon_are_removed(docker: Docker) -> None:
+async def test_names_of_containers_that_exited_without_the_daemon_are_removed(docker: Docker) -> None:
     docker.daemon.dns = DnsService("tulle.internal.", RESOLVER, 53)
     docker.daemon.holders = {f"{CHOSEN}{one}": [IPv4Interface(f"10.32.0.{one}/12")] for one in (1, 2)}
     docker.ipam.set_idle({IPv4Address("10.32.0.1")})
     assert docker.daemon.names_removed == [NameRequest(f"{CHOSEN}2", None)]
 
 
-async def test_what_the_user_holds_otherwise_is_not_dockers_to_free(docker: Docker) -> None:
+async def test_docker_cannot_release_addresses_that_the_user_holds(docker: Docker) -> None:
     docker.daemon.holders["netns:web"] = [IPv4Interface("10.32.0.1/16")]
     await docker.call("IpamDriver.ReleaseAddress", PoolID="10.32.0.0/16", Address="10.32.0.1")
     assert docker.daemon.addresses == {"10.32.0.1"}

@@ -72,7 +72,7 @@ class Engine:
     ],
 )
 @pytest.mark.parametrize("store", ["unknown", "overlay2", "containerd"])
-async def test_who_asks(
+async def test_the_requesting_container_is_identified(
     locked: list[Summary],
     expected: Holder | None,
     store: str,

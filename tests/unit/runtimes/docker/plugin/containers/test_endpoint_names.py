@@ -164,7 +164,7 @@ async def until(holds: Callable[[], object]) -> None:
             await asyncio.sleep(0)
 
 
-async def test_no_answer_in_time_is_asked_for_again(
+async def test_a_timed_out_inspection_is_repeated(
     watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     engine.errors = [EngineUnreachable("/docker.sock", "busy"), EngineUnreachable("/docker.sock", "busy")]
@@ -174,7 +174,7 @@ async def test_no_answer_in_time_is_asked_for_again(
     assert daemon.known == {"first": {"web", "alias"}}
 
 
-async def test_what_is_not_there_is_not_asked_for_again(
+async def test_a_missing_container_is_not_inspected_again(
     watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     engine.errors = [EngineRefused("no such container", 404)]
@@ -183,7 +183,7 @@ async def test_what_is_not_there_is_not_asked_for_again(
     assert (engine.asked, daemon.known) == (["first"], {})
 
 
-async def test_one_that_is_being_started_holds_up_no_other(
+async def test_a_starting_container_delays_no_other(
     watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     engine.gates["first"] = asyncio.Event()
@@ -195,7 +195,7 @@ async def test_one_that_is_being_started_holds_up_no_other(
     assert daemon.known == {"first": {"web", "alias"}, "second": {"db", "alias"}}
 
 
-async def test_a_container_is_looked_at_again_only_when_the_first_look_is_over(
+async def test_a_container_is_inspected_again_only_after_the_first_inspection(
     watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     gate = engine.gates["first"] = asyncio.Event()
@@ -220,9 +220,7 @@ async def test_stopping_does_not_wait_for_the_engine(watched: Watched, engine: F
     await reconciled(watched)
 
 
-async def test_a_name_that_was_lost_comes_again(
-    watched: Watched, engine: FakeEngine, daemon: FakeNames
-) -> None:
+async def test_a_lost_name_is_restored(watched: Watched, engine: FakeEngine, daemon: FakeNames) -> None:
     look_at(watched, "first", "second")
     await reconciled(watched)
     del daemon.known["first"]
@@ -247,7 +245,7 @@ async def test_names_without_an_address_are_removed(watched: Watched, daemon: Fa
     assert daemon.known.keys() == {"netns:web", "first", "second"}
 
 
-async def test_nothing_is_asked_where_all_have_names(
+async def test_nothing_is_inspected_if_all_containers_have_names(
     watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     look_at(watched, "first")
@@ -351,7 +349,7 @@ async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, dae
     assert daemon.known == {"first": {"web.shop.tulle.internal.", "alias.shop.tulle.internal."}}
 
 
-async def test_a_container_that_ends_meanwhile_gets_no_more_names(
+async def test_a_container_that_exits_meanwhile_gets_no_more_names(
     watched: Watched, daemon: FakeNames
 ) -> None:
     daemon.released = True

@@ -218,7 +218,7 @@ def names(engine: FakeEngine) -> list[str]:
     return sorted(one["Name"] for one in engine.there.values())
 
 
-async def test_what_is_made_in_the_engine_is_there_for_all(engine: FakeEngine) -> None:
+async def test_a_network_created_in_the_engine_exists_on_all_hosts(engine: FakeEngine) -> None:
     ident = engine.make("shop", "172.18.0.0/16", Labels={"a": "b"})
     await engine.ours.publish(ident)
     (network,) = engine.ours.networks.all()
@@ -270,7 +270,7 @@ async def test_a_network_of_stopped_containers_outlasts_only_prune(engine: FakeE
     assert names(engine) == (["shop"] if pruning else [])
 
 
-async def test_what_others_make_comes_and_goes(engine: FakeEngine) -> None:
+async def test_networks_of_other_hosts_appear_and_disappear(engine: FakeEngine) -> None:
     network = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
     await engine.synchronize()
     (record,) = engine.known.all()
@@ -369,7 +369,7 @@ async def test_ipv6_is_a_property_of_the_network_in_all_engines(
         assert (made["Name"], made["EnableIPv6"]) == (network.name, here)
 
 
-async def test_a_daemon_that_ended_meanwhile_tells_later(engine: FakeEngine) -> None:
+async def test_a_daemon_that_exited_meanwhile_publishes_later(engine: FakeEngine) -> None:
     engine.make("shop", "172.18.0.0/16")
     await engine.synchronize()
     assert [network.name for network in engine.ours.networks.all()] == ["shop"]
@@ -393,7 +393,9 @@ def preferred(own: Network) -> Network:
     return next(other for other in others if other.id < own.id)
 
 
-async def test_each_network_is_replaced_at_once(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_network_is_replaced_immediately(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Docker refuses to start a container while one of its networks is missing."""
     here = engine.ours.networks
     for name, subnet in (("back", "172.18.0.0/16"), ("front", "172.19.0.0/16")):
@@ -413,7 +415,7 @@ async def test_each_network_is_replaced_at_once(engine: FakeEngine, monkeypatch:
     assert counts[1:] == [1, 2, 1, 2]
 
 
-async def test_of_two_networks_of_one_name_the_unused_one_gives_way(engine: FakeEngine) -> None:
+async def test_of_two_networks_of_one_name_the_unused_one_yields(engine: FakeEngine) -> None:
     here = cast(Here, engine.ours.networks)
     await engine.ours.publish(engine.make("shop", "172.18.0.0/16"))
     (own,) = here.all()

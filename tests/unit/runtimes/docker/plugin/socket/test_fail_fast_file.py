@@ -5,7 +5,7 @@ from pathlib import Path
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
 
 
-def test_the_file_of_somebody_else_stays(tmp_path: Path) -> None:
+def test_a_foreign_file_stays(tmp_path: Path) -> None:
     for name in ("tulle.json", "tulle.spec"):
         other = tmp_path / name
         other.write_text("tcp://192.0.2.1:9000")
@@ -15,7 +15,7 @@ def test_the_file_of_somebody_else_stays(tmp_path: Path) -> None:
         other.unlink()
 
 
-def test_our_own_goes(tmp_path: Path) -> None:
+def test_our_own_file_is_removed(tmp_path: Path) -> None:
     place = tmp_path / "plugins"
     fail_fast_file.write("tulle", place)
     assert "tulle up" in (place / "tulle.json").read_text()

@@ -191,13 +191,13 @@ async def test_the_next_daemon_gets_the_same_socket_and_its_callers(places: Cont
     lease.give_back(end=False)
 
 
-async def test_daemons_that_follow_each_other_at_once(places: ContainerLookup) -> None:
+async def test_daemons_that_follow_each_other_immediately(places: ContainerLookup) -> None:
     for _ in range(50):
         (await places.borrow()).give_back(end=False)
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_a_socket_that_somebody_removed_is_made_again(places: ContainerLookup) -> None:
+async def test_a_socket_that_somebody_removed_is_recreated(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     places.plugin.unlink()
     lease = await places.borrow()
@@ -218,7 +218,7 @@ async def test_a_daemon_is_told_why_there_is_no_socket_and_may_try_again(places:
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_removed_sockets_are_made_again_while_no_daemon_runs(places: ContainerLookup) -> None:
+async def test_removed_sockets_are_recreated_while_no_daemon_runs(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     for path in (places.plugin, places.lease):
         path.unlink()
@@ -228,7 +228,7 @@ async def test_removed_sockets_are_made_again_while_no_daemon_runs(places: Conta
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_what_a_dead_process_left_is_replaced(places: ContainerLookup) -> None:
+async def test_the_socket_of_a_dead_process_is_replaced(places: ContainerLookup) -> None:
     places.plugin.parent.mkdir()
     for path in (places.plugin, places.lease):
         with socket.socket(socket.AF_UNIX) as dead:
@@ -244,7 +244,7 @@ async def test_two_daemons_do_not_share_a_socket(places: ContainerLookup) -> Non
     lease.give_back(end=False)
 
 
-async def test_nothing_is_left_when_nothing_is_left_to_answer_for(places: ContainerLookup) -> None:
+async def test_the_responder_removes_its_files_after_the_final_release(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=True)
     async with asyncio.timeout(90):
         while places.lease.exists():  # noqa: ASYNC110 - the responder is another process
@@ -252,13 +252,13 @@ async def test_nothing_is_left_when_nothing_is_left_to_answer_for(places: Contai
     assert not places.plugin.exists()
 
 
-async def test_a_place_where_no_socket_can_be(tmp_path: Path) -> None:
+async def test_an_unusable_socket_path(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(UserError, match="is not available"):
         await borrow(tmp_path / "file" / "tulle.sock", tmp_path / "lease.sock")
 
 
-def test_everything_given_back_is_taken() -> None:
+def test_the_responder_accepts_only_release_calls() -> None:
     assert all(answer(call) == (200, {}) for call in ACCEPTED)
     assert answer("NetworkDriver.CreateEndpoint")[0] == 503
     assert answer("")[0] == 503
