@@ -45,7 +45,7 @@ class Box:
 
 @dataclass
 class Example:
-    """A network. ``gone`` hosts are away, ``slow`` pairs cannot use the fast transport, ``lossy`` ones
+    """A cluster. ``gone`` hosts are away, ``slow`` pairs cannot use the fast transport, ``lossy`` ones
     lose packets, ``silent`` hosts do not answer."""
 
     hosts: Sequence[str]

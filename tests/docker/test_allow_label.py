@@ -151,7 +151,7 @@ def test_status_notes_ports_that_skip_the_rules(engine: Engine) -> None:
 
 
 def test_nothing_arrives_before_the_label_is_read(engine: Engine) -> None:
-    """The network is open, and the container listens from its first moment."""
+    """The network is not default-deny, and the container listens from its first moment."""
     engine.docker("network", "create", "-d", "tulle", "open")
     thief = engine.host.container("thief")
     engine.host.attach(thief, "--network", "open")

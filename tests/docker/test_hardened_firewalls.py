@@ -38,7 +38,7 @@ def test_random_rulesets(site: HardenedSite, tool: str) -> None:
     assert not any(wrong), "\n".join(filter(None, wrong))
 
 
-def test_shorewall(site: HardenedSite) -> None:
+def test_containers_work_or_are_reported_behind_shorewall(site: HardenedSite) -> None:
     start_shorewall(site.host)
     wait_until(lambda: site.working("tulle") == PATHS, 60, "all paths work")
     wait_until(lambda: site.host.report()["Problems"] == [], 60, "no problem")

@@ -36,7 +36,7 @@ def cleared(joined: list[Engine]) -> None:
 
 
 def removed(engine: Engine, name: str) -> bool:
-    """Whether a network is removed now: its last containers may just have ended."""
+    """Whether a network is removed now: its last containers may just have exited."""
     if all(one["id"] != name for one in engine.host.json("network", "ls")["networks"]):
         return True
     return engine.host.http("DELETE", f"/networks/{name}")[0] < 300

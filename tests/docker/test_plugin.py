@@ -42,7 +42,7 @@ def only_own(engine: Engine) -> bool:
 
 
 def start(engine: Engine, name: str, *options: object, network: str = "tulle") -> IPv4Address:
-    """A container that sleeps, and can be stopped at once, on a network: its address there."""
+    """A container that sleeps, and can be stopped immediately, on a network: its address there."""
     engine.run(name, options=["--network", network, "--stop-timeout", "0", *options])
     return address(engine, name, network)
 

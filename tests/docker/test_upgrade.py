@@ -22,7 +22,7 @@ def use_released(host: Host, commit: str, monkeypatch: pytest.MonkeyPatch) -> No
 def test_containers_of_all_kinds_keep_their_connection(
     released: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A namespace, a Docker container that was attached, and one on a network of Docker."""
+    """A namespace, a Docker container that was attached, and one on a Docker network."""
     with Lab(mode=Mode.BARE) as lab:  # as with the old version
         (engine,) = engines(lab, 1)
         host = engine.host

@@ -125,7 +125,7 @@ def test_a_client_with_the_same_docker_subnet_and_an_unreachable_endpoint(lab: L
     )
 
 
-def test_one_host_is_enough(lab: Lab) -> None:
+def test_one_host_is_enough_for_a_vpn_client(lab: Lab) -> None:
     """Short, as it also runs with the kernel's WireGuard, in a guest of scripts/test-kernels."""
     (one,) = closed_network(lab, GatewayHost)
     box, laptop = one.container("web"), VpnClient(lab)

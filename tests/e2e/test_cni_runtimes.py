@@ -324,7 +324,7 @@ def test_reset_removes_what_was_installed(one: PluginHost) -> None:
     wait_until(lambda: not any(path.exists() for path in installed), what="the files are gone")
 
 
-def test_containerd(lab: Lab) -> None:
+def test_containerd_runs_containers_through_the_plugin(lab: Lab) -> None:
     """It never reports the end of a container that runs in the background."""
     one = lab.host(kind=ContainerdHost)
     one.launch()

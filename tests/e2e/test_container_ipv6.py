@@ -95,7 +95,7 @@ def test_no_container_can_take_the_address_of_another(pair: list[Host]) -> None:
         assert ping.returncode == lost, ping.stdout
 
 
-def test_others_are_told_of_an_address_that_moves(pair: list[Host]) -> None:
+def test_a_moved_address_is_announced(pair: list[Host]) -> None:
     """Their neighbour tables would point to the former container for half a minute."""
     one, two = pair
     client, former, new = one.container("client8"), two.container("former"), two.container("new")

@@ -140,7 +140,7 @@ def test_a_returning_host_gives_up_a_fixed_address_that_was_taken(lab: Lab) -> N
 
 
 @pytest.mark.timeout(300)
-def test_it_gets_addresses_on_all_networks_while_a_permanent_host_is_down(lab: Lab) -> None:
+def test_an_ephemeral_host_gets_addresses_on_all_networks_while_a_permanent_host_is_down(lab: Lab) -> None:
     first, second = lab.cluster(2, *PASSWORD)
     token = invite(first)
     for host in (first, second):

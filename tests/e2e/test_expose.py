@@ -94,7 +94,7 @@ def test_replies_may_arrive_by_several_interfaces(pair: list[Host], lab: Lab) ->
     one.tulle("daemon", "hide")
 
 
-def test_an_address_that_somebody_gives_the_host_by_hand_works_like_an_exposed_one(lab: Lab) -> None:
+def test_an_address_that_is_added_by_hand_works_like_an_exposed_one(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     box = one.container("box")
     one.attach(box)

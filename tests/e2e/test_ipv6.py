@@ -6,7 +6,7 @@ from lab import Host, Lab, Mode, probe, wait_until
 
 
 def test_hosts_without_a_common_family_reach_each_other(lab: Lab) -> None:
-    """The host between them has both. It is named in the ways in which people write an address."""
+    """The host between them has both. It is specified in each notation of an address."""
     both, four, six = lab.host(families="46"), lab.host(families="4"), lab.host(families="6")
     both.launch()
     four.begin_launch(f"::ffff:{both.address}")

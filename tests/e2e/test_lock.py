@@ -37,7 +37,7 @@ def wait_closed(hosts: list[Host]) -> None:
 
 
 def knows(host: Host, all_hosts: list[Host]) -> bool:
-    """Whether a host could close the network with all of these. It then remembers their keys."""
+    """Whether a host could encrypt the cluster with all of these. It then remembers their keys."""
     said = str(host.refuses("lock"))
     return "cannot be members" not in said and all(one.short in said for one in all_hosts)
 

@@ -108,7 +108,7 @@ def build(lab: Lab) -> Sites:
     hosts |= {name: router.host(name) for name, router in routers.items() if name != "outer"}
     hosts["home2"] = routers["home"].host("home2")
     for host in (hosts["home"], hosts["home2"]):
-        for number in range(17, 23):  # as Docker creates them, with lower addresses than the network at home
+        for number in range(17, 23):  # as Docker creates them, with lower addresses than the home LAN
             bridge = f"br-{number}"
             host.ip(f"link add {bridge} type bridge", f"address add 172.{number}.0.1/16 dev {bridge}")
     return Sites(lab, routers, hosts, {}, {})

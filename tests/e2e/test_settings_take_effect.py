@@ -55,7 +55,7 @@ def is_accepted(host: Host, noun: str, *arguments: str) -> bool:
     return False
 
 
-def test_ports(site: Site) -> None:
+def test_each_port_is_refused_in_effect_or_reported(site: Site) -> None:
     host, random, outcomes = site.host, Random(2), set()
     forms = [
         "{}:80",
@@ -88,7 +88,7 @@ def test_ports(site: Site) -> None:
     assert outcomes == {"refused", "in effect", "reported"}
 
 
-def test_allow_rules(site: Site) -> None:
+def test_each_allow_rule_is_refused_in_effect_or_reported(site: Site) -> None:
     host, random, outcomes = site.host, Random(1), set()
     (web,), (app,) = host.knows("web"), host.knows("app")
     senders = {
@@ -115,7 +115,7 @@ def test_allow_rules(site: Site) -> None:
     assert outcomes == {"refused", "allowed", "denied"}
 
 
-def test_gateways(site: Site) -> None:
+def test_each_gateway_is_refused_in_effect_or_reported(site: Site) -> None:
     host, random, outcomes = site.host, Random(1), set()
     subnets = ["192.168.8.0/24", "192.168.0.0/16", PRINTER, f"{PRINTER}/24", "192.168.8.0/33"]
     for _ in range(CASES):

@@ -5,7 +5,7 @@ from lab.switch import Switch
 
 
 def second_network(lab: Lab, hosts: list[Host]) -> Switch:
-    """A network in which the hosts have the addresses 10.77.0.1 and so on."""
+    """An underlay in which the hosts have the addresses 10.77.0.1 and so on."""
     switch = Switch(f"{lab.prefix}second")
     lab.adopt(switch)
     for number, host in enumerate(hosts, 1):
@@ -15,12 +15,12 @@ def second_network(lab: Lab, hosts: list[Host]) -> Switch:
 
 
 def uses(host: Host, network: str) -> bool:
-    """Whether the only connection of a host is established in this network."""
+    """Whether the only connection of a host is established in this underlay."""
     lines = [line.split() for line in host.view("connections").splitlines()]  # two while one replaces another
     return len(lines) == 1 and lines[0][1].startswith(network) and lines[0][2] == "established"
 
 
-def test_the_network_that_is_named_is_used_and_another_one_while_it_fails(lab: Lab) -> None:
+def test_the_specified_underlay_is_used_and_another_one_while_it_fails(lab: Lab) -> None:
     one, two = hosts = lab.make_hosts(2)
     private = second_network(lab, hosts)
     one.launch()

@@ -125,6 +125,6 @@ def test_a_service_that_is_stopped_during_its_first_start_leaves_nothing(lab: La
     wait_for_first_link(host)
     host.process.send_signal(signal.SIGTERM)
     assert host.process.wait(60) == 0
-    if "is ready on port" not in host.log.read_text():  # a daemon that was ready leaves the network running
+    if "is ready on port" not in host.log.read_text():  # a daemon that was ready leaves the data path running
         assert "tulle" not in host.run("ip", "-o", "link").stdout
         assert host.run("nft", "list", "tables").stdout == ""

@@ -7,7 +7,7 @@ Eight hosts, two rings that share a side:
     |           |   |
     8 - - - - - 7 - 6
 
-Where the tunnel's ports are blocked frames go by the sleeve. Each test leaves the network as it found it.
+Where the tunnel's ports are blocked frames go by the sleeve. Each test leaves the underlay as it found it.
 """
 
 import itertools
@@ -217,7 +217,7 @@ def test_broadcasts_come_exactly_once_to_every_host(network: Network) -> None:
 
 
 def ride_out(network: Network, links: Iterable[Link], one_way: Iterable[Link], log: Path) -> None:
-    """Change the network under a stream of pings from host 1 to host 4, until they are answered again."""
+    """Change the underlay under a stream of pings from host 1 to host 4, until they are answered again."""
     stream = network.box(1).ping_stream(network.ip(4), log)
     wait_until(lambda: stream.replies > 3)
     network.use(links, one_way)

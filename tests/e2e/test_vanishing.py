@@ -186,7 +186,7 @@ def owned_of_reserve(observer: Host, owner: Host) -> int:
 
 
 @pytest.mark.mode(Mode.KERNEL_PATH)
-def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> None:
+def test_no_host_sends_to_a_peer_that_was_removed_anywhere(lab: Lab) -> None:
     """Its containers run, and others have their addresses now; one host knows it by old tables only."""
     one, two, three = hosts = lab.cluster(3)
     boxes = [host.container("box") for host in hosts]

@@ -84,7 +84,7 @@ def heard(peer: WeavePeer, word: bytes) -> int:
 
 
 def smaller_path(ours: Host, theirs: Host, box: Container, mtu: int) -> None:
-    """The network takes less from now on: what has DF is answered, and the rest goes in fragments."""
+    """The path MTU drops: packets with DF get an ICMP error, and the rest goes in fragments."""
     for host in (ours, theirs):
         host.ip("link set eth0 mtu 1300")
     wait_until(lambda: f"mtu={mtu - 200}" in connection(ours), 10, "the smaller MTU was found")

@@ -165,7 +165,7 @@ class Container:
 class WeavePeer:
     """One peer with one connection, on the host of its sockets. Call ``dial`` or ``accept``, then ``start``.
 
-    ``number`` makes its name and short id, ``mtu`` is that of its network; ``trusts``: the other's address.
+    ``number`` makes its peer ID and short id, ``mtu`` is its underlay's; ``trusts``: the other's address.
     """
 
     def __init__(

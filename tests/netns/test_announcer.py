@@ -18,7 +18,7 @@ MAC = "02:00:00:00:00:07"
 ARP = 0x0806
 
 
-def test_one_announcement_is_enough_also_directly_after_another(
+def test_one_announcement_is_enough_even_directly_after_another(
     host: Namespace, run: Run, wiring: VethConfig, make_container: Callable[[], Container]
 ) -> None:
     box = make_container()

@@ -223,7 +223,7 @@ def test_multicast_goes_to_members_only(
         wait_until(reaches_members_only)
 
 
-def test_its_routing_rules_come_before_those_of_a_vpn(host: Namespace, run: Run) -> None:
+def test_the_bridges_routing_rules_come_before_those_of_a_vpn(host: Namespace, run: Run) -> None:
     """As `wg-quick` and Tailscale add them. They also get between the rules of an earlier version."""
     run(ensure_bridge(CONFIG))
     host.ip("link add vpn type veth peer name other", "link set vpn up", "link set other up")

@@ -133,7 +133,7 @@ def everything(sender: Member, others: Sequence[Member]) -> None:
 
 
 def check_apart(shop: Sequence[Member], blog: Sequence[Member]) -> None:
-    """Everybody hears their own network, and nobody the other, whatever is sent."""
+    """Each container receives only its own network's frames, whatever is sent."""
     for own, others in ((shop, blog), (blog, shop)):
         for member in others:
             member.heard()

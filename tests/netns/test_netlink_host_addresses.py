@@ -77,7 +77,7 @@ def test_bridges_of_containers_follow_the_networks_of_other_hosts(cables: Namesp
         ("link outer name vpn type macvlan", False),
     ],
 )
-def test_tunnels_and_the_container_network_are_told_apart(
+def test_tunnels_and_the_container_network_are_distinguished(
     cables: Namespace, run: Run, vpn: str, tunnel: bool
 ) -> None:
     address = IPv4Interface("100.64.0.1/24")

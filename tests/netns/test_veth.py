@@ -129,7 +129,7 @@ def test_ipv6_is_there_unless_the_container_has_turned_it_off(
     assert unwilling.run("ip", "-6", "address", "show", "dev", "tulle0").stdout == ""
 
 
-def test_multicast_has_a_route_unless_told_otherwise(
+def test_multicast_has_a_route_by_default(
     run: Run, make_container: Callable[[], Space], wiring: VethConfig
 ) -> None:
     with_route, without = make_container(), make_container()

@@ -20,7 +20,7 @@ class Host:
 
 
 class Memory:
-    """A network that is right: all its agents share what they know."""
+    """A correct cluster: all its agents share what they know."""
 
     def __init__(self) -> None:
         self.names: dict[str, str] = {}

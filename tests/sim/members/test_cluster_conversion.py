@@ -21,7 +21,7 @@ def host(machine: Machine) -> ThisHost:
 
 
 def lock(world: World, first: int, present: Collection[int]) -> None:
-    """One host closes the network with all others, and those that are ``present`` start again."""
+    """One host encrypts the cluster with all others, and those that are ``present`` restart."""
     machines, rng, now = world.machines, Random(first), world.clock.now
     keys = {one.name: host(one).key.public for one in machines.values() if one.number != first}
     conversion, changes = convert(host(machines[first]), keys, rng, now)
@@ -45,7 +45,7 @@ def are_one(world: World, numbers: Collection[int]) -> bool:
 
 
 def wait(world: World, numbers: Collection[int], seconds: float) -> None:
-    """Let time pass until these hosts are one network."""
+    """Let time pass until these hosts are one cluster."""
     end = world.clock.mono + seconds
     while world.clock.mono < end and not are_one(world, numbers):
         world.clock.run_until(world.clock.mono + 0.5)

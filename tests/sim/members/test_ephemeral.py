@@ -116,7 +116,7 @@ def return_to_full_network(name: str, is_only_name: bool = False) -> Fleet:
 
 
 @pytest.mark.slow
-def test_its_names_resolve_only_on_itself_until_the_fence_opens() -> None:
+def test_an_ephemeral_hosts_names_resolve_only_on_itself_until_the_fence_opens() -> None:
     fleet = return_to_full_network("web")
     first, returned = node(fleet, 1), node(fleet, 3)
     now = fleet.world.clock.now
@@ -147,7 +147,7 @@ def test_its_names_do_not_pass_to_the_heirs_of_its_addresses(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_isolated", [False, True])
-def test_it_stays_fenced_while_another_host_has_its_fixed_address(is_isolated: bool) -> None:
+def test_an_ephemeral_host_stays_fenced_while_another_host_has_its_fixed_address(is_isolated: bool) -> None:
     fleet, fixed = new_fleet(), IPv4Interface("192.168.7.5/24")
     machines, fact = fleet.world.machines, has_shared_address(fixed)
     if is_isolated:
@@ -232,7 +232,7 @@ def test_the_invariant_notices_a_removal_before_the_fence(monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_it_keeps_its_lease_with_any_permanent_host() -> None:
+def test_an_ephemeral_host_keeps_its_lease_with_any_permanent_host() -> None:
     fleet = new_fleet()
     for alone in (1, 2):
         Partition(((alone,),)).apply(fleet.world)
@@ -260,7 +260,7 @@ def test_a_restarted_permanent_host_counts_from_its_start() -> None:
 
 
 @pytest.mark.slow
-def test_it_outlives_its_sponsor() -> None:
+def test_an_ephemeral_host_outlives_its_sponsor() -> None:
     fleet = new_fleet()
     view = node(fleet, 1).members.view
     sponsor = 1 if view.keys[name_of(1)] in view.ephemeral[name_of(3)].sponsors else 2
@@ -380,7 +380,7 @@ def test_random_histories(seed: int) -> None:
     history.play(history.new_world())
 
 
-def test_it_gets_a_block_while_the_coordinator_has_a_full_disk() -> None:
+def test_an_ephemeral_host_gets_a_block_while_the_coordinator_has_a_full_disk() -> None:
     fleet = new_fleet()
     machines = fleet.world.machines
     machines[2].launch("first", "", subnet=SMALL_SUBNET)
@@ -391,7 +391,7 @@ def test_it_gets_a_block_while_the_coordinator_has_a_full_disk() -> None:
     assert "second" in machines[3].containers
 
 
-def test_it_gets_an_address_from_a_host_that_owns_only_the_reserve() -> None:
+def test_an_ephemeral_host_gets_an_address_from_a_host_that_owns_only_the_reserve() -> None:
     fleet = new_fleet()
     worker = fleet.world.machines[3]
     fleet.world.crash(1, power=False)
@@ -434,7 +434,7 @@ def test_a_piece_is_lent_to_one_host_and_only_if_its_shares_are_unused() -> None
 
 
 @pytest.mark.slow
-def test_it_stays_revoked_when_its_removed_sponsor_returns() -> None:
+def test_an_ephemeral_host_stays_revoked_when_its_removed_sponsor_returns() -> None:
     fleet = new_fleet()
     view = node(fleet, 1).members.view
     sponsor = 1 if view.keys[name_of(1)] in view.ephemeral[name_of(3)].sponsors else 2

@@ -44,7 +44,7 @@ def test_an_interruption_is_known_everywhere_within_two_seconds() -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_partition_and_heal(seed: int) -> None:
-    """Also where a host was just dialling another in vain when the network came back."""
+    """Even where a host was just dialling another in vain when the network came back."""
     cluster = Cluster(seed)
     for number in range(1, 9):
         cluster.start(number, *([1] * (number != 1)))

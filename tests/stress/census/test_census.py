@@ -61,7 +61,7 @@ def leaks(hosts: Sequence[Host], job: Callable[[int], None]) -> dict[str, int]:
 
 
 @pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
-def test_docker_projects_and_cron_jobs(lab: Lab) -> None:
+def test_host_state_stays_flat_with_docker_projects_and_cron_jobs(lab: Lab) -> None:
     one, two = engines.joined_engines(lab, 2)
     two.run("server", options=["--network", "tulle"])
     server = two.inspect("server")["NetworkSettings"]["Networks"]["tulle"]
@@ -87,7 +87,7 @@ def test_docker_projects_and_cron_jobs(lab: Lab) -> None:
 
 
 @pytest.mark.skipif(bool(podman.missing()), reason=podman.missing())
-def test_podman_jobs(lab: Lab) -> None:
+def test_host_state_stays_flat_with_podman_jobs(lab: Lab) -> None:
     one, two = lab.host(kind=podman.PodmanHost), lab.host()
     one.launch()
     two.launch(one)
@@ -103,7 +103,7 @@ def test_podman_jobs(lab: Lab) -> None:
     assert leaks([one, two], job) == {}
 
 
-def test_pods(lab: Lab) -> None:
+def test_host_state_stays_flat_with_pods(lab: Lab) -> None:
     with ApiServer(lab) as api:
         one, two = start_nodes(lab, api, 2)
         client, _ = two.pod("client")

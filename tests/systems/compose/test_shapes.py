@@ -19,7 +19,7 @@ def comparison() -> Generator[Comparison]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_it_behaves_as_on_a_bridge(comparison: Comparison, name: str) -> None:
+def test_each_compose_shape_behaves_as_on_a_bridge(comparison: Comparison, name: str) -> None:
     differences = comparison.differences(name, reduce(load(SHAPES / f"{name}.yaml")))
     if name == "host-mode":  # a host reaches only its own containers on an isolated network
         assert "has network_mode: host" in "".join(differences.pop("two hosts"))

@@ -37,7 +37,7 @@ class MachineShell(Shell):
 
 @pytest.fixture
 def first(lab: Lab, debian_packages: tuple[Path, Path]) -> Debian:
-    """The first host of a network with a password. Its root may log in to the others."""
+    """The first host of an encrypted cluster. Its root may log in to the others."""
     machine = Debian(lab, "bookworm", packages=SSH)
     machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
     machine.sh(f"echo '{SETTINGS}' >>/etc/default/tulle; tulle enable")

@@ -53,7 +53,7 @@ class Pings:
 
 
 def documented(section: str) -> list[str]:
-    """The groups of commands in a section of docs/install.md, as they are for the first host of a network."""
+    """The groups of commands in a section of docs/install.md, as they are for the first host of a cluster."""
     page = (REPOSITORY / "docs" / "install.md").read_text()
     text = page.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
     blocks = re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL)

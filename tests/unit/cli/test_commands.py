@@ -208,7 +208,7 @@ def test_mistakes_in_publish(tulle: Run, words: str, message: str) -> None:
     assert message in got.err
 
 
-def test_a_host_named_twice_is_removed_once(tulle: Run, daemon: FakeDaemon) -> None:
+def test_a_host_specified_twice_is_removed_once(tulle: Run, daemon: FakeDaemon) -> None:
     assert tulle("rmpeer", "--force", "H3", "02:00:00:00:00:03").status == 0
     assert daemon.calls == [("takeover", "H3", True)]
 
@@ -479,7 +479,7 @@ def test_an_internal_error_shows_no_detail(tulle: Run, daemon: FakeDaemon) -> No
     assert tulle("attach", "netns:web") == (1, "", "tulle: internal error, see the log\n")
 
 
-def test_the_socket_can_be_named_anywhere(tulle: Run, daemon: FakeDaemon, tmp_path: Any) -> None:
+def test_the_socket_can_be_specified_anywhere(tulle: Run, daemon: FakeDaemon, tmp_path: Any) -> None:
     path = str(tmp_path / "tulle.sock")
     nowhere = str(tmp_path / "nowhere.sock")
     assert tulle("--socket", path, "dns-args").status == 0

@@ -69,7 +69,7 @@ def test_the_variables_are_those_of_systemd(data: bytes, variables: dict[str, st
 
 
 @pytest.mark.parametrize(("data", "said"), [*LOST, *CHANGED], ids=lambda value: repr(value)[:40])
-def test_what_does_not_arrive_as_written_is_a_problem(data: bytes, said: str) -> None:
+def test_a_setting_that_systemd_misreads_is_a_problem(data: bytes, said: str) -> None:
     (problem,) = read_settings(data).problems
     assert said in str(problem)
     assert "ecr" not in str(problem)

@@ -56,7 +56,7 @@ def test_invalid_shares_are_refused(text: str) -> None:
         ("--peers 4 --partition 100%", "all of them on one side"),
     ],
 )
-def test_misuse(tulle: Run, words: str, said: str) -> None:
+def test_invalid_command_lines_are_refused(tulle: Run, words: str, said: str) -> None:
     got = tulle("simulate", *words.split())
     assert got.status == 2
     assert said in got.err

@@ -21,7 +21,7 @@ FULL4 = list(itertools.combinations(range(1, 5), 2))
 
 @st.composite
 def connected(draw: st.DrawFn, largest: int = 9) -> list[tuple[int, int]]:
-    """Links of a random connected network of two hosts or more."""
+    """Links of a random connected cluster of two hosts or more."""
     count = draw(st.integers(2, largest))
     names = draw(st.permutations(range(1, count + 1)))
     links = {tuple(sorted((names[i], names[draw(st.integers(0, i - 1))]))) for i in range(1, count)}

@@ -288,7 +288,7 @@ def test_a_weave_peer_is_established_by_its_acknowledgement() -> None:
     assert len(w.sent) == 3
 
 
-def test_its_heartbeats_are_acknowledged_once() -> None:
+def test_weave_net_heartbeats_are_acknowledged_once() -> None:
     w = world(WEAVE)
     for _ in range(3):
         w.heartbeat()

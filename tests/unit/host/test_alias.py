@@ -1,4 +1,4 @@
-"""The alias of a port gives the endpoint back, also if an earlier version wrote it."""
+"""The alias of a port gives the endpoint back, even if an earlier version wrote it."""
 
 from collections.abc import Sequence
 from dataclasses import replace

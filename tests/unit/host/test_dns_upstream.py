@@ -65,7 +65,7 @@ async def test_after_an_error_the_next_server_is_asked_immediately(
     assert text == '"hello"'
 
 
-async def test_an_error_without_its_question_gets_it_back(tmp_path: Path) -> None:
+async def test_the_question_is_restored_in_an_error_that_lacks_it(tmp_path: Path) -> None:
     """Some clients ignore an answer that does not repeat what they asked."""
     port = free_port()
     async with world(port, only=lambda query, _: query[:2] + b"\x81\x05" + bytes(8)):

@@ -74,7 +74,7 @@ def test_the_bytes_are_those_of_pyroute2(request_: Request) -> None:
 
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=lambda one: f"{one.kind}")
-def test_what_was_encoded_is_decoded(request_: Request) -> None:
+def test_messages_survive_the_round_trip(request_: Request) -> None:
     answer = Response(request_.kind, request_.body)
     assert {name: answer[name] for name in request_.fields} == request_.fields
     check(answer, request_.attributes)

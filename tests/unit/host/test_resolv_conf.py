@@ -137,7 +137,7 @@ def test_our_own_file_is_written_anew_and_removed_with_its_directory(tmp_path: P
     assert not remove_for_namespace("c1", tmp_path)
 
 
-def test_a_file_of_somebody_else_stays(tmp_path: Path) -> None:
+def test_a_foreign_file_stays(tmp_path: Path) -> None:
     path = tmp_path / "c1" / "resolv.conf"
     path.parent.mkdir()
     path.write_text(TEXT)
@@ -154,7 +154,7 @@ def test_a_foreign_symlink_stays_even_if_it_dangles(tmp_path: Path) -> None:
     assert link.is_symlink()
 
 
-def test_what_else_is_in_the_directory_stays(tmp_path: Path) -> None:
+def test_other_files_in_the_directory_stay(tmp_path: Path) -> None:
     write_for_namespace("c1", ours(), tmp_path)
     (tmp_path / "c1" / "hosts").write_text("")
     assert remove_for_namespace("c1", tmp_path)

@@ -14,7 +14,7 @@ def route(network: str) -> HostRoute:
 
 
 @pytest.mark.parametrize("network", ["10.0.0.0/8", "10.32.0.0/12", "10.40.7.0/24", "10.47.255.255/32"])
-def test_an_overlapping_route_is_named_with_its_device(network: str) -> None:
+def test_an_overlapping_route_is_reported_with_its_device(network: str) -> None:
     problem = find_overlap(RANGE, [route("192.168.0.0/16"), route(network)])
     assert problem
     assert "10.32.0.0/12" in problem

@@ -170,7 +170,7 @@ def test_an_interface_that_cannot_segment_gets_datagrams_one_by_one(kernel: Kern
     assert kernel.unknown_datagrams == [DATA[:1400], DATA[1400:2800], DATA[2800:3000]]
 
 
-def test_what_the_kernel_refuses_is_counted(kernel: Kernel) -> None:
+def test_datagrams_that_the_kernel_refuses_are_counted(kernel: Kernel) -> None:
     carry(kernel, tap_frame(DATA[:9000]), size=1472)
     assert kernel.out.unsent == 0
     nowhere = UdpAddress("240.0.0.1", 9)

@@ -61,7 +61,7 @@ def test_a_join_token_expires_at_the_time_that_was_signed(wrong: int, valid: boo
     assert not accepts(lab, 2, invitation)
 
 
-def test_an_invited_host_joins_and_is_told_the_password() -> None:
+def test_an_invited_host_joins_and_receives_the_password() -> None:
     lab, invitation = lab_with_invitation()
     me = ThisHost(HostKey.from_seed(b"n" * 32), PeerName(4), "h4", None, invitation)
     new = MembersChannel(me, lab.rng)
@@ -78,7 +78,7 @@ def test_an_invited_host_joins_and_is_told_the_password() -> None:
 
 
 def test_a_host_that_had_its_own_cluster_joins_with_a_join_token() -> None:
-    """The changed password of its own network does not count, and it cannot change that of the other yet."""
+    """The changed password of its own cluster is ignored, and it cannot change the other cluster's yet."""
     lab, invitation = lab_with_invitation()
     alone = Lab(1, seed=9)
     alone.hosts[1].rotate(b"of its own network")

@@ -1,4 +1,4 @@
-"""Short ways to write rings, claims and allocators, and the recorded reference vectors."""
+"""Builders for rings, claims and allocators, and the recorded reference vectors."""
 
 import json
 from collections.abc import Iterable

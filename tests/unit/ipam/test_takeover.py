@@ -95,7 +95,7 @@ def test_a_takeover_waits_for_owners_and_names_those_that_do_not_answer() -> Non
     assert office.land.ring.owners == {A, B, C}
 
 
-def test_an_owner_that_disconnects_during_a_takeover_is_named_and_gets_nothing() -> None:
+def test_an_owner_that_disconnects_during_a_takeover_is_reported_and_gets_nothing() -> None:
     office = Office(B, C)
     office.start()
     office.answer(B)

@@ -1,4 +1,4 @@
-"""Short ways to make what the tests of names need."""
+"""Builders for the tests of DNS names."""
 
 import json
 from ipaddress import IPv4Address

@@ -20,7 +20,7 @@ IDS = {LOW: short_id(LOW), HIGH: short_id(HIGH)}
 
 
 class World:
-    """Two hosts in one network, which can be cut. Messages over the mesh arrive at once."""
+    """Two hosts on one LAN, which can be cut. Messages over the mesh arrive immediately."""
 
     def __init__(
         self, low_password: bytes | None = b"secret", high_password: bytes | None = b"secret"

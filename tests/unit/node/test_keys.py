@@ -213,7 +213,7 @@ def test_keys_for_relayed_traffic_of_members_do_not_depend_on_the_password() -> 
     assert before == shared(*orders)
 
 
-def test_nobody_else_can_announce_the_key_of_a_member() -> None:
+def test_no_other_host_can_announce_the_key_of_a_member() -> None:
     lab = Lab(3)
     hosts = [signing(lab, number) for number in lab.hosts]
     lab.introduce()

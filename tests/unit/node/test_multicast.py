@@ -53,7 +53,7 @@ def test_a_peer_that_has_announced_no_groups_gets_all_multicast() -> None:
     assert sends(one, two)
 
 
-def test_it_reaches_hosts_that_are_no_neighbours() -> None:
+def test_multicast_reaches_hosts_that_are_no_neighbours() -> None:
     world = World()
     one, two, three = world.add(1), world.add(2), world.add(3)
     world.join(one, two)

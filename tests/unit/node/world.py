@@ -197,7 +197,7 @@ class World:
         version: str = __version__,
         only_mesh: bool = False,
     ) -> Member:
-        """A node with this number for its name and address; on ``disk`` is an earlier life."""
+        """A node with this number for its peer ID and address; ``disk`` has a previous run's state."""
         disk = disk or Disk()
         name = PeerName(number)
         rng = Random(number * 1000 + self._count)

@@ -85,7 +85,7 @@ def test_the_summary_counts_direct_paths_if_there_are_any() -> None:
     assert "Shortcuts" not in status_tables.status(report_with())
 
 
-def test_metrics() -> None:
+def test_direct_paths_have_metrics() -> None:
     page = exposition(report_with(DIRECT, RELAYED)).decode()
     found = {
         (sample.name, sample.labels.get("state") or sample.labels.get("nickname")): sample.value

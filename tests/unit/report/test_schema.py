@@ -15,7 +15,7 @@ NOT_OURS = {
     ".VersionCheck.NewVersion",
     ".VersionCheck.NextCheckAt",
 }
-"""What only the original's capture mechanism and its calls home have."""
+"""Keys that only Weave Net has: those of its packet capture and its version check."""
 
 
 def missing(theirs: Any, ours: Any, path: str = "") -> list[str]:

@@ -127,7 +127,7 @@ async def test_attach_registers_the_requested_name_or_none(rig: Rig) -> None:
     assert rig.veths.routes == [True, False]
 
 
-async def test_its_default_name_follows_when_an_engine_renames_it(rig: Rig) -> None:
+async def test_the_default_name_follows_a_rename_in_the_engine(rig: Rig) -> None:
     await rig.attach(names=("web",), engine=PODMAN)
     rig.names.add_derived(BOX, "alias", [FIRST.ip])
     await rig.containers.rename(BOX, "web", "shop")
@@ -251,7 +251,7 @@ async def test_a_container_that_dies_is_forgotten(rig: Rig) -> None:
     assert rig.is_clean()
 
 
-async def test_an_interface_that_somebody_removed_comes_back_with_its_addresses(rig: Rig) -> None:
+async def test_a_removed_interface_returns_with_its_addresses(rig: Rig) -> None:
     await rig.attach()
     before = rig.veths.there.pop(BOX)
     rig.veths.lose_interface(before)

@@ -94,7 +94,7 @@ async def test_a_cancelled_expose_leaves_no_address(monkeypatch: pytest.MonkeyPa
     assert (rig.bridge.there, rig.agree()) == ([], True)
 
 
-async def test_other_hosts_are_told_of_the_address(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_address_is_announced_to_other_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig(monkeypatch)
     await rig.exposures.expose(ExposeRequest())
     assert rig.addresses.told == [EXPOSED_HOST]

@@ -74,7 +74,7 @@ async def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
         await client.close()
 
 
-async def test_a_list_is_paged_and_counts_only_when_it_is_complete(script: Script) -> None:
+async def test_a_list_is_paged_and_applies_only_when_it_is_complete(script: Script) -> None:
     assert "limit" in (await script.next()).query
     assert (await script.next(page(5, "a", more="rest"))).query["continue"] == "rest"
     assert not script.watch.is_complete

@@ -119,7 +119,7 @@ async def test_the_former_interface_ends_during_the_next_start(rig: Rig) -> None
 
 
 @pytest.mark.parametrize("user_first", [False, True])
-async def test_the_rules_of_attach_count_at_all_interfaces(rig: Rig, user_first: bool) -> None:
+async def test_the_rules_of_attach_apply_at_all_interfaces(rig: Rig, user_first: bool) -> None:
     for changes in [IN_PODMAN, {"network": "shop"}][:: -1 if user_first else 1]:
         await rig.attach(**changes)
     await rig.attach(network="shop", allow="backup")

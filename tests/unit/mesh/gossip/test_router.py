@@ -273,7 +273,7 @@ def test_the_sender_of_an_old_state_receives_the_newer_one() -> None:
     assert [message.payload for message in _colours(stage, links[3])] == [b"red"]
 
 
-def test_what_does_not_fit_into_one_message_is_sent_in_several(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_state_too_large_for_one_message_is_sent_in_several(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_PAYLOAD", 4)
 
     class Joining(RecordingChannel):

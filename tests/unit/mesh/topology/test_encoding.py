@@ -56,7 +56,7 @@ def test_descriptions_survive_the_round_trip(said: list[PeerSummary]) -> None:
 
 
 @given(ALL)
-def test_what_was_read_is_passed_on_as_the_same_bytes(said: list[PeerSummary]) -> None:
+def test_descriptions_are_forwarded_as_the_same_bytes(said: list[PeerSummary]) -> None:
     payload = Descriptions({}).encode(said)
     relay = Descriptions({})
     assert relay.encode(relay.decode(payload)) == payload

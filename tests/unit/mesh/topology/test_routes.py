@@ -38,7 +38,7 @@ def networks(draw: st.DrawFn) -> tuple[int, Edges]:
 
 @st.composite
 def shuffled_graphs(draw: st.DrawFn) -> tuple[int, Graph]:
-    """A network whose peers became known in any order, which must not matter."""
+    """A cluster whose peers became known in any order, which must not matter."""
     count, edges = draw(networks())
     return count, _graph(draw(st.permutations(_peers(count, edges))))
 

@@ -95,7 +95,7 @@ def test_an_address_announced_twice_is_tried_once(here: LocalAddresses) -> None:
 
 
 def test_private_addresses_are_tried(here: LocalAddresses) -> None:
-    """The peer may be in the same network; if not, a few packets to an address there cost nothing."""
+    """The peer may be on the same LAN; if not, a few packets to an address there cost nothing."""
     assert here.valid_candidates([local("192.168.1.6"), local("172.16.0.1")]) == (
         local("192.168.1.6"),
         local("172.16.0.1"),

@@ -53,7 +53,7 @@ class _Runner:
         self.node = SimpleNamespace(keep=lambda record: saved.update({record.key: record.value}))
 
 
-def test_the_engine_is_the_one_named_or_the_default() -> None:
+def test_the_engine_is_the_one_specified_or_the_default() -> None:
     assert chosen({}) == DEFAULT_SOCKET
     assert chosen({}, docker_api="unix:///x/docker.sock") == "/x/docker.sock"
     assert chosen({}, docker_api="/x/docker.sock") == "/x/docker.sock"

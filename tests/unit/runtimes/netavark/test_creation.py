@@ -28,7 +28,7 @@ class Host:
         return json.loads(printed).get("error", "")
 
 
-async def test_it_waits_for_the_network_of_the_host_that_has_the_lock() -> None:
+async def test_creation_waits_for_the_network_of_the_host_that_has_the_lock() -> None:
     host = Host()
     host.lock.request.side_effect = host.receive_network
     assert await host.create() == ""

@@ -67,7 +67,7 @@ def test_the_nonce_is_the_purpose_zeros_and_the_sequence_number() -> None:
     assert nonce(0xC0, 258) == b"\xc0" + bytes(15) + b"\x00\x00\x00\x00\x00\x00\x01\x02"
 
 
-def test_what_was_reflected_replayed_reordered_or_changed_is_refused() -> None:
+def test_reflected_replayed_reordered_or_changed_messages_are_refused() -> None:
     sealer = Sealer(KEY, from_dialler=True)
     first, second = sealer.seal(b"one"), sealer.seal(b"two")
     with pytest.raises(BadMessage):
