@@ -12,6 +12,7 @@ from lab import Lab
 from stress.operations.cluster import Cluster
 from stress.operations.furnished.cluster import FurnishedCluster
 from stress.operations.furnished.generator import FurnishedGenerator
+from stress.operations.furnished.model import FurnishedModel
 from stress.operations.furnished.player import FurnishedPlayer
 from stress.operations.generator import Generator
 from stress.operations.history import FURNISHED, INSTALLED, KEPT_HISTORIES, Finding, History, shrink
@@ -47,7 +48,7 @@ def create_player(lab: Lab, variants: Collection[str]) -> Player:
     if INSTALLED in variants:
         return InstalledPlayer(InstalledModel(InstalledCluster(lab, variants)))
     if FURNISHED in variants:
-        return FurnishedPlayer(Model(FurnishedCluster(lab, variants)))
+        return FurnishedPlayer(FurnishedModel(FurnishedCluster(lab, variants)))
     return Player(Model(Cluster(lab, variants)))
 
 

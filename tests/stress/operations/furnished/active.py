@@ -3,7 +3,7 @@
 import json
 
 from lab.namespace import Namespace
-from stress.operations.furnished.furniture import OVERLAYS, PORT, Furniture, Resident
+from stress.operations.furnished.furniture import OUTSIDE_6, OVERLAYS, PORT, Furniture, Resident
 from stress.operations.workloads import SHARED_NETWORK
 
 NAMES = "app1", "app2"
@@ -20,13 +20,12 @@ table inet router
 delete table inet router
 table inet router {{
   chain output {{ type filter hook output priority 0; icmpv6 type nd-redirect drop; }}
-  chain forward {{ type filter hook forward priority 0; tcp dport {FORBIDDEN_PORT} drop; }}
-  chain postrouting {{
-    type nat hook postrouting priority 100; fib saddr type != local th sport != {PORT} masquerade
+  chain forward {{
+    type filter hook forward priority 0; ct state invalid drop; tcp dport {FORBIDDEN_PORT} drop
   }}
+  chain postrouting {{ type nat hook postrouting priority 100; fib saddr type != local masquerade; }}
 }}
 """
-"""Without masquerading, the replies of a container's ``ports`` return through the router on a bridge too."""
 _FIREWALL = """
 table inet firewall
 delete table inet firewall
@@ -103,6 +102,8 @@ def _change(furniture: Furniture, name: str, change: str) -> None:
     elif change == "default-route":
         for key, address in _router(furniture, network)[1].items():
             if key.startswith(network):
+                if furniture.driver == "bridge" and network in TULLE_NETWORKS:
+                    _keep_reply_route(inside, key[-1])
                 _ip(inside, f"-{key[-1]} route flush default", f"route add default via {address}")
     else:  # with OpenVPN's two routes, which leave the default route alone
         router, addresses = _router(furniture, network)
@@ -114,6 +115,16 @@ def _change(furniture: Furniture, name: str, change: str) -> None:
         _ip(inside, *(f"route add {half}.0.0.0/1 via 192.168.{200 + number}.1" for half in (0, 128)))
 
 
+def _keep_reply_route(inside: Namespace, version: str) -> None:
+    """On tulle networks, replies of ``ports`` ignore a new default route. On a bridge, users arrange that."""
+    if inside.run("ip", f"-{version}", "route", "show", "table", "100", check=False).stdout:
+        return
+    for route in json.loads(inside.run("ip", "-j", f"-{version}", "route", "show", "default").stdout)[:1]:
+        _ip(inside, f"route add default via {route['gateway']} table 100")
+        for table in ("100", "main suppress_prefixlength 0"):
+            _ip(inside, f"-{version} rule add ipproto tcp sport {PORT} lookup {table}")
+
+
 def _router(furniture: Furniture, network: str) -> tuple[Namespace, dict[str, str]]:
     """A container that stands in for a VPN client, and its addresses."""
     name = f"vpn-{network}"
@@ -123,6 +134,10 @@ def _router(furniture: Furniture, network: str) -> tuple[Namespace, dict[str, st
         furniture.run(name, network, *(f"--sysctl=net.{setting}" for setting in settings))
     router = furniture.residents()[name]
     router.namespace.nft(_ROUTER_RULES)
+    # A VPN client's own packets have their route's source. Masquerading would choose Docker's IPv6 address.
+    if route := router.namespace.run("ip", "-j", "route", "get", OUTSIDE_6, check=False).stdout:
+        snat = f"fib saddr type != local snat ip6 to {json.loads(route)[0]['prefsrc']}"
+        router.namespace.nft(f"insert rule inet router postrouting meta nfproto ipv6 {snat}")
     return router.namespace, router.addresses
 
 

@@ -69,7 +69,7 @@ class FurnishedCluster(Cluster):
     def execute(self, command: str) -> None:
         host, *words = command.split()
         match words if host == HOST else []:
-            case ["add", "default-binding"] if not self._can_change_binding():
+            case ["add", "default-binding"] if self.has_port_networks or HOST in self.without_daemon:
                 return
             case ["add", piece]:
                 self._on_both(lambda furniture: furniture.add(piece))
@@ -98,10 +98,11 @@ class FurnishedCluster(Cluster):
             raise FailsOnTwin(str(twin.exception()))
         return own.result(), twin.result()
 
-    def _can_change_binding(self) -> bool:
-        """On any host, existing networks keep the former binding."""
+    @property
+    def has_port_networks(self) -> bool:
+        """Whether it is too late for a default binding: on any host, networks keep the former one."""
         on_twin = map(self.twin.has_network, ("docker_gwbridge", *active.TULLE_NETWORKS))
-        return not (any(on_twin) or self.own.has_network("docker_gwbridge") or HOST in self.without_daemon)
+        return any(on_twin) or self.own.has_network("docker_gwbridge")
 
     def _restart(self, furniture: Furniture, command: str) -> None:
         furniture.remove_containers_on(OVERLAYS)

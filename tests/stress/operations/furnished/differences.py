@@ -21,6 +21,9 @@ class Difference(NamedTuple):
 
 _ON_TULLE = r"\S+@(tulle|lounge)"
 _NO_BRIDGE_FILTER = "sysctl bridge/bridge-nf-call-iptables: 0 / 1"
+_REPORTED_BINDING = "status: reports the binding / absent"
+_BOUND_OVERLAYS = "overlays: have the default binding / absent"
+_BINDING_DIFFERS = r"(at ports/(6|loopback)|after a flush)"
 ACCEPTED = (
     Difference(
         rf"{_ON_TULLE} to outside at vxlan/4: nothing / .*",
@@ -37,6 +40,19 @@ ACCEPTED = (
         "reference/docker.md",
         "for which Docker would filter all bridges",
         cause=_NO_BRIDGE_FILTER,
+        outlasts_tulle=True,
+    ),
+    Difference(
+        rf"{_REPORTED_BINDING}|\S+ (to|from) {_ON_TULLE} {_BINDING_DIFFERS}: .* / (nothing|absent)",
+        "reference/docker.md",
+        "a swarm's bridge lacks it",
+        cause=_REPORTED_BINDING,
+    ),
+    Difference(
+        rf"{_BOUND_OVERLAYS}|\S+ (to|from) \S+@overlay\d {_BINDING_DIFFERS}: (nothing|absent) / .*",
+        "reference/docker.md",
+        "also for a later swarm's overlays",
+        cause=_BOUND_OVERLAYS,
         outlasts_tulle=True,
     ),
     Difference(r"sysctl ipv6/conf/all/forwarding: 1 / 0", "host.md", "`net.ipv6.conf.all.forwarding`"),

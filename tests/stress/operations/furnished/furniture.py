@@ -28,6 +28,7 @@ SITE_SERVER = "192.168.90.1"
 """Behind the route through a container."""
 OVERLAYS = "overlay1", "overlay2"
 _OFFICE_ROUTER, _SITE_ROUTER = "10.99.0.54", "192.168.89.2"
+_BINDING = "com.docker.network.bridge.host_binding_ipv4"
 _LIBVIRT_RULES = """*filter
 -I FORWARD -i virbr0 -j REJECT
 -I FORWARD -o virbr0 -j REJECT
@@ -163,14 +164,19 @@ class Furniture:
 
     def _add_default_binding(self) -> None:
         """At the uplink's address, so that external clients still reach the ports of tulle's workloads."""
-        option = f"com.docker.network.bridge.host_binding_ipv4={self.host.address}"
         settings = {
             "ip": str(self.host.address),
-            "default-network-opts": {"bridge": dict([option.split("=")])},
+            "default-network-opts": {"bridge": {_BINDING: str(self.host.address)}},
         }
         (self.host.private("/etc/docker") / "daemon.json").write_text(json.dumps(settings))
         self.engine.stop()
         self.engine.start()
+
+    @property
+    def gwbridge_lacks_binding(self) -> bool:
+        """A swarm creates that bridge without the engine's default options."""
+        status, network = self.engine.api("GET", "/networks/docker_gwbridge")
+        return "default-binding" in self.pieces and status == 200 and _BINDING not in network["Options"]
 
     def _add_vxlan_server(self) -> None:
         """A machine outside of the cluster uses tulle's tunnel port. The survey serves it."""

@@ -30,7 +30,9 @@ class FurnishedGenerator(Generator):
                 yield f"{HOST} {self._rng.choices(commands, weights)[0]}"
 
     def _furniture(self) -> Weighted:
-        pieces = self._cluster.twin.pieces
+        pieces = self._cluster.twin.pieces | (
+            {"default-binding"} if self._cluster.has_port_networks else set()
+        )
         yield from (
             (2, f"add {piece}") for piece in PIECES if piece in self._features and piece not in pieces
         )
@@ -39,22 +41,21 @@ class FurnishedGenerator(Generator):
             yield 2, "remove swarm"
 
     def _active_containers(self) -> Weighted:
+        """Mostly on tulle networks. Elsewhere they are only bystanders."""
         if HOST in self._cluster.without_daemon:
             return
         twin = self._cluster.twin
-        networks = [
-            network for network in active.NETWORKS if network not in OVERLAYS or "swarm" in twin.pieces
-        ]
+        networks = [name for name in active.NETWORKS if name not in OVERLAYS or "swarm" in twin.pieces]
+        networks += [active.ISOLATED_NETWORK] * 3
         residents = twin.residents()
         for name in active.NAMES:
-            network = self._pick([*networks, active.ISOLATED_NETWORK])
-            options = [
-                option for option in ("ports", "files") if option in self._features and self._chance(0.7)
-            ]
-            yield (2 if name in residents else 15), " ".join(("active", name, "start", network, *options))
-            if name in residents:
-                yield from (
-                    (4 if "route" in change else 1.5, f"active {name} {change}") for change in active.CHANGES
-                )
-                yield 4, f"active {name} move {self._pick(networks)}"
-                yield 1, f"active {name} restart"
+            options = [word for word in ("ports", "files") if word in self._features and self._chance(0.7)]
+            start = " ".join(("active", name, "start", self._pick(networks), *options))
+            yield (2 if name in residents else 15), start
+            if resident := residents.get(name):
+                share = 1 if active.is_on_tulle(resident) else 0.3
+                for change in active.CHANGES:
+                    yield share * (4 if change == "default-route" else 1.5), f"active {name} {change}"
+                others = [network for network in networks if network not in resident.networks]
+                yield 4, f"active {name} move {self._pick(others)}"
+                yield share, f"active {name} restart"

@@ -63,6 +63,10 @@ class FurnishedPlayer(Player):
         facts, expected = await asyncio.gather(*(asyncio.to_thread(asyncio.run, one) for one in surveys))
         if expected["host to outside at uplink/4"] == NOTHING:
             return "the twin is offline"
+        if cluster.has_tulle and cluster.own.gwbridge_lacks_binding:
+            problems = await asyncio.to_thread(cluster.problems, HOST) if has_daemon else {}
+            if not has_daemon or "default binding" in problems.get("setting-unapplied", ""):
+                facts["status"] = "reports the binding"
         flushed, expected_flushed = cluster.after_flush
         lines = differences.unexplained(facts | flushed, expected | expected_flushed, cluster.has_tulle)
         listed = "".join(f"\n    {line}" for line in lines[:_MAX_LISTED])

@@ -62,6 +62,11 @@ class Survey:
             }
             requests |= {f"{name} resolves": _resolve(self._residents[name]) for name in self._resolving}
             replies = dict(zip(requests, await asyncio.gather(*requests.values()), strict=True))
+        if {
+            "swarm",
+            "default-binding",
+        } <= self._furniture.pieces and not self._furniture.gwbridge_lacks_binding:
+            replies["overlays"] = "have the default binding"
         return replies | self._files() | self._furniture.host.inside(_sysctls)
 
     def _applies(self, client: str, title: str, target: Target) -> bool:
