@@ -3,12 +3,13 @@
 import socket
 import subprocess
 import sys
+from functools import partial
 from ipaddress import IPv4Address
 
 import dns.message
 import pytest
 
-from lab import Container, Host, Lab, Mode, wait_until
+from lab import Container, Host, Lab, Mode, Namespace, wait_until
 from lab.namespace import NETNS_CONFIGURATION
 
 SO_NO_CHECK = 11
@@ -251,3 +252,36 @@ def test_names_on_an_internal_network_with_a_search_domain(lab: Lab) -> None:
         ask = ("dig", way, "+tries=1", "+time=60", f"@{box.resolver()}")
         assert f"\t{address}\n" in box.run(*ask, "db.corp.example").stdout
         assert "SERVFAIL" in box.run(*ask, "www.corp.example").stdout
+
+
+@pytest.mark.parametrize("extra", ["", "192.168.2.1", "192.168.2.1:5353", "169.254.53.53", "0.0.0.0"])
+def test_a_listen_address_adds_to_the_usual_addresses(lab: Lab, extra: str) -> None:
+    def guest(bridge: str, port: str, prefix: str) -> Container:
+        made = lab.container(bridge)
+        host.ip(
+            f"link add {bridge} up type bridge",
+            f"link add {port} master {bridge} up type veth peer name eth0 netns {made.name}",
+            f"address add {prefix}.1/24 dev {bridge}",
+        )
+        made.ip(
+            "link set eth0 up", f"address add {prefix}.2/24 dev eth0", f"route add default via {prefix}.1"
+        )
+        return made
+
+    def resolves(client: Namespace, server: str, transport: str) -> bool:
+        address, _, port = server.partition(":")
+        dig = "dig", "+short", "+tries=1", "+time=2", transport, f"@{address}", "-p", port or "53"
+        return client.run(*dig, "db.tulle.internal", check=False).stdout == f"{db}\n"
+
+    host, container, usual = lab.host(), lab.container("db"), "169.254.53.53"
+    bridged, vm = guest("apps", "veth1234567", "192.168.1"), guest("virbr0", "vnet0", "192.168.2")
+    host.launch(*(["--dns-listen-address", extra] if extra else []))
+    db = host.attach(container, "--hostname", "db").ip
+    clients = [(host, "127.0.53.53"), (bridged, usual), (container, usual)]
+    if extra:
+        clients.append((vm, extra.replace("0.0.0.0", "192.168.2.1")))
+    for client, server in clients:
+        for transport in ("+notcp", "+tcp"):
+            what = f"{client.name} asks {server} with {transport}"
+            wait_until(partial(resolves, client, server, transport), what=what)
+    assert resolves(vm, usual, "+notcp") == (extra in (usual, "0.0.0.0"))

@@ -207,6 +207,8 @@ def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingR
     """
     rules = marks.rules(bridge, RESOLVER_TABLE)
     if resolver.version == 4:
+        # The first rule routes the DNS server's TCP replies to containers on other bridges.
+        rules.append(Rule(marks.OTHER_BRIDGES, marks.FOR_HOST, marks.MASK, source=resolver))
         rules.append(Rule(RESOLVER_TABLE, source=resolver))
     else:
         rules += [

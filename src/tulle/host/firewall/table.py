@@ -532,11 +532,8 @@ class Firewall:
         self._is_outdated = False
 
     async def _uplinks(self) -> Sequence[str]:
-        return (
-            await asyncio.to_thread(route_to_other_bridges, self.config.bridge)
-            if self._wanted.routed.networks or self._wanted.exposed
-            else ()
-        )
+        uplinks = await asyncio.to_thread(route_to_other_bridges, self.config.bridge)  # also for DNS over TCP
+        return uplinks if self._wanted.routed.networks or self._wanted.exposed else ()
 
     async def _machine_bridges(self, uplinks: Sequence[str]) -> Sequence[str]:
         return tuple(sorted(await asyncio.to_thread(machine_bridges, self.config.bridge, uplinks)))
