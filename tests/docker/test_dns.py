@@ -11,6 +11,7 @@ import pytest
 
 from lab import Mode, wait_until
 from lab.engines import Engine
+from tulle.host.dns.container_resolvers import read_servers
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.networks.ipv6 import with_prefix
 
@@ -347,3 +348,22 @@ def test_a_container_on_two_networks_that_flushes_its_firewall(
     wait_until(lambda: finds(one, "flusher", "far") == [str(far)], what="the rules are back")
     assert "may not resolve names" not in one.host.log.read_text()
     one.docker("rm", "--force", "flusher")
+
+
+@pytest.mark.parametrize("create", ["ln -s ../other.conf", "ln -s resolv.conf", "mkdir"])
+def test_a_resolv_conf_that_is_a_link_or_unreadable(
+    joined: list[Engine], far: IPv4Address, create: str
+) -> None:
+    """The daemon follows no link, which may point to a file of the host. So any server may be a resolver."""
+    one, _ = joined
+    replace = "echo nameserver 192.0.2.9 >/other.conf; umount /etc/resolv.conf; rm /etc/resolv.conf"
+    one.run("linked", options=["--cap-add", "SYS_ADMIN", "--security-opt", "apparmor=unconfined"])
+    try:
+        one.inside("linked", "sh", "-ec", f"{replace}; {create} /etc/resolv.conf")
+        one.host.tulle("container", "attach", "linked")
+        assert read_servers([f"pid:{one.pid('linked')}"]) == {}
+        # The host's dig: with an unreadable file, the container's libc sends no query.
+        dig = "nsenter", f"--net=/proc/{one.pid('linked')}/ns/net", "dig", "+short", "@192.0.2.9"
+        assert one.host.run(*dig, "far").stdout.split() == [str(far)]
+    finally:
+        one.docker("rm", "--force", "linked")
