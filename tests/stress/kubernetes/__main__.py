@@ -13,12 +13,15 @@ import time
 from lab import Lab
 from lab.distributions import CurrentNode
 from lab.kubernetes import Cluster
-from stress.kubernetes.checker import Checker
+from stress.kubernetes.checker import Checker, NotRight, Violation
 from stress.kubernetes.faults import Faults
-from stress.kubernetes.workload import Workload
+from stress.kubernetes.planted_bugs import BUGS, plant
+from stress.kubernetes.workload import PATIENCE, Workload
 
 FAULT_SHARE = 0.3
 FIRST_PODS, FIRST_POLICIES = 5, 4
+PATIENCE_WITH_BUG = 15
+"""Seconds. A planted bug never heals, so the full ``PATIENCE`` would only delay the result."""
 
 
 class CurrentCluster(Cluster):
@@ -26,17 +29,21 @@ class CurrentCluster(Cluster):
 
 
 def main() -> int:
-    """Exit status 1: a check has failed; the steps and the daemons' logs are printed."""
+    """Exit status 1: a check has failed; the steps and the daemons' logs are printed. With ``--bug``:
+    the checks have missed it."""
     parser = argparse.ArgumentParser(prog="kubernetes", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
     parser.add_argument("--steps", type=int, default=100)
-    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--nodes", type=int, help="default: 3, and 2 with --bug")
     parser.add_argument("--families", choices=("4", "46"), default="46")
     parser.add_argument("--proxy", choices=("iptables", "nftables"), default="iptables")
+    parser.add_argument("--bug", choices=BUGS, help="plant this bug, which a check must catch")
     options = parser.parse_args()
     print(f"kubernetes: seed {options.seed}, {options.steps} steps", flush=True)
     with Lab(families=options.families) as lab:
-        cluster = CurrentCluster(lab, options.nodes, options.proxy)
+        cluster = CurrentCluster(lab, options.nodes or (2 if options.bug else 3), options.proxy)
+        if options.bug:
+            return 0 if catches(cluster, options.bug, options.seed, options.steps) else 1
         try:
             cluster.install_tulle()
             play(cluster, options.seed, options.steps)
@@ -47,12 +54,27 @@ def main() -> int:
     return 0
 
 
-def play(cluster: Cluster, seed: int, steps: int) -> None:
+def catches(cluster: Cluster, name: str, seed: int, steps: int) -> bool:
+    cluster.kubectl("apply", "-f", "-", text=plant(BUGS[name], cluster.prepare_tulle(), cluster.directory))
+    cluster.wait_tulle()
+    try:
+        play(cluster, seed, steps, PATIENCE_WITH_BUG)
+    except (NotRight, Violation) as error:
+        is_caught = BUGS[name].finding in str(error)
+        print(f"kubernetes: {name} {'was caught' if is_caught else 'had an unexpected effect'}: {error}")
+        return is_caught
+    print(f"kubernetes: {name} has survived")
+    return False
+
+
+def play(cluster: Cluster, seed: int, steps: int, patience: float = PATIENCE) -> None:
     rng = random.Random(seed)
     workload = Workload(cluster, rng)
-    faults, checker = Faults(workload, rng), Checker(workload, random.Random(seed))
+    faults, checker = Faults(workload, rng), Checker(workload, random.Random(seed), patience)
     for change in (*[workload.create_namespace] * 2, *[workload.create_pod] * FIRST_PODS):
         change()
+    checker.wait_until_right()
+    workload.apply_policy(internet_only=True)
     checker.wait_until_right()
     for _ in range(FIRST_POLICIES):  # so that a short run has isolated pods
         workload.apply_policy()

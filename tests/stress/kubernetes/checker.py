@@ -20,7 +20,7 @@ from lab.reachability import (
     addresses_of,
     probes_from,
 )
-from stress.kubernetes.workload import PATIENCE, Objects, Workload
+from stress.kubernetes.workload import PATIENCE, Objects, Workload, secondary_addresses
 from testlib.pod_matrix import Expectation, Party
 from testlib.policy_model import PORTS, Json
 
@@ -36,10 +36,15 @@ class Violation(Exception):
     """Something that must not happen even for a moment. Unlike an AssertionError, it is not tried again."""
 
 
+class NotRight(AssertionError):
+    """The cluster has not reached its expected state in time."""
+
+
 class Checker:
     """``before``: the objects before the current step; None if there may be states in between."""
 
-    def __init__(self, workload: Workload, rng: Random) -> None:
+    def __init__(self, workload: Workload, rng: Random, patience: float = PATIENCE) -> None:
+        self._patience = patience
         self._workload, self._cluster, self._rng = workload, workload.cluster, rng
         self.before: Objects | None = None
         self.summary = ""
@@ -56,7 +61,10 @@ class Checker:
                 raise AssertionError(repr(error)) from error
             return True
 
-        wait_until(is_right, PATIENCE, "the cluster is right", interval=1)
+        try:
+            wait_until(is_right, self._patience, "the cluster is right", interval=1)
+        except AssertionError as error:
+            raise NotRight(error) from None
 
     def check_forbidden(self) -> None:
         """During a fault, only a Violation is an error."""
@@ -73,7 +81,10 @@ class Checker:
     def _parties(self) -> list[Party]:
         """The machines that are on, and the pods that have their addresses."""
         outside = self._cluster.outside
-        parties = [Party.of(node, node.short, node.addresses) for node in self._cluster.nodes]
+        parties = [
+            Party.of(node, node.short, node.addresses)._replace(secondary=secondary_addresses(node))
+            for node in self._cluster.nodes
+        ]
         for key, pod in self._workload.objects.pods.items():
             if pids := self._workload.processes_of(pod):
                 place = ProcessNamespace("/".join(key), pids[0])

@@ -9,7 +9,7 @@ from random import Random
 
 from lab import wait_until
 from lab.kubernetes import Node
-from stress.kubernetes.workload import PATIENCE, Workload, say, send_signal
+from stress.kubernetes.workload import PATIENCE, Workload, add_secondary_addresses, say, send_signal
 
 Fault = Callable[[Node], Iterator[None]]
 
@@ -112,3 +112,4 @@ class Faults:
         self._cluster.switch_off(node)
         yield
         self._cluster.switch_on(node)
+        add_secondary_addresses(node)

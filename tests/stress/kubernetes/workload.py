@@ -6,10 +6,12 @@ import os
 import signal
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from ipaddress import ip_network
 from random import Random
 
 from lab import wait_until
 from lab.kubernetes import IMAGE, Cluster, Node
+from lab.reachability import IpAddress
 from testlib import policy_model as model
 from testlib.policy_model import Json
 
@@ -18,6 +20,9 @@ PATIENCE = 240
 PROTOCOLS = "TCP", "UDP"
 _POD_NAMES = "p", "q", "r", "s"
 _MIN_PODS, _MAX_PODS = 3, 7
+_SECONDARY_SUBNETS = {4: ip_network("203.0.113.0/24"), 6: ip_network("2001:db8::/64")}
+_PRIVATE = {"0.0.0.0/0": ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"], "::/0": ["fd99::/64"]}
+_INTERNET_ONLY_SHARE = 0.15
 
 Key = tuple[str, str]
 """A namespace and a name."""
@@ -43,6 +48,17 @@ def send_signal(pids: Iterable[int], number: signal.Signals) -> None:
             os.kill(pid, number)
 
 
+def secondary_addresses(node: Node) -> tuple[IpAddress, ...]:
+    """What a node holds besides its InternalIPs, like a public address or a virtual IP."""
+    return tuple(_SECONDARY_SUBNETS[address.version][node.number] for address in node.addresses)
+
+
+def add_secondary_addresses(node: Node) -> None:
+    for address in secondary_addresses(node):
+        length = _SECONDARY_SUBNETS[address.version].prefixlen
+        node.ip(f"address add {address}/{length} dev eth0{' nodad' * (address.version == 6)}")
+
+
 def _url(kind: str, namespace: str, name: str = "") -> str:
     group = "/apis/networking.k8s.io/v1" if kind == "networkpolicies" else "/api/v1"
     return f"{group}/namespaces/{namespace}/{kind}/{name}".removesuffix("/")
@@ -58,6 +74,8 @@ class Workload:
         self.pod_addresses: list[str] = []
         """The checker's latest findings, around which policies get their blocks."""
         self._during_fault, self._jobs = False, 0
+        for node in cluster.nodes:
+            add_secondary_addresses(node)
 
     def random_change(self, during_fault: bool = False) -> None:
         """During a fault, a change must not wait for a kubelet."""
@@ -191,12 +209,16 @@ class Workload:
     def processes_of(self, pod: Json) -> list[int]:
         return self.nodes[pod["spec"]["nodeName"]].processes_of(pod["metadata"]["uid"])
 
-    def apply_policy(self) -> bool:
+    def apply_policy(self, internet_only: bool = False) -> bool:
         machines = (*self.nodes.values(), self.cluster.outside)
         addresses = [*self.pod_addresses, *(str(ip) for machine in machines for ip in machine.addresses)]
+        addresses += [str(ip) for node in self.nodes.values() for ip in secondary_addresses(node)]
         namespace, name = key = self._any_namespace(), self._rng.choice(("one", "two"))
         # Addresses differ between runs, and must not change the later choices of a seed.
         policy = model.random_policy(Random(self._rng.random()), name, addresses, PROTOCOLS)
+        if internet_only or self._rng.random() < _INTERNET_ONLY_SHARE:  # common, but unlikely to be drawn
+            peers = [{"ipBlock": {"cidr": cidr, "except": holes}} for cidr, holes in _PRIVATE.items()]
+            policy["spec"] = {"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": peers}]}
         policy["metadata"]["namespace"] = namespace
         say(f"apply policy {namespace}/{name} {json.dumps(policy['spec'])}")
         if key in self.objects.policies:
