@@ -37,7 +37,7 @@ def far(joined: list[Engine]) -> IPv4Address:
 
 
 def finds(engine: Engine, container: str, name: str) -> list[str]:
-    """The addresses that a program in the container gets."""
+    """The addresses that a process in the container gets."""
     lines = engine.inside(container, "nslookup", "-type=a", name, check=False).splitlines()
     return [line.split()[-1] for line in lines[2:] if line.startswith("Address")]
 
@@ -294,7 +294,7 @@ def test_a_container_on_two_networks_uses_each_address_on_its_own_interface(
             return client.connect_ex((str(address), 80)) == 0
 
     def inside(*command: object) -> str:
-        """Run a program of the host in the network namespace of the container."""
+        """Run a command of the host in the network namespace of the container."""
         return one.host.run("nsenter", "-t", one.pid("guarded"), "-n", *command).stdout.strip()
 
     def finds_far() -> bool:

@@ -25,14 +25,14 @@ def test_attached_containers_find_each_other_by_name(pair: list[Host]) -> None:
     assert client.pings("db")
 
 
-def test_the_name_is_the_namespace_unless_told_otherwise(pair: list[Host]) -> None:
+def test_the_default_name_is_that_of_the_namespace(pair: list[Host]) -> None:
     one, two = pair
     box = one.container("plain")
     address = one.attach(box).ip
     wait_until(lambda: two.knows(box.name) == {address}, what="the other host knows it")
 
 
-def test_equal_names_share_the_load(pair: list[Host]) -> None:
+def test_equal_names_are_load_balanced(pair: list[Host]) -> None:
     one, two = pair
     client = one.container("asker")
     one.attach(client)
@@ -59,7 +59,7 @@ def test_detach_takes_the_name_away_everywhere(pair: list[Host]) -> None:
     wait_until(lambda: not two.knows("fleeting"), what="the name goes")
 
 
-def test_records_by_command(pair: list[Host]) -> None:
+def test_records_are_added_and_removed_by_command(pair: list[Host]) -> None:
     one, two = pair
     one.tulle("dns", "add", "192.0.2.80", "-h", "legacy.tulle.internal")
     wait_until(lambda: {str(ip) for ip in two.knows("legacy")} == {"192.0.2.80"}, what="the record arrives")
@@ -67,7 +67,7 @@ def test_records_by_command(pair: list[Host]) -> None:
     wait_until(lambda: not two.knows("legacy"), what="the record goes")
 
 
-def test_answers_by_the_book(pair: list[Host]) -> None:
+def test_answers_follow_the_dns_standards(pair: list[Host]) -> None:
     one, _ = pair
     client = one.container("dns-client")
     address = one.attach(client, "--hostname", "book").ip
@@ -144,7 +144,7 @@ def test_port_53_stays_free_for_other_dns_servers(lab: Lab) -> None:
     check_both_servers()
 
 
-def test_queries_are_refused_at_once_without_a_daemon(lab: Lab) -> None:
+def test_queries_are_refused_immediately_without_a_daemon(lab: Lab) -> None:
     """So that clients turn to their next server without a timeout."""
     (host,) = lab.cluster(1)
     host.kill()

@@ -52,7 +52,7 @@ def remarks(found: Any) -> str:
     return "\n".join(f"{step['place']}: {step['text']}; {step['advice']}" for step in found["steps"])
 
 
-def test_a_healthy_way_from_every_host(net: Net) -> None:
+def test_a_healthy_path_is_traced_from_every_host(net: Net) -> None:
     for host in net.hosts:
         lines = wait_until(lambda: host.tulle("trace", "web", "db"), what="db is reached").splitlines()  # noqa: B023
         assert lines[0].startswith(f"web  {net.web_address.ip} on h1")
@@ -305,7 +305,7 @@ PORT = {"port": 80}
         (interface_down, {}, "db: its interface tulle0 is down"),
     ],
 )
-def test_common_faults(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
+def test_common_failures_are_diagnosed(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
     check(net, fault, query, problem)
 
 
@@ -332,7 +332,7 @@ def test_common_faults(net: Net, fault: Fault, query: dict[str, Any], problem: s
         (frozen, {}, ""),
     ],
 )
-def test_faults(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
+def test_other_failures_are_diagnosed(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
     check(net, fault, query, problem)
 
 

@@ -27,7 +27,7 @@ SMOKE_TESTS = {
     "overlaps": ("e2e/test_overlapping_networks.py::test_a_port_reaches_its_own_network_or_is_refused",),
     "policy": ("e2e/test_policy.py::test_only_allowed_senders_can_connect",),
     "quarantine": ("docker/test_quarantine.py::test_a_host_is_cut_off_until_its_daemon_returns",),
-    "trace": ("e2e/test_trace.py::test_a_healthy_way_from_every_host",),
+    "trace": ("e2e/test_trace.py::test_a_healthy_path_is_traced_from_every_host",),
     "traefik": ("docker/test_traefik.py::test_sites_follow_their_containers",),
     "traffic": ("e2e/test_traffic.py::test_each_host_knows_the_partners_of_its_containers",),
 }
