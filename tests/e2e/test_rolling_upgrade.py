@@ -6,14 +6,15 @@ from e2e.test_large_cluster import FLAGS, SIZE, Cluster, is_direct
 from e2e.test_released_version import released_host
 from lab import Lab, wait_until
 
-PREVIOUS_RELEASE = "94bea55e"
-VERSION_0_12, VERSION_0_11 = "e9421b3d", "f6e6405f"
+PREVIOUS_RELEASE = "08eeefd6"
+VERSION_0_13, VERSION_0_12, VERSION_0_11 = "94bea55e", "e9421b3d", "f6e6405f"
 
 
 @pytest.mark.parametrize(
     ("release", "size"),
     [
         (PREVIOUS_RELEASE, 2),
+        (VERSION_0_13, 2),
         (VERSION_0_12, 2),
         (VERSION_0_11, 2),
         pytest.param(PREVIOUS_RELEASE, SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)]),
