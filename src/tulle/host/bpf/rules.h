@@ -137,6 +137,7 @@ static __always_inline bool peek(struct __sk_buff *skb, const struct unread *res
 static __always_inline int read_icmp(struct __sk_buff *skb, const struct unread *rest, bool inward, struct exchange *found)
 {
 	bool ipv6 = found->protocol == IPPROTO_ICMPV6;
+	__u8 request = ipv6 ? ICMPV6_ECHO_REQUEST : ECHO_REQUEST, reply = ipv6 ? ICMPV6_ECHO_REPLY : ECHO_REPLY;
 	struct icmp6hdr icmp;
 	__u8 type;
 
@@ -144,12 +145,12 @@ static __always_inline int read_icmp(struct __sk_buff *skb, const struct unread 
 		return UNREADABLE;
 	type = icmp.icmp6_type;
 	found->protocol = IPPROTO_ICMP;
-	if (type == (ipv6 ? (inward ? ICMPV6_ECHO_REPLY : ICMPV6_ECHO_REQUEST) : inward ? ECHO_REPLY : ECHO_REQUEST)) {
+	if (type == (inward ? reply : request)) {
 		found->other_service = icmp.icmp6_identifier;
 		return DATAGRAM;
 	}
 	if (ipv6)                   /* errors, multicast groups and neighbours */
-		return type <= NEIGHBOUR_ADVERT && (type | 1) != ICMPV6_ECHO_REPLY ? NEEDS_NO_RULE : BEGINNING;
+		return type <= NEIGHBOUR_ADVERT && type != request && type != reply ? NEEDS_NO_RULE : BEGINNING;
 	return type < 32 && ICMP_ERRORS >> type & 1 ? NEEDS_NO_RULE : BEGINNING;
 }
 
@@ -374,6 +375,27 @@ static __always_inline long replace_in_tcp(struct __sk_buff *skb, __u32 tcp, __u
 	       bpf_skb_store_bytes(skb, tcp + offset, &after, sizeof(after), 0);
 }
 
+/* Send a TCP segment back: swap its MAC addresses, IP addresses and ports. Not 0 after an error, as the helpers above. */
+static __always_inline long swap_ends(struct __sk_buff *skb, bool ipv6, __u32 tcp)
+{
+	return swap_bytes(skb, 0, ETH_ALEN) ||
+	       (ipv6 ? swap_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, saddr), sizeof(struct in6_addr)) :
+		       swap_bytes(skb, ETH_HLEN + offsetof(struct iphdr, saddr), sizeof(__be32))) ||
+	       swap_bytes(skb, tcp, sizeof(__be16));
+}
+
+/* Give the TCP header of a SYN the numbers and flags of a reset that acknowledges it. */
+static __always_inline long syn_to_reset(struct __sk_buff *skb, __u32 tcp)
+{
+	struct { __be32 sequence, acknowledgement, length_and_flags; } syn;
+
+	return bpf_skb_load_bytes(skb, tcp + 4, &syn, sizeof(syn)) ||
+	       replace_in_tcp(skb, tcp, 4, syn.sequence, 0) ||
+	       replace_in_tcp(skb, tcp, 8, syn.acknowledgement, bpf_htonl(bpf_ntohl(syn.sequence) + 1)) ||
+	       replace_in_tcp(skb, tcp, 12, syn.length_and_flags,
+			      (syn.length_and_flags & bpf_htonl(0xf0000000)) | bpf_htonl((RST | ACK) << 16));
+}
+
 /* Turn a SYN into the reset with which the container would answer if nothing listened. It keeps its length and options, so the
  * checksum can be corrected in whatever state it is. Containers reach the gateways of all hosts through their own.
  */
@@ -381,18 +403,12 @@ static __noinline int reset_connection(struct __sk_buff *skb, bool ipv6)
 {
 	__u32 tcp = ETH_HLEN + (ipv6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr));
 	const struct config *cfg = our_config();
-	__be32 words[3];            /* sequence number; acknowledgement; length, flags and window */
 	mac_t sender = 0;
 
 	if (!cfg || bpf_skb_load_bytes(skb, ETH_ALEN, &sender, ETH_ALEN) ||
 	    (is_gateway_mac(sender) && bpf_skb_store_bytes(skb, ETH_ALEN, &cfg->bridge, ETH_ALEN, 0)))
 		return TC_ACT_SHOT;
-	if (bpf_skb_load_bytes(skb, tcp + 4, words, sizeof(words)) || swap_bytes(skb, 0, ETH_ALEN) ||
-	    (ipv6 ? swap_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, saddr), sizeof(struct in6_addr)) :
-		    swap_bytes(skb, ETH_HLEN + offsetof(struct iphdr, saddr), sizeof(__be32))) ||
-	    swap_bytes(skb, tcp, sizeof(__be16)) || replace_in_tcp(skb, tcp, 4, words[0], 0) ||
-	    replace_in_tcp(skb, tcp, 8, words[1], bpf_htonl(bpf_ntohl(words[0]) + 1)) ||
-	    replace_in_tcp(skb, tcp, 12, words[2], (words[2] & bpf_htonl(0xf0000000)) | bpf_htonl((RST | ACK) << 16)))
+	if (syn_to_reset(skb, tcp) || swap_ends(skb, ipv6, tcp))
 		return TC_ACT_SHOT;
 	skb->mark = 0;
 	return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
