@@ -61,6 +61,7 @@ def test_a_route_through_a_container_does_not_open_the_api(lab: Lab, destination
     plug(host, machine, "br-lan", "eno2", 2)
     host.ip(f"route replace {destination} via 192.168.1.2")
     host.launch("--http-addr", f"0.0.0.0:{API}")
+    host.tulle("daemon", "expose")  # only a host that forwards for containers looks for uplinks
     wait_until(lambda: arrives(machine, host, host.address, TCP, API), what="the LAN reaches the API")
     assert not arrives(container, host, host.address, TCP, API)
 
