@@ -1,6 +1,7 @@
 """The commands for the cluster's password and members."""
 
 import secrets
+import shlex
 import sys
 import time
 from base64 import b64encode
@@ -225,8 +226,8 @@ def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None
         inform(
             f"These hosts joined recently, possibly with the password of {revoked}. Revoke any unknown host:"
         )
-        for fingerprint, name in suspects.items():
-            inform(f"  tulle host revoke {fingerprint}    # {name}")
+        for fingerprint, name in suspects.items():  # quoted, because an interactive zsh has no comments
+            inform(f"  tulle host revoke {fingerprint}    # {shlex.quote(name)}")
     if response["disconnected"] and revoked:
         inform(
             f"Disconnected, because they have no key: {', '.join(response['disconnected'])}. The revoked host"

@@ -57,6 +57,8 @@ class MemberCommands(Gatekeeper):
         if password == self.password:
             raise UserError("this password is the current one, which the revoked host knows: choose another")
         revoking.carry_out()
+        for token in self.join_tokens(self._store.now):  # a repeated revocation does not void them
+            self._invitations.end(token.public)
         self._passwords.change(password)
 
     def set_founders(self, order: Sequence[bytes], at: int) -> None:

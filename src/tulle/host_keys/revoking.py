@@ -9,7 +9,7 @@ specifies the time, the hosts that it has revoked or removed since then are *res
 1. It undoes the revocations and removals that the new revocation overrules.
 2. Of the hosts that are present then, all ``stay`` except the target and its recent dependents.
 3. It drafts the statements, which list the hosts that stay, and computes the view ``after`` them.
-4. It admits again each host that stays, but whose membership rests on a statement of a host that does not.
+4. It signs again what must outlast an expelled signer: admissions, and revocations of ephemeral hosts.
 """
 
 import math
@@ -31,8 +31,27 @@ from tulle.host_keys.members import (
 )
 from tulle.host_keys.revocations import MAX_EACH, Revoked, revocation_ids
 from tulle.host_keys.seniority import Seniority
-from tulle.host_keys.statement import ADMISSION, REMOVAL, REVOCATION, Slot, Statement, Statements
-from tulle.host_keys.statement_contents import Admission, Revocation, action_id, mark, marks, read, write
+from tulle.host_keys.statement import (
+    ADMISSION,
+    LEASE,
+    REMOVAL,
+    REVOCATION,
+    TOKEN_END,
+    Slot,
+    Statement,
+    Statements,
+)
+from tulle.host_keys.statement_contents import (
+    Admission,
+    Lease,
+    Revocation,
+    TokenEnd,
+    action_id,
+    mark,
+    marks,
+    read,
+    write,
+)
 from tulle.host_keys.statement_store import StatementStore
 
 
@@ -81,16 +100,20 @@ class Revoking:
         admitted = _admissions(statements)
         dependents = candidates - _admitted_without(key, own, admitted)
         # Dependents that joined since then are excluded; by default none, if it alone admitted this host.
-        doubtful = math.inf if since is None and _admitters(own, admitted, seniority) == {key} else recent
-        stay = candidates - {host for host in dependents if seniority.joined_since(host, doubtful)}
+        doubtful = math.inf if since is None and _is_admitted_only_by(terms, admitted, seniority) else recent
+        # By default, believe that it has admitted a host with another member's token, which is common.
+        claimed = [one._replace(signer=one.by) for one in admitted]
+        spared = _admitted_without(key, own, claimed) if since is None else set()
+        stay = candidates - {host for host in dependents - spared if seniority.joined_since(host, doubtful)}
         self._drafts, after = self._outcome(terms, stay | {own})
-        self._drafts += _readmissions(terms, after, store)
+        self._drafts += _readmissions(terms, after, store) + _ephemeral_revocations(own, after, store)
         self.excluded = before.present - after.present - {key}
         """The other hosts that leave the cluster. They must be admitted again."""
         self.dependents = dependents & after.present
         """Hosts that were admitted only through the revoked host, and stay."""
-        newcomers = {host for host in after.present - {own} if seniority.joined_since(host, recent)}
-        newcomers = {host for host in newcomers if seniority.rank(host) > seniority.rank(key)}
+        # Even hosts that seem senior to the revoked host, which can claim a later join time.
+        first = min(before.present, key=seniority.rank, default=own)
+        newcomers = {host for host in after.present - {own, first} if seniority.joined_since(host, recent)}
         self.suspects = _without_token(newcomers, after.present, admitted, seniority) - dependents
         """Hosts that stay, but may have joined through another host with the revoked host's password."""
         self.restored = after.present - before.present - {own}
@@ -244,12 +267,11 @@ def _without_token(
     return set(newcomers - trusted)
 
 
-def _admitters(host: bytes, admitted: list[_Admitted], seniority: Seniority) -> set[bytes]:
-    """The senior hosts that have admitted this host."""
+def _is_admitted_only_by(terms: Terms, admitted: list[_Admitted], seniority: Seniority) -> bool:
+    """Whether all admissions of this host by senior hosts involve the revoked host."""
     rank = seniority.rank
-    return {
-        admission.by for admission in admitted if admission.key == host and rank(admission.by) < rank(host)
-    }
+    ours = [one for one in admitted if one.key == terms.own and rank(one.by) < rank(terms.own)]
+    return bool(ours) and all(terms.key in (one.signer, one.by) for one in ours)
 
 
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
@@ -286,6 +308,22 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
             admission = replace((existing and read(existing, Admission)) or new, knew=knew)
             readmissions.append(Statement(ADMISSION, signer, key, 0, write(admission)))
     return readmissions
+
+
+def _ephemeral_revocations(own: bytes, after: View, store: StatementStore) -> list[Statement]:
+    """The revocations of ephemeral hosts by the hosts that are expelled now. A sponsor may have missed them.
+
+    Only those that end a member's lease, so that a compromised host cannot fill this host's quota.
+    """
+    members, expelled = after.sets.members, store.sets.members - after.sets.members
+    leases = [lease for signed, lease in contents(store.statements, LEASE, Lease) if signed.signer in members]
+    leased = {public for lease in leases for public in (lease.key, lease.token)}
+    ends = contents(store.statements, TOKEN_END, TokenEnd)
+    revoked = {end.public for signed, end in ends if end.revokes and signed.signer in expelled}
+    return [
+        Statement(TOKEN_END, own, key, 0, write(TokenEnd(key, revokes=True)))
+        for key in sorted(revoked & leased)
+    ]
 
 
 def _view_with(drafts: list[Statement], own: bytes, statements: Statements, seniority: Seniority) -> View:

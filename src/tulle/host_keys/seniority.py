@@ -15,7 +15,7 @@ The valid owner key is the key that the first host announced.
 """
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 
 import msgspec
 
@@ -127,14 +127,15 @@ class Seniority:
         hosts = (key for key in self._joined if len(key) == PUBLIC_SIZE and key not in left)
         return min(hosts, key=self.rank, default=self._own)
 
-    def learn(self, descriptions: Mapping[bytes, Host], now: Instant) -> bool:
+    def learn(self, descriptions: Mapping[bytes, Host], members: Set[bytes], now: Instant) -> bool:
         """Remember new hosts, and that a host has joined later than it said first.
 
+        New hosts follow only the ``members``, so an expelled host cannot move them into the far future.
         Returns whether anything has changed.
         """
         begun = len(self.events)
         self._correct_first_start(now)
-        earliest = self._earliest(now)
+        earliest = self._earliest(members, now)
         for key in descriptions.keys() - {self._own}:
             published = descriptions[key].values.get(JOINED_VALUE, b"")
             if published.isdigit():
@@ -146,7 +147,7 @@ class Seniority:
                 self._remember(key, max(claimed, earliest))
             elif claimed > self._joined[key] and published.isdigit():
                 self._remember(key, claimed)
-        others = descriptions.keys() - {self._own}
+        others = (descriptions.keys() & members) - {self._own}
         if self._is_new and others:
             self._is_new = False
             self._remember(self._own, max(self._joined.get(self._own, 0), self._after(others)))
@@ -155,12 +156,12 @@ class Seniority:
             self.set_owner(first.values.get(OWNER_VALUE, b""))
         return len(self.events) > begun
 
-    def _earliest(self, now: Instant) -> int:
+    def _earliest(self, members: Set[bytes], now: Instant) -> int:
         """The earliest plausible join time of a previously unknown host; 0: any time."""
         if not self.is_final(now.wall):
             return 0
         new = {key for key, heard in self._heard.items() if now.mono < heard + FINAL_AFTER / 1000}
-        known = {key for key in self._joined if len(key) == PUBLIC_SIZE} - new
+        known = (self._joined.keys() & {*members, self._own}) - new
         return max(int(now.wall * 1000) - FINAL_AFTER, self._after(known))
 
     def _after(self, hosts: Iterable[bytes]) -> int:

@@ -274,7 +274,7 @@ class StatementStore:
         view = self.view
         # Seniority only decides between revocations, and between keys that have the same peer ID.
         has_conflicts = bool(self.of(REVOCATION)) or len(view.keys) < len(view.present)
-        if seniority.learn(view.descriptions, self.now) and has_conflicts:
+        if seniority.learn(view.descriptions, view.sets.members, self.now) and has_conflicts:
             self.changed(sets=True)
         self.events += seniority.events
         seniority.events.clear()

@@ -36,3 +36,10 @@ def test_revoke_prints_a_command_for_each_suspect(capsys: pytest.CaptureFixture[
     response = {"password_file": "file", "outdated": [], "disconnected": [], "suspects": {"abcd-efgh": "h5"}}
     _tell(response, as_json=False, revoked="h3")
     assert "\n  tulle host revoke abcd-efgh    # h5\n" in capsys.readouterr().out
+
+
+def test_a_host_name_cannot_extend_the_command_for_a_suspect(capsys: pytest.CaptureFixture[str]) -> None:
+    """An interactive zsh has no comments."""
+    response = {"password_file": "file", "outdated": [], "disconnected": [], "suspects": {"abcd": "h5; id"}}
+    _tell(response, as_json=False, revoked="h3")
+    assert "revoke abcd    # 'h5; id'\n" in capsys.readouterr().out

@@ -136,6 +136,27 @@ def test_revoking_a_token_expels_a_host_that_joined_behind_a_partition(lab: Lab,
     assert all(GUEST in host.view.former_members for host in lab.hosts.values())
 
 
+@pytest.mark.parametrize("by_token", [False, True])
+def test_it_stays_revoked_when_its_revoker_is_revoked(by_token: bool) -> None:
+    """Its sponsor h3 is off meanwhile, and so has not ended the lease."""
+    lab = Lab(3)
+    lab.introduce()
+    token = lab.hosts[1].invite(3600, lab.now, reusable=True, lease=30)
+    lab.settle(1)
+    assert shake_hands(guest_with(token), GUEST, lab.hosts[3], 3)
+    lab.settle(1)
+    lab.groups = [{1, 2}]
+    if by_token:
+        lab.hosts[2].cancel_token(token.proof.public, revoke=True)
+    else:
+        lab.hosts[2].revoke_ephemeral(GUEST)
+    lab.settle(1)
+    lab.hosts[1].revoke(lab.hosts[2].own.public, b"new")
+    lab.groups = [{1, 3}]
+    lab.settle(1)
+    assert [lab.hosts[number].view.ephemeral[GUEST].is_active for number in (1, 3)] == [False, False]
+
+
 def test_it_is_expelled_with_its_only_sponsor(lab: Lab, guest: MembersChannel) -> None:
     lab.hosts[1].revoke(lab.hosts[2].own.public, b"new")
     assert lab.hosts[1].refuses(GUEST, guest.own.public)

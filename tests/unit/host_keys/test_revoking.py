@@ -66,7 +66,7 @@ def test_hosts_that_the_revoked_host_removed_come_back_only_on_request() -> None
 
 
 def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects() -> None:
-    """h2 is older than the revoked h3. h4 has used the password, and h5 a token. Only h4 vouches for h6."""
+    """h3 is revoked. h2 and h4 have used the password, and h5 a token. Only h4 vouches for h6."""
     lab = Lab(6)
     keys = {number: host.own.public for number, host in lab.hosts.items()}
     tokens = [lab.hosts[1].invite(3600, lab.now).proof.public for _ in range(2)]
@@ -77,8 +77,17 @@ def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects(
     claimed = Admission(6, invitation=tokens[1], inviter=keys[1])
     lab.hear(1, encode([sign(lab.hosts[4].own, ADMISSION, keys[6], 1, write(claimed))]), 4)
     lab.settle(1)
-    assert numbers(lab, lab.hosts[1].revoking(keys[3]).suspects) == {4, 6}
+    assert numbers(lab, lab.hosts[1].revoking(keys[3]).suspects) == {2, 4, 6}
+    assert numbers(lab, lab.hosts[2].revoking(keys[3]).suspects) == {4, 6}
     assert lab.hosts[1].revoking(keys[3], since=lab.now.wall + 1).suspects == set()
+
+
+def test_the_revoked_host_cannot_hide_a_suspect_by_claiming_to_have_joined_later() -> None:
+    lab = Lab(3)
+    lab.introduce()
+    revoked = lab.hosts[2].own
+    lab.hear(1, encode([sign(revoked, HOST, b"", 99, write(Host(2, "h2", values={"joined": b"9" * 13})))]), 2)
+    assert numbers(lab, lab.hosts[1].revoking(revoked.public).suspects) == {3}
 
 
 @pytest.mark.parametrize("trick", ["no description", "unreadable admission", "false token"])
@@ -98,6 +107,9 @@ def test_a_key_that_the_revoked_host_has_just_admitted_is_excluded(trick: str) -
     lab.hear(1, encode(statements), 2)
     assert revoker.view.present <= revoker.view.hosts.keys()
     revoker.revoke(revoked.public, b"new")
+    if trick == "false token":  # it looks like an honest host, so it is only listed at first
+        assert revoker.revoking(revoked.public).dependents == {extra.public}
+        revoker.revoke(revoked.public, b"newer", since=lab.now.wall - 3600)
     assert revoker.view.present == {revoker.own.public}
 
 
@@ -129,6 +141,41 @@ def test_a_host_that_the_revoker_has_admitted_again_can_still_be_excluded() -> N
     assert lab.members(1) == {1, 4}
     revoker.revoke(keys[3], b"fourth", since=0.0)
     assert lab.members(1) == {1}
+
+
+def test_a_repeated_revocation_ends_the_join_tokens_again() -> None:
+    """Only h3, which the repetition excludes, has published that one of them is used up."""
+    lab = Lab(3)
+    for group in ({1, 2}, {2, 3}, {1, 2}, {1, 2, 3}):
+        lab.groups = [group]
+        lab.settle(1)
+    revoker, revoked = lab.hosts[1], lab.hosts[2].own.public
+    revoker.revoke(revoked, b"second", since=lab.now.wall + 1)
+    used, _ = (revoker.invite(3600, lab.now) for _ in range(2))
+    lab.settle(1)
+    lab.hosts[3].admit(PeerName(4), bytes(32), used.proof.public)
+    lab.settle(1)
+    assert len(revoker.join_tokens(lab.now)) == 1
+    revoker.revoke(revoked, b"third", since=0.0)
+    assert lab.members(1) == {1}
+    assert revoker.join_tokens(lab.now) == []
+
+
+def test_a_host_that_joined_through_the_revoked_host_with_another_hosts_token_stays() -> None:
+    """The command of ``host invite`` has several addresses, so any member may be the first to admit it."""
+    lab = Lab(3)
+    keys = {number: host.own.public for number, host in lab.hosts.items()}
+    lab.groups = [{1, 2}]
+    token = lab.hosts[1].invite(3600, lab.now)
+    lab.settle(1)
+    lab.hosts[2].admit(PeerName(3), keys[3], token.proof.public)
+    lab.hosts[3].admit(PeerName(2), keys[2])
+    for group in ({2, 3}, {1, 2}, {1, 2, 3}):
+        lab.groups = [group]
+        lab.settle(1)
+    for revoker, listed in ((1, {3}), (3, {1})):
+        revoking = lab.hosts[revoker].revoking(keys[2])
+        assert (revoking.excluded, numbers(lab, revoking.dependents)) == (set(), listed)
 
 
 def test_a_revocation_can_be_undone_by_a_senior_host_or_by_the_only_admitter() -> None:

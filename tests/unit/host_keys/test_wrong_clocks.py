@@ -6,7 +6,7 @@ from host_keys.members_lab import SECRET, Lab
 from tulle.daemon.status.sections import member_reports
 from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.seniority import LATEST
-from tulle.host_keys.statement import ADMISSION, HOST
+from tulle.host_keys.statement import ADMISSION, HOST, encode, sign
 from tulle.host_keys.statement_contents import Admission, Host, write
 from tulle.mesh.peername import PeerName
 
@@ -88,6 +88,24 @@ def test_an_impossible_date_hides_no_host(when: int) -> None:
     assert len(member_reports(lab.hosts[1])) == 4
     assert lab.hosts[1]._store.seniority.memory(lab.now.wall)
     assert lab.hosts[1]._store.seniority.joined(lab.hosts[3].own.public) <= LATEST
+
+
+def test_the_join_time_of_a_revoked_host_does_not_move_later_hosts() -> None:
+    lab = Lab(4)
+    lab.groups = [{1, 2}]
+    lab.settle(1)
+    revoked = lab.hosts[2].own
+    lab.hear(1, encode([sign(revoked, HOST, b"", 99, write(Host(2, "h2", values={"joined": b"9" * 20})))]), 2)
+    lab.hosts[1].revoke(revoked.public, b"new")
+    for number in (3, 4):
+        lab.now = lab.now.later(DAY)
+        lab.launch(number, b"new", new_key=True, joins=True)
+        lab.groups = [{1, 3, number}]
+        lab.settle(1)
+    assert [order(lab, number) for number in (1, 3, 4)] == [[1, 3, 4, 2]] * 3
+    lab.now = lab.now.later(2 * DAY)
+    lab.settle(1)
+    assert lab.hosts[1].revoking(lab.hosts[3].own.public).suspects == set()
 
 
 def test_a_host_can_be_revoked_again_to_bring_others_back() -> None:

@@ -113,11 +113,7 @@ class Members:
         sent = await self._distribute(members, disconnected)
         # Others may have revoked some of them, too.
         restored = self._names(revoking.restored & members.view.present)
-        still_valid = {token.id for token in self.join_tokens()}  # after a repeated revocation
-        tokens = [ident for ident in change.tokens if ident not in still_valid]
-        return structs.replace(
-            change, outdated=sent.outdated, disconnected=disconnected, restored=restored, tokens=tokens
-        )
+        return structs.replace(change, outdated=sent.outdated, disconnected=disconnected, restored=restored)
 
     async def _revoke_ephemeral(self, name: PeerName, preview: bool) -> PasswordChange:
         """Its join token ends too, because the host would join again with it."""
