@@ -61,7 +61,7 @@ def test_an_ephemeral_host_gets_no_password(lab: Lab, guest: MembersChannel) -> 
     assert not host.outbox
 
 
-def test_its_statements_are_ignored(lab: Lab, guest: MembersChannel) -> None:
+def test_statements_of_an_ephemeral_host_are_ignored(lab: Lab, guest: MembersChannel) -> None:
     before, victim = lab.hosts[1].view, lab.hosts[2].own.public
     statements = [
         sign(guest.own, ADMISSION, guest.own.public, 1, write(Admission(GUEST))),
@@ -157,7 +157,7 @@ def test_it_stays_revoked_when_its_revoker_is_revoked(by_token: bool) -> None:
     assert [lab.hosts[number].view.ephemeral[GUEST].is_active for number in (1, 3)] == [False, False]
 
 
-def test_it_is_expelled_with_its_only_sponsor(lab: Lab, guest: MembersChannel) -> None:
+def test_an_ephemeral_host_is_expelled_with_its_only_sponsor(lab: Lab, guest: MembersChannel) -> None:
     lab.hosts[1].revoke(lab.hosts[2].own.public, b"new")
     assert lab.hosts[1].refuses(GUEST, guest.own.public)
 
@@ -171,7 +171,7 @@ def test_a_token_is_reported_a_week_before_it_expires(lab: Lab, token: Invitatio
     assert token_id(token.proof.public) in provoked(Code.TOKEN_EXPIRING, problems)
 
 
-def test_its_token_gives_its_peer_id_to_no_other_key(
+def test_an_ephemeral_token_gives_its_peer_id_to_no_other_key(
     lab: Lab, token: Invitation, guest: MembersChannel
 ) -> None:
     other = MembersChannel(ThisHost(HostKey(b"x" * 32), GUEST, "", None, token), Random(1))
