@@ -15,7 +15,7 @@ ONE_OFF = "_oneoff"
 """The first label of a name that only network policy uses: see ``catalog``."""
 
 _OF_PORT = re.compile(r"_\d+-[\d-]+\._(tcp|udp)\.")
-_SHORT_ID = re.compile(r"[0-9a-f]{12}\.")
+_TRUNCATED_ID = re.compile(r"[0-9a-f]{12}\.")
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}\Z")
 _LABELS = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)+\Z")
 _REVERSE, _REVERSE_6 = b"\x07in-addr\x04arpa\0", b"\x03ip6\x04arpa\0"
@@ -84,14 +84,14 @@ def is_internal(name: str) -> bool:
     return is_of_port(name) or f".{ONE_OFF}." in f".{name}"
 
 
-def is_short_id(name: str) -> bool:
-    """Whether a fully qualified name begins like the short id of a Docker or Podman container."""
-    return _SHORT_ID.match(name) is not None
+def is_truncated_id(name: str) -> bool:
+    """Whether a fully qualified name begins like the truncated ID of a Docker or Podman container."""
+    return _TRUNCATED_ID.match(name) is not None
 
 
 def own_first(name: str) -> tuple[bool, bool, str]:
-    """Sorts the names of a container: its short id and then internal names come last."""
-    return is_internal(name), is_short_id(name), name
+    """Sorts the names of a container: its truncated ID and then internal names come last."""
+    return is_internal(name), is_truncated_id(name), name
 
 
 def wire_form(full: str) -> bytes:

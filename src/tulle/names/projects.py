@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from tulle.names.hostname import UNHEALTHY, is_label, is_short_id
-from tulle.names.short_names import short_id
+from tulle.names.hostname import UNHEALTHY, is_label, is_truncated_id
+from tulle.names.short_names import truncated_id
 
 _MEMBER = "@"
 _REPLICA = re.compile(r"[-_](run[-_][0-9a-f]+|\d+)\Z")
@@ -22,7 +22,7 @@ _REPLICA = re.compile(r"[-_](run[-_][0-9a-f]+|\d+)\Z")
 class Project(msgspec.Struct, frozen=True):
     """The service names and aliases of one project, and what identifies its containers.
 
-    ``names`` are without a domain. ``members``: short IDs, and container names without replica number.
+    ``names`` are without a domain. ``members``: truncated IDs, and container names without replica number.
     """
 
     names: frozenset[str] = frozenset()
@@ -36,10 +36,10 @@ class Project(msgspec.Struct, frozen=True):
     def excludes(self, hostnames: Iterable[str]) -> bool:
         """Whether these are the records of a container outside the project.
 
-        Attached containers and manual records have no short ID, and their project is unknown.
+        Attached containers and manual records have no truncated ID, and their project is unknown.
         """
         names = list(map(_plain, hostnames))
-        return any(map(is_short_id, names)) and not self.includes(names)
+        return any(map(is_truncated_id, names)) and not self.includes(names)
 
     def includes(self, hostnames: Iterable[str]) -> bool:
         """Whether these are the records of a container of the project."""
@@ -57,10 +57,12 @@ def words_for(
     stem = _REPLICA.sub("", name)
     is_replica = stem in (f"{project}-{service}", f"{project}_{service}")
     # ``includes`` reads the first label of each record, and a name above 63 characters has no record.
-    member = stem if is_replica and is_label(name) else short_id(container_id)
+    member = stem if is_replica and is_label(name) else truncated_id(container_id)
     return frozenset(word.lower() for word in (service, *aliases, _MEMBER + member))
 
 
 def words_for_allocation(names: Sequence[str]) -> frozenset[str]:
     """The words for an allocation of Nomad with these DNS names, of which the first is its group."""
-    return frozenset([names[0].lower(), *(_MEMBER + name for name in names[1:] if is_short_id(f"{name}."))])
+    return frozenset(
+        [names[0].lower(), *(_MEMBER + name for name in names[1:] if is_truncated_id(f"{name}."))]
+    )

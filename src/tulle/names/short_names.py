@@ -23,7 +23,7 @@ def qualified_name(name: str, network: str, in_dns: Iterable[str]) -> str:
     return qualified if any(complete.startswith(f"{qualified}.") for complete in registered) else ""
 
 
-def short_id(ident: str) -> str:
+def truncated_id(ident: str) -> str:
     """The id of a container; for an engine's container, the id's first characters, as engines show it."""
     return ident[:12] if is_engine_id(ident) else ident
 
@@ -33,7 +33,7 @@ def container_name(
 ) -> str:
     """The display name of a container: its name in its engine, or else its DNS name, or else its id."""
     first = short_name(in_dns[0], domain, network) if in_dns else ""
-    return in_engine or first or short_id(ident).removeprefix("netns:")
+    return in_engine or first or truncated_id(ident).removeprefix("netns:")
 
 
 def some_of(names: Iterable[str]) -> str:

@@ -31,7 +31,7 @@ import msgspec
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Key
-from tulle.names.hostname import UNHEALTHY, is_hostname, is_inside, is_internal, is_short_id, wire_form
+from tulle.names.hostname import UNHEALTHY, is_hostname, is_inside, is_internal, is_truncated_id, wire_form
 from tulle.names.nearest import NEAREST_LABEL, prefer_host
 from tulle.names.projects import Project
 
@@ -315,7 +315,7 @@ class VisibleNames:
     def _is_explicit(self, name: bytes) -> bool:
         """Whether a name specifies its network, or is a container's ID. So it means no other service."""
         if self._has_one_label(name):
-            return is_short_id(f"{name[1 : 1 + name[0]].decode('latin-1')}.")
+            return is_truncated_id(f"{name[1 : 1 + name[0]].decode('latin-1')}.")
         return any(is_inside(name, domain) for domain in (*self._zone_domains, *self._other_domains))
 
     def _is_in_project(self, address: IPv4Address) -> bool:
@@ -360,7 +360,13 @@ class VisibleNames:
             is_shared = any(
                 (key.origin, key.container) not in holders for key in self._members(wire_form(name), None)
             )
-            return is_internal(name), is_shared, is_short_id(name), not _NUMBERED.match(name), name.split(".")
+            return (
+                is_internal(name),
+                is_shared,
+                is_truncated_id(name),
+                not _NUMBERED.match(name),
+                name.split("."),
+            )
 
         return min((key.hostname.removeprefix(f"{UNHEALTHY}.") for key in keys), key=rank, default=None)
 

@@ -11,7 +11,7 @@ from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.views import DialFailure
 from tulle.mtu import fitting_mtu
-from tulle.names.catalog import Owner, owner_of
+from tulle.names.catalog import HolderKind, holder_kind
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
 from tulle.report.hosts import absence_code
@@ -418,7 +418,7 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[Problem]:
         if entry.address in ours
         and entry.address not in lost
         and entry.origin != report.router.name
-        and owner_of(entry.container_id) is not Owner.EXTERNAL
+        and holder_kind(entry.container_id) is not HolderKind.EXTERNAL
         and not entry.tombstone
         and IPv4Address(entry.address) in IPv4Network(ipam.range)
     }

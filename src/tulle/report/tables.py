@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
-from tulle.names.short_names import short_id
+from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.report.ephemeral import missing_line
 from tulle.report.hosts import listed_state
@@ -121,7 +121,7 @@ def _container_section(report: Report) -> list[tuple[str, str]]:
     by_id = {container.container: container for container in report.containers}
     attached = [container for container in by_id.values() if container.container != EXPOSED_HOST]
     names = ", ".join(
-        container.name or short_id(container.engine_id or container.container)
+        container.name or truncated_id(container.engine_id or container.container)
         for container in attached[:_MAX_SHOWN]
     )
     more = ", ..." if len(attached) > _MAX_SHOWN else ""
@@ -308,7 +308,7 @@ def dns(report: Report) -> str:
         (
             entry.hostname[: -len(suffix)] if entry.hostname.lower().endswith(suffix) else entry.hostname,
             entry.address,
-            short_id(in_engine.get(entry.container_id, entry.container_id)),
+            truncated_id(in_engine.get(entry.container_id, entry.container_id)),
             label(entry.origin, known.get(entry.origin, "")),
         )
         for entry in report.dns.entries
@@ -384,7 +384,7 @@ def ps(containers: Iterable[ContainerReport]) -> str:
     rows = [
         " ".join(
             [
-                short_id(container.engine_id or container.container),
+                truncated_id(container.engine_id or container.container),
                 container.mac or "-",
                 *container.addresses,
                 *([f"({container.name})"] if container.name else []),

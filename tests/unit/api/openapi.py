@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 from api.fake_daemon import FakeDaemon
-from tulle.daemon.routes.sites import control_routes
+from tulle.daemon.routes.listeners import control_routes
 from tulle.features.kubernetes.feature import Kubernetes
 
 DOCS = Path(__file__).parents[3] / "docs"

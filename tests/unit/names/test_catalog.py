@@ -11,7 +11,16 @@ from hypothesis import strategies as st
 import tulle
 from tulle.features.traefik.servers import served_configuration
 from tulle.mesh.peername import PeerName
-from tulle.names.catalog import Catalog, Kind, Owner, decode, decode_name, encode_name, owner_of, resolvable
+from tulle.names.catalog import (
+    Catalog,
+    HolderKind,
+    Kind,
+    decode,
+    decode_name,
+    encode_name,
+    holder_kind,
+    resolvable,
+)
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
 from tulle.names.hostname import wire_form
@@ -28,7 +37,9 @@ NAMES = st.lists(st.sampled_from(["web", "Db-1", "a_b", "unhealthy", "_sip"]), m
 
 @settings(max_examples=100, derandomize=True)
 @given(
-    NAMES.map(".".join), st.sampled_from([kind for kind in Kind if kind is not Kind.SHORT_ID]), st.booleans()
+    NAMES.map(".".join),
+    st.sampled_from([kind for kind in Kind if kind is not Kind.TRUNCATED_ID]),
+    st.booleans(),
 )
 def test_a_name_is_decoded_as_it_was_encoded(name: str, kind: Kind, ready: bool) -> None:
     if kind is Kind.PUBLISHED_PORT:
@@ -45,14 +56,14 @@ def test_the_encoding_is_that_of_released_versions() -> None:
 @pytest.mark.parametrize(
     ("container", "owner"),
     [
-        ("weave:expose", Owner.HOST),
-        ("weave:extern", Owner.EXTERNAL),
-        ("tulle:client:00ff", Owner.VPN_CLIENT),
-        ("docker:00ff", Owner.CONTAINER),
+        ("weave:expose", HolderKind.HOST),
+        ("weave:extern", HolderKind.EXTERNAL),
+        ("tulle:client:00ff", HolderKind.VPN_CLIENT),
+        ("docker:00ff", HolderKind.CONTAINER),
     ],
 )
-def test_the_owner_of_an_entry_is_decoded(container: str, owner: Owner) -> None:
-    assert owner_of(container) is owner
+def test_the_owner_of_an_entry_is_decoded(container: str, owner: HolderKind) -> None:
+    assert holder_kind(container) is owner
 
 
 @settings(max_examples=100, derandomize=True)
@@ -100,5 +111,5 @@ def test_only_the_package_names_knows_the_encoding() -> None:
 def test_a_short_id_is_recognized_by_its_container_and_left_out_of_lists() -> None:
     name, other = f"0123456789ab.{DOMAIN}", f"web.{DOMAIN}"
     keys = [Key(name, PeerName(1), container, 1) for container in ("docker:1", "weave:extern")]
-    assert [record.kind for record in decode(keys)] == [Kind.SHORT_ID, Kind.NAME]
+    assert [record.kind for record in decode(keys)] == [Kind.TRUNCATED_ID, Kind.NAME]
     assert (resolvable([name, other]), resolvable([name])) == ([other], [name])

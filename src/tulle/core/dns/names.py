@@ -17,7 +17,7 @@ from tulle.names.catalog import Kind, decode_name, encode_name, resolvable, when
 from tulle.names.hostname import complete_inside, is_hostname, of_container
 from tulle.names.nameserver import Nameserver
 from tulle.names.nearest import prefer_host, without_nearest
-from tulle.names.short_names import short_id, short_name
+from tulle.names.short_names import short_name, truncated_id
 from tulle.node.node import Node
 from tulle.node.records import saved_values
 from tulle.problems import Code
@@ -198,7 +198,7 @@ class Names:
         except UserError as error:
             self.unnamed[container] = f"{error}; give it one with --hostname"
             if not self.records_of(container):
-                effect = f"{short_id(container)} gets no name in DNS"
+                effect = f"{truncated_id(container)} gets no name in DNS"
                 failures.report(_NAME, Code.SETTING_UNAPPLIED, effect, error, _GIVE_NAME, of=container)
 
     def rename(self, container: str, former: str, hostname: str) -> None:

@@ -25,7 +25,7 @@ from tulle.networks.endpoints import CNI, DOCKER, DOCKER_NETWORK, PODMAN, Contai
 from tulle.problems import Code, Problem
 from tulle.resources.policy import LABEL
 from tulle.runtimes.docker.client import DockerClient, EndpointSettings, EngineRefused
-from tulle.runtimes.docker.inventory import is_short_id
+from tulle.runtimes.docker.inventory import is_truncated_id
 from tulle.runtimes.docker.plugin.networks.engine_networks import list_networks
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 from tulle.runtimes.docker.plugin.socket import fail_fast_file
@@ -191,7 +191,7 @@ async def _stopped(docker: DockerClient, driver: str) -> list[CutOff]:
 
 def _connect_options(name: str, settings: EndpointSettings) -> Iterable[str]:
     for alias in dict.fromkeys(settings.aliases or ()):
-        if alias != name and not is_short_id(alias):
+        if alias != name and not is_truncated_id(alias):
             yield f"--alias={alias}"
     yield from (f"--link={link}" for link in settings.links or ())
     for key, value in (settings.driver_opts or {}).items():

@@ -24,7 +24,7 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.host.wireguard.netlink import Peer
 from tulle.host.wireguard.vpn import ClientTunnels, Tunnel
 from tulle.mesh.peername import PeerName
-from tulle.names.catalog import Owner, owner_of
+from tulle.names.catalog import HolderKind, holder_kind
 from tulle.names.hostname import of_container
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
@@ -107,7 +107,7 @@ class VpnPresence:
         for holder in [
             container
             for container in names.containers()
-            if owner_of(container) is Owner.VPN_CLIENT and container not in holders
+            if holder_kind(container) is HolderKind.VPN_CLIENT and container not in holders
         ]:
             names.container_gone(holder, now())
         for client, network in clients.items():

@@ -22,7 +22,7 @@ from tulle.host.containers import netns_lookup
 from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.peer_addresses import parse_ip_address, split_port
 from tulle.mesh.peername import format_name, parse_name
-from tulle.names.catalog import Kind, Owner, Record, encode_name
+from tulle.names.catalog import HolderKind, Kind, Record, encode_name
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import short_name
 from tulle.networks.address_arguments import is_ip, parse_ip
@@ -135,7 +135,11 @@ class Search:
         dns = self._report.dns
         if dns is None:
             return None
-        added = (record for record in records_of(dns) if record.owner in (Owner.HOST, Owner.EXTERNAL))
+        added = (
+            record
+            for record in records_of(dns)
+            if record.holder_kind in (HolderKind.HOST, HolderKind.EXTERNAL)
+        )
         return next((record for record in added if has_name([record.name], text, dns.domain)), None)
 
     def nearest_replica(self, name: str, peer: str) -> str:
@@ -194,7 +198,7 @@ def _from_names(report: Report, text: str) -> list[Location]:
         )
         for record, state in records_of(dns).items()
         if record.kind is Kind.NAME
-        and record.owner not in (Owner.HOST, Owner.EXTERNAL)
+        and record.holder_kind not in (HolderKind.HOST, HolderKind.EXTERNAL)
         and (str(record.ip) == text or has_name([record.name], text, dns.domain))
     ]
 

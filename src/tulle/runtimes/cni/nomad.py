@@ -15,7 +15,7 @@ _MAX_LABEL_LENGTH = 63
 class Allocation(NamedTuple):
     """The DNS identity of a Nomad allocation (one running instance of a group).
 
-    ``names``: the group, the group with its job, and a short ID, by which ``names.projects`` recognizes
+    ``names``: the group, the group with its job, and a truncated ID, by which ``names.projects`` recognizes
     the allocations of a job. ``project``: a DNS label that no other job has.
     """
 
@@ -41,5 +41,5 @@ def _label(text: str) -> str:
 
 
 def _digest(text: str) -> str:
-    """A hash that is as long as the short ID of a container."""
+    """A hash that is as long as the truncated ID of a container."""
     return sha256(text.encode()).hexdigest()[:12]

@@ -256,7 +256,7 @@ class Summary(msgspec.Struct, frozen=True, rename="pascal"):
 
     @property
     def name(self) -> str:
-        """Its name, or its short id without one."""
+        """Its name, or its truncated ID without one."""
         return (self.names or [self.id[:12]])[0].lstrip("/")
 
     @property

@@ -45,7 +45,7 @@ IMAGE_RETRY = 10.0
 """Seconds until an image is read again after an error of the engine."""
 MAX_IMAGES = 64
 """Images whose labels are cached."""
-_SHORT_ID = 12
+_TRUNCATED_ID = 12
 
 
 class DockerInventory:
@@ -209,7 +209,10 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
     config = found.config
     name, networks = found.name.lstrip("/"), found.networks
     aliases = {
-        alias for settings in networks.values() for alias in settings.aliases or () if not is_short_id(alias)
+        alias
+        for settings in networks.values()
+        for alias in settings.aliases or ()
+        if not is_truncated_id(alias)
     }
     interfaces = _interfaces(networks, found.host_config.network_mode)
     mounts = [mount for mount in found.mounts or () if mount.type in ("volume", "bind")]
@@ -222,7 +225,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         state=_run_state(found.state),
         healthy=found.ready,
         interfaces=interfaces,
-        hostname="" if is_short_id(config.hostname) else config.hostname,
+        hostname="" if is_truncated_id(config.hostname) else config.hostname,
         domainname=config.domainname,
         disables_ipv6=found.host_config.disables_ipv6,
         has_chosen_dns=bool(found.host_config.dns),
@@ -253,9 +256,9 @@ def _links(networks: Mapping[str, EndpointSettings]) -> tuple[tuple[str, str], .
     return tuple(sorted((alias, target) for alias, target in pairs if alias not in ("", target)))
 
 
-def is_short_id(name: str) -> bool:
+def is_truncated_id(name: str) -> bool:
     """Whether this is a host name or an alias that Docker has made of a container id."""
-    return len(name) == _SHORT_ID and all(digit in "0123456789abcdef" for digit in name)
+    return len(name) == _TRUNCATED_ID and all(digit in "0123456789abcdef" for digit in name)
 
 
 def _from_summary(summary: Summary) -> ContainerInfo:
@@ -286,7 +289,7 @@ def _interfaces(networks: Mapping[str, EndpointSettings], created_with: str) -> 
             network_name=name,
             address=settings.address,
             mac=settings.mac,
-            aliases=tuple(alias for alias in settings.aliases or () if not is_short_id(alias)),
+            aliases=tuple(alias for alias in settings.aliases or () if not is_truncated_id(alias)),
             driver_options=tuple(settings.driver_opts or ()),
             disables_ipv6=settings.disables_ipv6,
             gw_priority=settings.gw_priority,

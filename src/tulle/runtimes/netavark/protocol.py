@@ -127,7 +127,7 @@ class Netavark:
 
 
 def connect_request(namespace: str, call: Call, network: str | None) -> ConnectRequest:
-    """The container that ``setup`` describes. Podman adds the short id to its aliases."""
+    """The container that ``setup`` describes. Podman adds the truncated ID to its aliases."""
     options = call.network_options
     for name, value in (options.options or {}).items():
         option = f"{name[:80]}={value[:60]}"

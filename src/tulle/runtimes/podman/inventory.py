@@ -24,7 +24,7 @@ from tulle.core.containers.attachments import Attachment
 from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers.endpoint_events import Subscriber
-from tulle.names.short_names import short_id
+from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
 from tulle.problems import Code, Problem
@@ -288,7 +288,7 @@ def _has_labels(config: Config) -> bool:
 
 def _with_networks(container: ContainerInfo, config: Config, networks: Networks) -> ContainerInfo:
     aliases = {alias for on_network in networks.values() for alias in on_network}
-    aliases -= {config.name, container.labels.service, short_id(config.id)}
+    aliases -= {config.name, container.labels.service, truncated_id(config.id)}
     return structs.replace(container, networks=tuple(sorted(networks)), aliases=tuple(sorted(aliases)))
 
 

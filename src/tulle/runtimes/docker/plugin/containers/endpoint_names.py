@@ -13,7 +13,7 @@ from tulle.core.containers.inventory import ContainerInfo, Interface
 from tulle.core.requests import NameRequest
 from tulle.errors import UserError
 from tulle.names.hostname import complete, is_internal, is_under
-from tulle.names.short_names import short_id
+from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import DOCKER_HOLDER, is_engine_id
 from tulle.networks.network import SHARED
 from tulle.networks.zones import zone_of
@@ -92,7 +92,7 @@ class EndpointNames:
 
 def names_of(container: ContainerInfo, interface: Interface, domain: str, zone: str = "") -> list[str]:
     """The names that Docker's bridge resolves: the name of a container, its aliases on the network, the host
-    name that a user chose, and its short id, which is its default host name and differs between replicas.
+    name that a user chose, and its truncated ID, which is its default host name and differs between replicas.
 
     All are in our ``domain``, and in the ``zone`` of an isolated network, even if they have dots.
     """
@@ -106,7 +106,7 @@ def names_of(container: ContainerInfo, interface: Interface, domain: str, zone: 
     if not is_under(container.hostname, domain):
         names.append(container.hostname)
     if is_engine_id(container.id):
-        names.append(short_id(container.id))
+        names.append(truncated_id(container.id))
     names = [in_zone(name) for name in names if name]
     full_hostname = ".".join(filter(None, [container.hostname, container.domainname]))
     if container.hostname and is_under(full_hostname, domain):
