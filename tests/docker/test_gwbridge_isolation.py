@@ -7,6 +7,7 @@ import pytest
 
 from lab import Lab, wait_until
 from lab.engines import Engine
+from lab.namespace import run
 from lab.saved_firewall import assert_loads_at_boot
 from testlib.boxes import Box, exchange, start
 
@@ -156,3 +157,40 @@ def test_the_bridge_of_an_administrator_gets_no_rules(lab: Lab) -> None:
     assert not has_rules(engine)
     engine.host.tulle("cluster", "leave", "--force")
     assert gwbridge(engine)
+
+
+def test_the_rules_precede_docker_at_boot(lab: Lab) -> None:
+    """Docker starts a swarm's containers before its API responds."""
+    engine = stock_engine(lab)
+    host = engine.host
+    launch(engine)
+    start(engine, "tulle", "-p", "80")
+    engine.stop()
+    host.stop()
+    host.nft("flush ruleset")
+    host.relaunch()
+    assert has_rules(engine)
+
+    engine.start()
+    assert "After a boot without tulle" in host.try_tulle("down").stderr
+    host.relaunch()
+    engine.docker("rm", "tulle")
+    assert "docker_gwbridge" not in host.try_tulle("down").stderr
+    engine.stop()
+    host.relaunch()
+    assert not has_rules(engine)
+
+
+def test_an_engine_that_disables_icc_by_default_keeps_its_bridge(lab: Lab) -> None:
+    if "--default-network-opt" not in run(["dockerd", "--help"]).stdout:
+        pytest.skip("needs Docker 24 or later")
+    engine = Engine(lab)
+    engine.options = [f"--default-network-opt=bridge={OPTION}enable_icc=false"]
+    engine.start()
+    launch(engine)
+    start(engine, "tulle", "-p", "80")
+    engine.host.stop()
+    engine.host.nft("delete table ip tulle-gwbridge")
+    engine.host.relaunch()
+    wait_until(lambda: has_rules(engine))
+    assert not any("enable_icc" in engine.host.view("status") for _ in range(20))

@@ -6,6 +6,7 @@ The record itself is dropped, or, if it guards security, replaced by one that al
 
 import logging
 from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Network
 
 import msgspec
 
@@ -18,6 +19,7 @@ from tulle.features.membership.ephemeral.stored_token import TOKEN_RECORD
 from tulle.features.membership.joining import MEMBERSHIP_KINDS, is_stranded, return_to_former
 from tulle.features.policy.store import StoredPolicy
 from tulle.features.quarantine import reused_addresses
+from tulle.host.firewall import gwbridge_isolation
 from tulle.host.state.store import Record, Store
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.policy import NOBODY
@@ -62,6 +64,7 @@ KINDS = (
     RecordKind("daemon", json_of(list[tuple[str, str]]), key="listen-addresses"),
     RecordKind("kubernetes", json_of(msgspec.Raw), "it is read from the API server again"),
     RecordKind("docker", is_text, key="socket"),
+    RecordKind(gwbridge_isolation.KIND, lambda record: IPv4Network(record.value.decode())),
     RecordKind(
         memory.KIND,
         lambda record: record.value in tls.LEVELS,

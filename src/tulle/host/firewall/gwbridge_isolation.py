@@ -6,12 +6,14 @@ creates the bridge without the option. But a later swarm connects the containers
 same bridge, and relies on the option to separate them.
 
 These rules specify no veth, so they also apply to containers that start while no daemon runs. They stay for
-as long as the bridge.
+as long as the bridge. At boot, Docker starts containers before its API responds, so the subnet is stored.
 """
 
 import asyncio
+from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network
 
+from tulle.events import Save
 from tulle.host.firewall import nft
 from tulle.host.firewall.expressions import (
     DROP,
@@ -26,9 +28,10 @@ from tulle.host.firewall.expressions import (
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink.interfaces import index_of
 from tulle.host.reconcile.reconciler import Difference
+from tulle.host.state.store import Record
 from tulle.networks.docker_subnets import GWBRIDGE
 
-TABLE = "tulle-gwbridge"
+TABLE, KIND = "tulle-gwbridge", "docker-gwbridge"
 _FORWARD = nft.Chain("forward", "forward", "filter", -5)
 _POSTROUTING = nft.Chain("postrouting", "postrouting", "nat", 200)
 _ON_BRIDGE = match(meta("ibrname"), GWBRIDGE)
@@ -37,15 +40,22 @@ _ON_BRIDGE = match(meta("ibrname"), GWBRIDGE)
 class GwbridgeIsolation:
     """Owns one table for bridged frames, and one for routed packets. It is a ``reconciler.Part``."""
 
-    def __init__(self) -> None:
+    def __init__(self, records: Iterable[Record] = (), keep: Callable[[Save], None] = lambda _: None) -> None:
         self._bridged, self._routed = OwnedTable(TABLE, "bridge"), OwnedTable(TABLE, "ip")
-        self._subnet: IPv4Network | None = None
-        self._lock = asyncio.Lock()
+        self._subnet = next((IPv4Network(value.decode()) for kind, _, value in records if kind == KIND), None)
+        self._keep, self._lock = keep, asyncio.Lock()
 
     async def set(self, subnet: IPv4Network | None) -> None:
         """Isolate the bridge, which has this subnet; for None, remove the rules. Raises OSError."""
+        if subnet != self._subnet:
+            self._keep(Save(KIND, "subnet", str(subnet).encode() if subnet else None))
         self._subnet = subnet
         await self._write()
+
+    async def restore(self) -> None:
+        """Write the rules for the stored subnet, if there is one. Raises OSError."""
+        if self._subnet:
+            await self._write()
 
     async def differences(self, complete: bool) -> list[Difference]:
         tables = self._bridged, self._routed
@@ -68,8 +78,8 @@ def removal_warning() -> str:
     if index_of(GWBRIDGE) is None or not nft.exists(TABLE, "ip"):
         return ""
     return (
-        f"Docker's network {GWBRIDGE} stays, and only tulle keeps swarm overlays apart on it. If you remove"
-        f" tulle, run `docker network rm {GWBRIDGE}` before the next boot; a swarm node must leave and rejoin"
+        f"Docker's network {GWBRIDGE} stays. After a boot without tulle, swarm overlays can reach each other"
+        f" on it: run `docker network rm {GWBRIDGE}` before then; a swarm node must leave and rejoin for that"
     )
 
 

@@ -30,6 +30,7 @@ from tulle.core.node.runner import NodeRunner
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.host.containers.endpoint_events import Subscriber
+from tulle.host.firewall.gwbridge_isolation import GwbridgeIsolation
 from tulle.host.state.store import Record
 from tulle.networks.docker_subnets import GWBRIDGE
 from tulle.networks.endpoints import DOCKER_NETWORK, Change
@@ -126,8 +127,8 @@ class Plugin:
             self._isolated,
         )
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
-        self._gwbridge = Gwbridge(engine, self._container_subnets)
-        self.gwbridge_isolation = self._gwbridge.isolation
+        self.gwbridge_isolation = GwbridgeIsolation(records, keep)
+        self._gwbridge = Gwbridge(engine, self._container_subnets, self.gwbridge_isolation)
         self._driver = Driver(
             self._networks,
             self._ipam,
@@ -154,6 +155,8 @@ class Plugin:
         """
         if self._isolated is not None:
             self._isolated.lifecycle.needs.advertise()
+        with suppress(OSError):  # the kernel's reconciler tries again, and reports it
+            await self.gwbridge_isolation.restore()
         await self._driver.start()
         await self._leftovers.take_over()
         engine_runs = await asyncio.to_thread(os.path.exists, self._engine.socket)

@@ -53,8 +53,13 @@ log = logging.getLogger(__name__)
 class Gwbridge:
     """``container_subnets`` returns the cluster's range, and the subnets of its networks."""
 
-    def __init__(self, engine: DockerClient, container_subnets: Callable[[], Iterable[IPv4Network]]) -> None:
-        self._engine, self._container_subnets = engine, container_subnets
+    def __init__(
+        self,
+        engine: DockerClient,
+        container_subnets: Callable[[], Iterable[IPv4Network]],
+        isolation: GwbridgeIsolation,
+    ) -> None:
+        self._engine, self._container_subnets, self._isolation = engine, container_subnets, isolation
         self._lock = asyncio.Lock()
         self._missing_binding = ""
         """The engine's default binding while the bridge still has to get it; otherwise empty."""
@@ -62,7 +67,6 @@ class Gwbridge:
         """The binding that the existing bridge has."""
         self._is_outdated = False
         """Whether the bridge still has ``enable_icc=false``, although no swarm needs that."""
-        self.isolation = GwbridgeIsolation()
 
     async def reconcile(self) -> float | None:
         """Compare the bridge with the engine's settings, which may have changed, and isolate it. Returns the
@@ -74,7 +78,7 @@ class Gwbridge:
             options = network.options if network is not None else None
             self._own_binding = _binding_of(options)
             self._missing_binding = binding if _replaces(binding, self._own_binding) else ""
-            await self.isolation.set(_subnet_to_isolate(network))
+            await self._isolation.set(_subnet_to_isolate(network))
             self._is_outdated = _has_former_options(network) and await self._benefits_from_isolation()
         if self._is_outdated:
             await self.ensure()
@@ -164,7 +168,7 @@ class Gwbridge:
         body = network | {"Name": GWBRIDGE, "CheckDuplicate": True, "Options": options, "Labels": labels}
         await self._engine.request("POST", "/networks/create", body=body)
         self._missing_binding, self._is_outdated = "", False
-        await self.isolation.set(_subnet_to_isolate(await inspect_network(self._engine, GWBRIDGE)))
+        await self._isolation.set(_subnet_to_isolate(await inspect_network(self._engine, GWBRIDGE)))
 
 
 async def remove_gwbridge(engine: DockerClient, isolation: GwbridgeIsolation) -> None:
@@ -182,8 +186,11 @@ def _subnet_to_isolate(network: ListedNetwork | None) -> IPv4Network | None:
 
 
 def _has_former_options(network: ListedNetwork | None) -> bool:
-    """Whether version 0.14 or earlier has created the bridge. Only its subnet shows that."""
-    if network is None or (network.options or {}).get(_ICC) != "false":
+    """Whether version 0.14 or earlier has created the bridge. Only its subnet shows that.
+
+    With ``default-network-opts``, Docker gives the option to a replacement too, which has the label.
+    """
+    if network is None or LABEL in (network.labels or {}) or (network.options or {}).get(_ICC) != "false":
         return False
     return not network.enable_ipv6 and any(subnet in GWBRIDGE_SUBNETS for subnet in network.subnets())
 
