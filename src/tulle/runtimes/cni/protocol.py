@@ -210,7 +210,7 @@ def _refuse_near_misses(keys: Sequence[str], arguments: Sequence[str]) -> None:
     """CNI plugins ignore unknown keys, but a typo in these would leave the container open."""
     meant = {key: "network" for key in keys if get_close_matches(key.lower(), _NETWORK_KEYS, cutoff=0.85)}
     meant |= {key: "allow" for key in keys if resembles_allow(key) or resembles_allow(f"tulle.{key}")}
-    meant |= {key: "TULLE_ALLOW" for key in arguments if resembles_allow(key)}
+    meant |= {key: "TULLE_ALLOW" for key in arguments if resembles_allow(key) or key.lower() == "allow"}
     for key, known in meant.items():
         if key != known:
             raise CniError(WRONG_CONFIGURATION, f"there is no setting {key[:60]!r}; did you mean {known!r}?")

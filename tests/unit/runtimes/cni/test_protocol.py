@@ -74,6 +74,7 @@ def test_null_rules_deny_everything() -> None:
         *((key, "", "allow") for key in ("Allow", "alow", "allow ", "allowed", "tulle.allow", "tulle_alow")),
         *((key, "", "network") for key in ("Network", "netwrok", "networks", "tulle.network")),
         *(("type", f"IP=;{key}=web", "TULLE_ALLOW") for key in ("TULLE_ALOW", "tulle_allow", "tulle.allow")),
+        *(("type", f"{key}=web", "TULLE_ALLOW") for key in ("ALLOW", "allow")),
     ],
 )
 def test_a_misspelt_setting_connects_no_container(key: str, arguments: str, meant: str) -> None:
