@@ -33,6 +33,14 @@ SECURITY_FIXES = {
 """The connections that have ended on purpose, by their words in CHANGELOG.md. Empty it after a release."""
 
 
+def _must_work(connection: Connection) -> bool:
+    """A datagram from a neighbour to the hidden address of ``eth1`` is no connection: no reply returns."""
+    is_one_way = connection.client in HOME and re.fullmatch(
+        r"web eth1 IPv4 address \d+/udp", connection.target
+    )
+    return not is_one_way and not any(fix(connection) for fix in SECURITY_FIXES.values())
+
+
 def _release() -> str:
     if (commit := os.environ.get("RELEASE", "previous")) != "previous":
         return commit
@@ -54,7 +62,7 @@ def test_each_connection_of_the_previous_release_works() -> None:
     lost = defaultdict(list)
     with whole_site() as stages:
         for stage in stages:
-            kept = {one for one in before[stage.name] if not any(fix(one) for fix in SECURITY_FIXES.values())}
+            kept = set(filter(_must_work, before[stage.name]))
             print(f"{stage.name}: {len(kept)} of {len(before[stage.name])} connections must still work")
             for one in sorted(stage.matrix.missing(kept, stage.working, stage.clients)):
                 lost[f"{stage.name}: {one.client} no longer reaches {one.server}:{one.port}"].append(one)

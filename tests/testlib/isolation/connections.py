@@ -55,4 +55,4 @@ def _role(place: Place, address: Address) -> str:
 
 def _interface(name: str) -> str:
     """Without the part that is random."""
-    return re.sub(r"^(veth|br-|te).+", r"\1*", name)
+    return re.sub(r"^(veth|br-|t[a-z])[0-9a-f]{6,}$", r"\1*", name)

@@ -115,6 +115,17 @@ class Site:
             ):
                 place.namespace.ip(f"route replace default via {address}")
 
+    def _has_all_addresses(self) -> bool:
+        """A tentative address has no local route yet, so it would not become a target."""
+        links = (
+            link
+            for place in self.places.values()
+            for link in json.loads(
+                place.namespace.run("ip", "-j", "-6", "address", "show", "tentative").stdout
+            )
+        )
+        return not any("LOWER_UP" in link.get("flags", ()) and any(link["addr_info"]) for link in links)
+
     def _fill_neighbour_tables(self) -> None:
         """Tell each host the MAC address of each container on a tulle network.
 
@@ -138,6 +149,7 @@ class Site:
     @contextmanager
     def matrix(self) -> Iterator["Matrix"]:
         """Start the services of all places."""
+        wait_until(self._has_all_addresses, what="duplicate address detection has ended")
         self._fill_neighbour_tables()
         with Observer([place.namespace for place in self.places.values()]) as observer:
             for place in self.places.values():
