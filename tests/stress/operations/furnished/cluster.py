@@ -24,7 +24,7 @@ class FurnishedCluster(Cluster):
     """tulle starts before the first command that is not ``add`` or ``remove``."""
 
     def __init__(self, lab: Lab, variants: Collection[str]) -> None:
-        self.has_tulle = False
+        self.has_tulle = self.has_left = False
         self.after_flush: tuple[dict[str, str], dict[str, str]] = {}, {}
         """What local clients got after the last conntrack flush, on the tulle host and on the twin."""
         super().__init__(lab, variants)
@@ -122,7 +122,7 @@ class FurnishedCluster(Cluster):
     def _leave(self) -> None:
         self._on_both(lambda furniture: furniture.remove_containers_on(active.TULLE_NETWORKS))
         self.own.host.tulle("cluster", "leave", "--force")
-        self.has_tulle = False
+        self.has_tulle, self.has_left = False, True
 
 
 class FailsOnTwin(Exception):

@@ -25,11 +25,12 @@ class FurnishedPlayer(Player):
         self._play_step(f"{HOST} tulle status")
         self._remove_containers()
         self._check_status()
-        for command in ("leave", "add swarm"):  # tulle leaves docker_gwbridge behind
+        # A later swarm may inherit docker_gwbridge. Until Docker restarts, it waits for the removed driver.
+        for command in ("leave", "engine restart", "add swarm"):
             self._play_step(f"{HOST} {command}")
 
     def _prepare(self, step: str) -> tuple[set[str], bool]:
-        if not self.cluster.has_tulle and not _NEEDS_NO_TULLE.match(step):
+        if not (self.cluster.has_tulle or self.cluster.has_left or _NEEDS_NO_TULLE.match(step)):
             self.cluster.start_tulle()
         if _ENDS_CONNECTIONS.search(step):
             self._connections.close(HOST)
