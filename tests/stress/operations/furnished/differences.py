@@ -55,6 +55,11 @@ ACCEPTED = (
         cause=_BOUND_OVERLAYS,
         outlasts_tulle=True,
     ),
+    Difference(
+        rf"{_ON_TULLE} to masqueraded-vm at \S+: nothing / .*",
+        "reference/docker.md",
+        "libvirt's rules decide",
+    ),
     Difference(r"sysctl ipv6/conf/all/forwarding: 1 / 0", "host.md", "`net.ipv6.conf.all.forwarding`"),
     Difference(
         r"sysctl ipv6/conf/(?!all/)\w+/forwarding: 0 / 1",
