@@ -76,3 +76,18 @@ def test_an_unprivileged_container_joins_with_the_userspace_data_path(lab: Lab) 
     refusal = unprivileged.refuses("container", "attach", "--network", "shop", isolated)
     assert "use the shared network `tulle`" in refusal.stderr
     unprivileged.tulle("cluster", "leave")
+
+
+def test_a_listen_address_avoids_another_dns_server(lab: Lab) -> None:
+    host = lab.host(kind=UnprivilegedHost)
+    with host.socket() as other_server:
+        other_server.bind(("0.0.0.0", 53))
+        host.launch("--dns-listen-address", "127.0.0.1:5353")
+        address = host.attach(host.container("web"), "--hostname", "web").ip
+        dig = "dig", "+short", "@127.0.0.1", "-p", "5353", "web.tulle.internal"
+        wait_until(lambda: host.run(*dig).stdout == f"{address}\n")
+        assert "another process has port 53" in provoked(Code.DNS_BYPASSED, host.report())
+    host.stop()
+    host.launch("--dns-listen-address", "0.0.0.0")
+    wait_until(lambda: host.run("dig", "+short", "@127.0.53.53", dig[-1]).stdout == f"{address}\n")
+    assert "port 53" not in host.view("status")

@@ -16,6 +16,7 @@ from tulle.core.kernel import Kernel
 from tulle.core.kernel_plan import own_resolver
 from tulle.core.requests import DnsService
 from tulle.host.bpf.libbpf import BpfUnavailable
+from tulle.host.concurrency import failures
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers.applied_settings import AppliedSettings
@@ -25,7 +26,7 @@ from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects, turn_off
 from tulle.host.dns.resolv_conf import MAX_FILE_SIZE, THIS_MACHINE, read_text
-from tulle.host.dns.server import DnsServer
+from tulle.host.dns.server import DnsServer, PortInUse
 from tulle.host.dns.suffix_filter import SuffixFilter, report_unused
 from tulle.host.dns.tcp import TcpPort
 from tulle.host.dns.udp import UdpPort
@@ -36,6 +37,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.networks.endpoints import Endpoint
 from tulle.node.node import Node
+from tulle.problems import Code
 
 STOP_TIMEOUT = 1.0
 """Seconds that pending queries get when the daemon stops."""
@@ -99,7 +101,14 @@ async def start_dns(
     )
     if extra is not None:
         await server.start()
-    await server.start_shared(str(dns.address))
+    try:
+        await server.start_shared(str(dns.address))
+    except PortInUse:  # in a user namespace, port 53 itself is bound; redirected queries do not need it
+        if extra is None:
+            raise
+        if extra.port != dns.port:  # otherwise this server has the port itself
+            effect, cause = f"queries to {dns.address} get no container names", "another process has port 53"
+            failures.report("DNS port", Code.DNS_BYPASSED, effect, cause, "free it, and restart the daemon")
     _hold_until_views_start(server.ports, views)
     kernel.reconciler.add(server.resolver_port)
     kernel.client_tunnels.dns = str(dns.address), dns.port

@@ -77,7 +77,6 @@ class DnsServer:
         self.probes: ContainerProbes | None = None
         """Checks that containers' redirected DNS queries arrive; None if they do not use this server."""
         self._ports: list[tuple[UdpPort, TcpPort]] = []
-        self._addresses: set[Address] = set()
 
     async def start(self) -> None:
         """Open the port. Raises UserError if that fails."""
@@ -103,8 +102,7 @@ class DnsServer:
             await self.resolver_port.forward(address, private_port)
         except PermissionError:  # recent kernels let nftables rewrite no headers in a user namespace
             await self.resolver_port.remove()
-            if not {(address, PORT), ("0.0.0.0", PORT)} & self._addresses:
-                self._serve(bind(address, PORT))
+            self._serve(bind(address, PORT))
         except OSError as problem:
             raise _explain(address, PORT, problem) from problem
 
@@ -112,7 +110,6 @@ class DnsServer:
         udp = UdpPort(bound[0], self._resolver, self._forward)
         tcp = TcpPort(bound[1], self._resolver, self._forward_over_tcp)
         self._ports.append((udp, tcp))
-        self._addresses.add(bound[0].getsockname())
         tcp.start()
         udp.start()
 
