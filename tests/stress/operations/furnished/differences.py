@@ -60,6 +60,8 @@ ACCEPTED = (
         "reference/docker.md",
         "libvirt's rules decide",
     ),
+    # The twin's bridges that stand for tulle networks leave it on. The probes show if a bystander needs it.
+    Difference(r"sysctl ipv6/conf/all/forwarding: 0 / 1", "host.md", "[undoes]", outlasts_tulle=True),
     Difference(r"sysctl ipv6/conf/all/forwarding: 1 / 0", "host.md", "`net.ipv6.conf.all.forwarding`"),
     Difference(
         r"sysctl ipv6/conf/(?!all/)\w+/forwarding: 0 / 1",
