@@ -125,11 +125,10 @@ class ExternalProbes:
         if ipam is None or not (target in ipam.config.allocation_range or self._host_reaches(target)):
             raise UserError(f"{target} is not in the range of the containers")
         before, address = await self._count(), in_version(target, probe.version)
-        # TCP first: a ping's source is the gateway's address, which every host has. While a ping waits for
-        # neighbour discovery, a container on another host sends its advertisement to the wrong host.
-        port = probe.port or packets.DISCARD
-        answer = await asyncio.to_thread(packets.connect, address, port, probe.udp, _SECONDS)
-        pinged = answer != "open" and await asyncio.to_thread(packets.ping_host, address, _SECONDS / 2)
+        pinged, answer = await asyncio.gather(
+            asyncio.to_thread(packets.ping_host, address, _SECONDS),
+            asyncio.to_thread(packets.connect, address, probe.port or packets.DISCARD, probe.udp, _SECONDS),
+        )
         dropped = await self._dropped(Traffic.HOST, since=before, version=probe.version)
         return Replies(ping=pinged, port=answer, dropped=dropped, version=probe.version)
 
