@@ -597,7 +597,7 @@ async def test_only_a_compose_file_takes_a_setting_back(
 async def test_a_network_that_others_use_returns_after_compose_down(
     engine: FakeEngine, had_containers: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without containers, it may be ``up`` that removes the network, to create it with other settings."""
+    """Only after the pending removal is decided: until then, ``up`` must not rely on a copy."""
     use_elsewhere(
         engine, engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
     )
@@ -607,7 +607,7 @@ async def test_a_network_that_others_use_returns_after_compose_down(
         engine.ours.lifecycle.needs.add(engine.known.get(ident).network_id)
     await engine.request("DELETE", f"/networks/{ident}")
     await engine.synchronize()
-    assert names(engine) == (["shop"] if had_containers else [])
+    assert names(engine) == []
     monkeypatch.setattr(network_lifecycle, "time", SimpleNamespace(monotonic=lambda: float("inf")))
     await engine.synchronize()
     assert names(engine) == ["shop"]
@@ -968,12 +968,14 @@ async def test_a_network_outlasts_compose_down_while_another_host_has_stopped_co
     ident, shop = await compose_project_on_two_hosts(engine)
     await engine.request("DELETE", f"/networks/{ident}")
     await engine.synchronize()
-    assert (names(engine), engine.ours.networks.all()) == (["shop"], [shop])
+    assert (names(engine), engine.ours.networks.all()) == ([], [shop])
     if is_down_elsewhere:  # at the same moment, so that host has kept the network too
         tell_from_elsewhere(engine)
     let_time_pass(monkeypatch)
     await engine.synchronize()
-    assert engine.ours.networks.all() == ([] if is_down_elsewhere else [shop])
+    assert (names(engine), engine.ours.networks.all()) == (
+        ([], []) if is_down_elsewhere else (["shop"], [shop])
+    )
 
 
 async def test_a_host_can_restore_a_network_whose_need_has_crossed_compose_down(engine: FakeEngine) -> None:
