@@ -38,8 +38,9 @@ class Site:
         (self.engine,) = joined_engines(lab, 1)
         self.engine.host.ip(f"address add {HOST_6}/64 dev eth0 nodad")
         self.engine.host.ip(*(f"route add default via {router}" for router in OUTSIDE))
-        for network in ("front", "back"):
+        for network in ("front", "back", "admin", "zone"):
             self.engine.docker("network", "create", "--driver", "tulle", network)
+        self.engine.docker("network", "create", "a-bridge")  # Docker gives it the default route
 
     def start(self, name: str, network: str, *options: str) -> Namespace:
         self.engine.run(name, options=["--network", network, "--stop-timeout", "0", *options])
@@ -77,11 +78,16 @@ def responds(
         near, far = (
             stack.enter_context(end.inside(lambda: socket.socket(family, kind))) for end in (client, server)
         )
-        for end, bound in ((far, port), (near, source_port)):
+        source = ""
+        if source_port:  # a torrent client binds its address too
+            with client.inside(lambda: socket.socket(family, UDP)) as probe:
+                probe.connect_ex((address, port))
+                source = probe.getsockname()[0]
+        for end, own, bound in ((far, "", port), (near, source, source_port)):
             end.settimeout(1)
             end.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if bound:
-                end.bind(("", bound))
+                end.bind((own, bound))
         if kind == TCP:
             far.listen()
         try:
@@ -94,6 +100,22 @@ def responds(
             return near.recv(16) == b"reply"
         except OSError:
             return False
+
+
+def route_from(container: Namespace, address: str, port: int = SERVER_PORT) -> str:
+    flow = OUTSIDE[":" in address], "from", address, "ipproto", "tcp", "sport", str(port)
+    return container.run("ip", "route", "get", *flow).stdout
+
+
+def misrouted(container: Namespace) -> list[str]:
+    """The routes from its tulle addresses to an external client that use another address's interface."""
+    routes = []
+    tulle_links = container.run("ip", "neighbour", "show", "169.254.53.53", "nud", "permanent").stdout.split()
+    for line in container.run("ip", "-o", "address", "show", "scope", "global").stdout.splitlines():
+        _, link, _, address = line.partition("/")[0].split()
+        found = (route_from(container, address, port) for port in (80, SERVER_PORT) if link in tulle_links)
+        routes += [route for route in found if f" dev {link} " not in route]
+    return routes
 
 
 def close_kill_switch(vpn: Namespace) -> None:
@@ -124,6 +146,8 @@ def test_the_kill_switch_stops_all_but_replies(site: Site, network: str, publish
     close_kill_switch(vpn)
     assert not site.egress(app)
     assert not site.egress(app, port=6881), "as a torrent client does"
+    if "label" not in publishing:
+        assert not site.egress(app, port=SERVER_PORT), "even if it publishes that port"
     for address in (str(site.engine.host.address), HOST_6):
         for kind in (TCP, UDP):
             wait_until(
@@ -138,19 +162,33 @@ def test_either_of_two_networks_can_have_the_vpn_container(site: Site, network: 
     site.engine.docker("network", "connect", "back", "app")
     back = with_prefix(address_of(site.engine, "app", "back"))
     wait_until(lambda: f"from {back} " in app.run("ip", "-6", "rule").stdout, what="the link is complete")
-    for own in (address_of(site.engine, "app", name) for name in ("front", "back")):
-        for port in ("80", str(SERVER_PORT)):
-            route = app.run(
-                "ip", "route", "get", OUTSIDE[0], "from", str(own), "ipproto", "tcp", "sport", port
-            )
-            assert (
-                f"inet {own}/"
-                in app.run("ip", "address", "show", route.stdout.partition(" dev ")[2].split()[0]).stdout
-            )
     vpn = site.route_through_vpn(app, network)
     wait_until(lambda: len(site.egress(app)) == 4, what="the VPN container forwards")
     close_kill_switch(vpn)
     assert not site.egress(app)
+    assert not site.egress(app, port=6881), "as a torrent client does"
+    site.engine.docker("network", "connect", "zone", "app")  # tulle updates its rules
+    wait_until(lambda: "169.254.53.53 dev eth2" in app.run("ip", "neighbour").stdout)
+    for name in ("front", "back"):
+        assert " via 169.254." not in route_from(app, str(address_of(site.engine, "app", name)))
+
+
+def test_a_socket_that_binds_the_tulle_address_uses_the_containers_tunnel(site: Site) -> None:
+    app = site.start("app", "front", "--publish=8080:80")
+    for command in ("tuntap add tun0 mode tun", "link set tun0 up", "route replace default dev tun0"):
+        app.run("ip", *command.split())
+    own = str(address_of(site.engine, "app", "front"))
+    wait_until(lambda: " dev tun0 " in route_from(app, own))
+    assert " dev eth0 " in route_from(app, own, 80), "replies return"
+
+
+@pytest.mark.parametrize("options", [(), ("--publish=8080:80",)])
+def test_replies_keep_their_interface_when_the_default_route_moves(site: Site, options: list[str]) -> None:
+    app = site.start("app", "front", *options)
+    steps = "connect back", "connect admin", "connect a-bridge", "disconnect a-bridge", "disconnect admin"
+    for step in (*steps, "disconnect back", "connect a-bridge"):
+        site.engine.docker("network", *step.split(), "app")
+        wait_until(lambda: not misrouted(app), what=f"replies keep their interface after {step}")
 
 
 def test_an_upgrade_ends_the_leak_of_a_running_container(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,8 +13,7 @@ from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.host.containers import ipv6_addresses, reply_routing
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Request, Rtnl
-from tulle.networks.ipv6 import with_prefix
+from tulle.host.netlink.requests import Request
 from tulle.networks.network import Network
 
 _PATH_MTU_EXPIRES = "10"
@@ -55,15 +54,8 @@ class InterfaceSetup:
         if not self.serves_external_clients:
             # The table gets its default route, but no rule that sends all packets there.
             return [*requests, reply_routing.reply_route(self.index, self.resolver)]
+        requests.append(reply_routing.own_group(self.index))
         return requests + reply_routing.reply_through(self.index, self.resolver, sources)
-
-    def follow_own_routes(self, inside: Rtnl, has_ipv6: bool) -> None:
-        """Call this before the rules for replies exist, or they would override the container's routes."""
-        if self.bridge_mac and self.resolver and self.serves_external_clients:
-            ipv4 = [address.ip for address in self.addresses]
-            reply_routing.follow_own_routes(
-                inside, self.index, [*ipv4, *map(with_prefix, ipv4 if has_ipv6 else ())]
-            )
 
     def ipv4_default_route(self) -> list[Request]:
         if self.resolver is None or self.bridge_mac is None or self.network.internal:

@@ -35,7 +35,7 @@ from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_lin
 from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
 from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import DROP, field, match, meta, prefix
+from tulle.host.firewall.expressions import DROP, connection, field, match, meta, prefix, put
 from tulle.host.firewall.nfnetlink import FAMILIES, NftSocket, comment_of
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
@@ -56,6 +56,7 @@ TABLE = "tulle-ports"
 _PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
 """After the container's own NAT rules, because a connection is translated only once."""
 _INPUT = nft.Chain("input", "input", "nat", 110)
+_OUTPUT = nft.Chain("output", "output", "route", -140)
 _NEIGHBOURS = "other containers"
 """The comment that ``_has_rules`` looks for. Tables of version 0.13 lack it, and so are replaced."""
 _VISIBLE = "visible address"
@@ -275,8 +276,8 @@ class _Sandbox:
         self._guard(wanted, guard)
         if guard:
             gwbridge_guard.restrict_ipv6_route(self._inside, wanted.gwbridge_if, ports)
-        # IPv6 clients arrive through tulle's bridge, so no eBPF program takes their replies back.
-        self._inside.send([reply_routing.exempt_replies(6, published) for published in ports])
+        if not nft.exists(TABLE, "inet"):
+            _exempt_replies(self._inside, ports)
         self._hide_or_report(self._gwbridge, endpoint, hide, is_filtered)
         if is_first or former != wanted or not _has_rules():
             _translate(wanted, self._gwbridge.address.network, endpoint, ports)
@@ -478,6 +479,19 @@ def _inbound_rules(
         yield _PREROUTING.name, "Docker's ports", [to_published, *to_port, dnat]
     yield _PREROUTING.name, "other ports", [to_published, DROP]
     yield _PREROUTING.name, "other addresses and groups", [match(meta("iif"), redirect.gwbridge_if), DROP]
+
+
+def _exempt_replies(inside: Rtnl, ports: PortRanges) -> None:
+    """Route replies through the host, even if the container uses a VPN for all else from these ports."""
+    outbound = [match(connection("direction"), "original"), match(meta("mark"), 0)]
+    rules: list[nft.Rule] = []
+    for protocol, first, last in ports:
+        source = [match(meta("l4proto"), protocol), match(field("th", "sport"), {"range": [first, last]})]
+        rules.append(
+            (_OUTPUT.name, "no reply", [*source, *outbound, put(meta("mark"), reply_routing.OUTBOUND)])
+        )
+    inside.send([reply_routing.exempt_replies(version, each) for each in ports for version in (4, 6)])
+    nft.apply_here([nft.table("add", TABLE, "inet"), *nft.contents(TABLE, [_OUTPUT], rules, family="inet")])
 
 
 def _translate(redirect: Redirect, subnet: IPv4Network, endpoint: Endpoint, ports: PortRanges) -> None:

@@ -18,10 +18,11 @@ import threading
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Any
 
 from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6
+from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import (
     CREATE,
     DELRULE,
@@ -36,10 +37,16 @@ from tulle.host.netlink.requests import (
     UNICAST,
     Request,
     Rtnl,
+    address_of,
+    find_neighbour,
+    list_addresses,
     list_links,
+    list_routes,
     on_link_route,
+    same_neighbour,
     set_link,
 )
+from tulle.networks.ipv6 import with_prefix
 from tulle.networks.port_ranges import PortRange, PortRanges
 
 _ON_LINK, _GOTO = 4, 2
@@ -47,11 +54,11 @@ _NO_IPV6 = frozenset({errno.EAFNOSUPPORT})
 _MAX_RULE_PORT = 65534
 """The kernel refuses a routing rule for port 65535 (``fib_rule_port_range_valid`` in Linux 6.12), so that
 port's replies follow the default route."""
-_EPHEMERAL_PORTS = "32768:60999"
 _REPLY_TABLE = 6784
 """The first routing table in a container for replies, and the priority of the rules."""
-_GROUP = 6784
-_CHOOSING_FIRST_LINK = threading.Lock()
+OUTBOUND = 0x10000000
+"""The mark of packets from a published port that are no replies, such as a torrent client's."""
+_UPDATING = threading.Lock()
 """A container's links are configured concurrently."""
 
 
@@ -134,29 +141,45 @@ def reach_host_through(
     return requests
 
 
-def follow_own_routes(inside: Rtnl, index: int, sources: Iterable[IPv4Address | IPv6Address]) -> None:
-    """Exempt packets from ``reply_through`` if the main table routes them through this link anyway, such as
-    to a VPN container. Raises OSError.
+def own_group(index: int) -> Request:
+    return set_link(index, [("IFLA_GROUP", _REPLY_TABLE + index)])
 
-    A rule cannot ask for the link of a route, only skip the links of one group. So the container's first
-    link gets its own group, and skips all others. Further links can skip only the first. Their rule is
-    limited to ephemeral ports, because it would misroute replies if a third link has the default route.
+
+def follow_own_routes(inside: Rtnl, is_watched: bool = True) -> None:
+    """Exempt packets from ``reply_through``, unless the engine's default route would take them to another
+    link. Any other default route is the container's own, such as to a VPN. Raises OSError.
+
+    A rule cannot ask for the link of a route, only skip the links of one group. So each tulle link has its
+    ``own_group``, and the caller repeats this when the engine has moved the route. If it cannot know that
+    (not ``is_watched``), the rules skip group 0 meanwhile, which has the links of other drivers and tunnels.
     """
-    with _CHOOSING_FIRST_LINK:
-        grouped = {
-            link["index"] for link in inside.dump(list_links()) if link.get_attr("IFLA_GROUP") == _GROUP
-        }
-        if is_first := grouped <= {index}:
-            inside.send([set_link(index, [("IFLA_GROUP", _GROUP)])])
-    first = [("FRA_SUPPRESS_IFGROUP", 0)]
-    further = [("FRA_SUPPRESS_IFGROUP", _GROUP), ("FRA_SPORT_RANGE", _EPHEMERAL_PORTS)]
-    wanted, stale = (first, further) if is_first else (further, first)
-    for address in sources:
-        rule = [("FRA_SRC", str(address)), ("FRA_PRIORITY", _REPLY_TABLE - 1), ("FRA_TABLE", MAIN_TABLE)]
-        fields = {"family": FAMILY[address.version], "src_len": address.max_prefixlen, "action": 1}
-        addition = Request(NEWRULE, CREATE | EXCL, fields, [*rule, *wanted], frozenset({errno.EEXIST}))
-        # Rules outlive their link, and a later link may get the same address.
-        inside.send([Request(DELRULE, 0, fields, [*rule, *stale], frozenset({errno.ENOENT})), addition])
+    with _UPDATING:
+        links = {link["index"]: link for link in inside.dump(list_links())}
+        own = [index for index, link in links.items() if link.get_attr("IFLA_GROUP") == _REPLY_TABLE + index]
+        for version in (4, 6) if has_ipv6() else (4,):
+            routes = inside.dump(list_routes(MAIN_TABLE, family=FAMILY[version]))
+            route = next((route for route in routes if not route["dst_len"]), None)
+            default, gateway = map(route.get_attr, ("RTA_OIF", "RTA_GATEWAY")) if route else (0, None)
+            if default in own and gateway:  # only the host has a permanent entry
+                entry = inside.get(find_neighbour(default, ip_address(gateway)))
+                is_engines = bool(entry and same_neighbour(entry))
+            else:  # a tunnel has no end on the host
+                is_engines = default in links and links[default].get_attr("IFLA_LINK_NETNSID") is not None
+            for index in own:
+                skipped = None if is_watched else 0
+                if is_engines and default != index:
+                    skipped = links[default].get_attr("IFLA_GROUP")
+                for address in (address_of(found).ip for found in inside.dump(list_addresses(index))):
+                    inside.send(_replace_rule(address if version == 4 else with_prefix(address), skipped))
+
+
+def _replace_rule(source: IPv4Address | IPv6Address, skipped: int | None) -> list[Request]:
+    """The kernel deletes the oldest matching rule. That is the new one only the first time."""
+    rule = [("FRA_SRC", str(source)), ("FRA_PRIORITY", _REPLY_TABLE - 1), ("FRA_TABLE", MAIN_TABLE)]
+    fields = {"family": FAMILY[source.version], "src_len": source.max_prefixlen, "action": 1}
+    wanted = rule if skipped is None else [*rule, ("FRA_SUPPRESS_IFGROUP", skipped)]
+    add = Request(NEWRULE, CREATE, fields, wanted, frozenset({errno.EEXIST}))
+    return [add, Request(DELRULE, 0, fields, rule), replace(add, flags=CREATE | EXCL)]
 
 
 def exempt_replies(version: int, ports: PortRange) -> Request:
@@ -166,7 +189,8 @@ def exempt_replies(version: int, ports: PortRange) -> Request:
         ("FRA_IP_PROTO", getattr(socket, f"IPPROTO_{ports.protocol.upper()}")),
         ("FRA_SPORT_RANGE", sources),
     ]
-    rule = [*server, ("FRA_PRIORITY", _REPLY_TABLE - 2), ("FRA_GOTO", _REPLY_TABLE)]
+    unmarked = [("FRA_FWMARK", 0), ("FRA_FWMASK", OUTBOUND)]
+    rule = [*server, *unmarked, ("FRA_PRIORITY", _REPLY_TABLE - 2), ("FRA_GOTO", _REPLY_TABLE)]
     fields = {"family": FAMILY[version], "action": _GOTO}
     return Request(NEWRULE, CREATE | EXCL, fields, rule, _NO_IPV6 | {errno.EEXIST})
 

@@ -29,7 +29,6 @@ class ServerTls:
 
     def __init__(self, options: ProxyOptions, memory: ProxyMemory) -> None:
         self._options, self._memory = options, memory
-        self._accepts_risk = options.no_detect_tls
         self._copies_engine = options.detect_tls
         self._context = server_context(options)
         self._loaded: list[int] = []
@@ -71,7 +70,7 @@ class ServerTls:
 
     def _note_strictness(self) -> None:
         self._memory.put(TLS, _strictness(self._options))
-        if self._options.tlscacert or self._accepts_risk:
+        if self._options.tlscacert or self._options.no_detect_tls:
             failures.cured(Code.PROXY_OPEN)
         else:
             effect, cause = "every TCP client of the Docker API proxy is root", "it verifies no certificates"

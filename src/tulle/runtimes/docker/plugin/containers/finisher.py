@@ -17,6 +17,7 @@ from tulle.host.concurrency.checks import RETRY_DELAY
 from tulle.host.containers import multicast_route, netns_lookup, veth
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.mac_change import change_mac
+from tulle.host.containers.reply_routing import follow_own_routes
 from tulle.host.netlink.requests import on_link_route, prepend_route
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.ranking import ranked
@@ -84,6 +85,7 @@ class Finisher:
             for sibling in self._veths.endpoints.beside(endpoint.container)
             if (record := self._networks.find(sibling.engine_network)) is not None and record.multicast
         ]
+        self._rechecks.request(self._follow_own_routes, endpoint.veth)
         if len(siblings) > 1:
             await multicast_route.follow_default_route(siblings)
 
@@ -100,6 +102,20 @@ class Finisher:
                 self._names.register(container, interface)
         self.hosts_files.correct_container(container)
         self.ports.follow(container.id)
+        for endpoint in self._containers.inventory.endpoints_of(container)[:1]:
+            self._rechecks.request(self._follow_own_routes, endpoint.veth)
+
+    async def _follow_own_routes(self, veth_name: str) -> None:
+        """Docker may have moved the default route, even for a network of another driver."""
+        endpoint = self._veths.endpoints.at(veth_name)
+        try:
+            if endpoint is not None and endpoint.container.reference:
+                await netns_lookup.run_with_netlink(
+                    endpoint.container, lambda _, inside: follow_own_routes(inside)
+                )
+        except UserError as error:
+            if not netns_lookup.means_gone(error):
+                raise
 
     async def _restore_gateway_route(self, veth_name: str) -> None:
         """Make a container's first-ranked network its route to the gateway again, after that link was
