@@ -68,6 +68,22 @@ def test_each_host_reaches_a_container(lab: Lab) -> None:
     server.close()
 
 
+def test_udp_over_ipv6_reaches_a_remote_container_without_a_neighbour_entry(lab: Lab) -> None:
+    one, two, _ = lab.hosts
+    box = two.container("syslog")
+    address = with_prefix(two.attach(box).ip)
+    server = Answering(box, "syslog", 80)
+    seen_as(one, address, "syslog")
+
+    def replies_to_first_datagram() -> bool:
+        """A new container also announces itself, which would complete an entry while a datagram waits."""
+        one.ip("neighbour flush dev tulle")
+        return ask(one, address, 80, udp=True).startswith("syslog ")
+
+    wait_until(lambda: all(replies_to_first_datagram() for _ in range(10)))
+    server.close()
+
+
 def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     one = lab.hosts[0]
     one.tulle("network", "create", "cellar")

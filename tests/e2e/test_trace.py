@@ -108,7 +108,7 @@ def test_an_ipv6_address_is_tested_over_ipv6(net: Net, rule: str, expected: str)
                 wait_until(lambda end=broken: expected in "".join(problems(net.trace("web", end, port=80))))
 
 
-@pytest.mark.parametrize("start", ["web", "h3"])
+@pytest.mark.parametrize("start", ["web", "h1", "h3"])
 def test_an_ipv4_listener_is_not_reached_over_ipv6(net: Net, start: str) -> None:
     ipv6 = f"fd74:756c:6c65::{net.db_address.ip}"
 

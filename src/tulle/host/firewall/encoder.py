@@ -103,6 +103,12 @@ _CONNECTION = {
     "ip6 daddr": (22, IPV6),
 }
 _DIRECTIONS = {"original": b"\0", "reply": b"\1"}
+_DISCOVERY = {
+    "nd_router_advert": 134,
+    "nd_neighbor_solicit": 135,
+    "nd_neighbor_advert": 136,
+    "nd_redirect": 137,
+}
 _FIELDS = {
     ("ether", "daddr"): (_LINK, 0, _ETHER),
     ("ether", "saddr"): (_LINK, 6, _ETHER),
@@ -114,15 +120,7 @@ _FIELDS = {
     ("ip6", "daddr"): (_NETWORK, 24, IPV6),
     ("icmp", "type"): (_TRANSPORT, 0, Type(0, 1, _names(destination_unreachable=3, redirect=5))),
     ("icmp", "code"): (_TRANSPORT, 1, Type(0, 1, _names(port_unreachable=3))),
-    ("icmpv6", "type"): (
-        _TRANSPORT,
-        0,
-        Type(
-            29,
-            1,
-            _names(destination_unreachable=1, nd_router_advert=134, nd_neighbor_advert=136, nd_redirect=137),
-        ),
-    ),
+    ("icmpv6", "type"): (_TRANSPORT, 0, Type(29, 1, _names(destination_unreachable=1, **_DISCOVERY))),
     ("icmpv6", "code"): (_TRANSPORT, 1, Type(0, 1, _names(port_unreachable=4))),
     ("tcp", "sport"): (_TRANSPORT, 0, PORT),
     ("tcp", "dport"): (_TRANSPORT, 2, PORT),

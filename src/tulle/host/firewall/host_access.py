@@ -51,6 +51,7 @@ from tulle.host.firewall.expressions import (
     match,
     meta,
     prefix,
+    put,
     span,
     tracked_destination,
 )
@@ -64,7 +65,7 @@ from tulle.host.netlink.reserved_subnets import change_routes, set_routes
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
-from tulle.networks.ipv6 import with_prefix
+from tulle.networks.ipv6 import link_local_address, with_prefix
 
 TABLE = "tulle-host"
 _SETS = {4: "containers", 6: "containers6"}
@@ -218,6 +219,11 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     is_lost = HAS_SNAT, marks.has(marks.CONNECTION, marks.OF_HOST, "!=")
     yield "chosen", "lost marks", [*is_lost, {"jump": {"target": "lost_marks"}}]
     yield "chosen", "to the bridge", [*marks.SENT_BY_HOST, marks.give(marks.PACKET, marks.ROUTED)]
+    # A neighbour solicitation has the source of the waiting packet (``ndisc_solicit`` in Linux 6.12). Every
+    # host has ``RESOLVER_6``, so a remote container would send the advertisement to its own host.
+    sender = field("ip6", "saddr")
+    solicits = [match(sender, str(RESOLVER_6)), match(field("icmpv6", "type"), "nd-neighbor-solicit")]
+    yield "chosen", "neighbours", [*solicits, put(sender, str(link_local_address(gateway.mac)))]
     arriving = match(meta("iifname"), gateway.bridge)
     yield "answers", "for reverse path filters", [ours, arriving, marks.give(marks.PACKET, marks.ROUTED)]
     # From a container to the host, except DNS.
