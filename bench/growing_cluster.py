@@ -14,7 +14,7 @@ import dns.query
 
 from bench.effort import effort
 from bench.paths import PASSWORD
-from e2e.test_released_version import released_host
+from e2e.releases import released_host
 from lab import Host, Lab, wait_until
 
 FLAGS = *PASSWORD, "--trusted-subnets", "10.99.0.0/24"

@@ -1,7 +1,6 @@
 """Hosts with the previous release. Ratios depend on the machine, so a regression shows only within a run."""
 
-from e2e.test_released_version import ReleasedHost, released_host, unpack_release
-from e2e.test_rolling_upgrade import PREVIOUS_RELEASE
+from e2e.releases import PREVIOUS_RELEASE, ReleasedHost, released_host, unpack_release
 from lab.engines import Engine, EngineHost
 from lab.lab import Lab
 

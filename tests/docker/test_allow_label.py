@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.test_policy import notes
+from e2e.policy_lab import notes
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed

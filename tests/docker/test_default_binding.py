@@ -2,10 +2,9 @@
 
 import json
 
-from test_ports import Box, start
-
 from lab import Lab, wait_until
 from lab.engines import joined_engines
+from testlib.boxes import Box, start
 from tulle.runtimes.docker.engine_settings import HOST_BINDING
 
 

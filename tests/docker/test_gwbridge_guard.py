@@ -7,14 +7,15 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, ip_network
 
 import pytest
-from test_ports import Box, start, wait_served
-from test_ports_upgrade import ReleasedEngineHost
+from port_containers import wait_served
+from released_engines import ReleasedEngineHost
 
-from e2e.test_released_version import unpack_release
+from e2e.releases import unpack_release
 from lab import Lab, Namespace, wait_until
 from lab.engines import Engine, joined_engines
 from lab.reachability import UDP, Observer, Probe, ProcessNamespace, Target, addresses_of
 from lab.saved_firewall import assert_loads_at_boot
+from testlib.boxes import Box, start
 
 VERSION_0_13 = "94bea55e"
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from test_upgrade import use_released
+from released_engines import use_released
 
 from lab import Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, engines, joined_engines

@@ -10,11 +10,11 @@ from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
 
 import pytest
-from test_one_address import is_current
-from test_ports import UDP, Box
+from port_containers import is_current
 
 from lab import CommandFailed, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
+from testlib.boxes import UDP, Box
 
 OUTSIDE, MDNS = "192.0.2.1", "224.0.0.251"
 PORTS = "-p", "80"

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from ipaddress import IPv4Network
 
 import pytest
-from test_plugin import address, pings, refusal, resolved, start, wait_reached, wait_resolved
+from plugin_containers import address, pings, refusal, resolved, start, wait_reached, wait_resolved
 
 from lab import Lab, Mode, wait_until
 from lab.address_space import wait_for_address_space

@@ -5,7 +5,7 @@ from collections.abc import Generator
 from contextlib import closing
 
 import pytest
-from test_plugin import address
+from plugin_containers import address
 
 from lab import Lab, wait_until
 from lab.address_space import wait_for_address_space

@@ -1,6 +1,6 @@
 """API clients keep the ID that Docker returns for a new network, even if a host is unreachable."""
 
-from test_plugin import start, wait_reached
+from plugin_containers import start, wait_reached
 
 from lab import wait_until
 from lab.address_space import wait_for_address_space

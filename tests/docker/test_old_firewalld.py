@@ -1,10 +1,9 @@
 """A container with ``ports`` beside a firewalld before 2.2, whose zones tulle leaves alone."""
 
-from test_ports import exchange, start
-
 from lab import Lab, firewalls, wait_until
 from lab.engines import Engine
 from testlib.advice import followed
+from testlib.boxes import exchange, start
 from tulle.problems import Code
 
 

@@ -5,11 +5,12 @@ import time
 from collections.abc import Generator
 
 import pytest
-from test_ports import UDP, Box, reaches_unpublished_port, start, wait_served
+from port_containers import is_current, reaches_unpublished_port, wait_served
 
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, engines, joined_engines
 from lab.namespace import Namespace
+from testlib.boxes import UDP, Box, start
 
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
 NAMED = "--driver-opt=com.docker.network.endpoint.ifname="
@@ -38,10 +39,6 @@ def client(site: tuple[Engine, Namespace]) -> Namespace:
 def engine(site: tuple[Engine, Namespace]) -> Generator[Engine]:
     yield site[0]
     site[0].docker("rm", "--force", "back", check=False)
-
-
-def is_current(engine: Engine) -> bool:
-    return int(engine.api("GET", "/version")[1]["Version"].partition(".")[0]) >= 28
 
 
 def wait_interfaces(box: Box, **by_network: str) -> None:

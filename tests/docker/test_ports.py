@@ -6,8 +6,9 @@ from contextlib import ExitStack
 from ipaddress import IPv4Interface
 
 import pytest
+from port_containers import reaches_unpublished_port, wait_served
 
-from e2e.test_user_space_path import WITHOUT_BPF
+from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Lab, wait_until
 from lab.engines import Engine, engines, joined_engines
 from lab.namespace import Namespace
@@ -47,14 +48,6 @@ def boxes(pair: list[Engine]) -> dict[str, Box]:
 @pytest.fixture(params=["bridged", "overlaid"])
 def box(boxes: dict[str, Box], request: pytest.FixtureRequest) -> Box:
     return boxes[request.param]
-
-
-def wait_served(box: Box, client: Namespace, on: str = "") -> None:
-    for port, kind in ((80, TCP), (81, UDP), (91, TCP)):
-        seen = wait_until(
-            lambda port=port, kind=kind: box.sees(client, port, kind, on=on), what=f"port {port} works"
-        )
-        assert seen == str(client.address)
 
 
 def test_external_clients_arrive_at_the_containers_own_address(box: Box, client: Namespace) -> None:
@@ -259,12 +252,6 @@ def test_other_networks_cannot_use_its_address_on_gwbridge(boxes: dict[str, Box]
     outsider = Box(box.engine, "outsider")
     wait_until(lambda: box.sees(outsider), what="the published port works")
     assert not exchange(outsider, (box.gwbridge_address(), 82), box, ("", 82))
-
-
-def reaches_unpublished_port(box: Box) -> bool:
-    """From the host, through docker_gwbridge, where no allow rule applies. Port 81 is published for UDP."""
-    address = box.gwbridge_address()
-    return bool(exchange(box.engine.host, (address, 81), box, ("", 81)))
 
 
 def test_gwbridge_serves_only_the_published_ports(boxes: dict[str, Box], client: Namespace) -> None:

@@ -1,20 +1,18 @@
 """Containers with ``ports``, and /29 networks, in upgrades from earlier versions and in downgrades."""
 
 import pytest
-from test_ports import Box, exchange, start, wait_served
+from port_containers import wait_served
+from released_engines import ReleasedEngineHost
 
-from e2e.test_released_version import ReleasedHost, released_host, unpack_release
+from e2e.releases import ReleasedHost, released_host, unpack_release
 from lab import Lab, wait_until
-from lab.engines import Engine, EngineHost
+from lab.engines import Engine
+from testlib.boxes import Box, exchange, start
 
 VERSION_0_10 = "2f788763"
 VERSION_0_11 = "f6e6405f"
 VERSION_0_12 = "e9421b3d"
 VERSION_0_13 = "94bea55e"
-
-
-class ReleasedEngineHost(ReleasedHost, EngineHost):
-    pass
 
 
 @pytest.mark.long

@@ -5,7 +5,7 @@
 
 import pytest
 
-from e2e.test_released_version import released_host
+from e2e.releases import released_host
 from lab import Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, engines
 from testlib.problem_codes import provoked

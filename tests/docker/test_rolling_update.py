@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.test_connection_tracking import backend, listening, outside_client, passes, publish
+from e2e.port_clients import backend, listening, outside_client, passes, publish
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 

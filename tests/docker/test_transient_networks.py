@@ -1,6 +1,6 @@
 """The networks of CI jobs disappear with their ephemeral host, unless somebody else has used them."""
 
-from e2e.test_ephemeral_hosts import PASSWORD, invite
+from e2e.ephemeral_tokens import PASSWORD, invite
 from lab import Lab, wait_until
 from lab.engines import engines
 

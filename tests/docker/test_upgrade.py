@@ -3,19 +3,12 @@
 from ipaddress import IPv4Address
 
 import pytest
-from test_plugin import wait_reached
+from plugin_containers import wait_reached
+from released_engines import use_released
 
 from lab import Lab, Mode, wait_until
 from lab.engines import engines
 from lab.host import Host
-from lab.released import released_source
-
-
-def use_released(host: Host, commit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the daemon and commands of this commit on a host, until ``monkeypatch`` is undone."""
-    current = host.environment()
-    released = current | {"PYTHONPATH": str(released_source(commit))}
-    monkeypatch.setattr(host, "environment", lambda: released)
 
 
 @pytest.mark.parametrize("released", ["31844bc", "8275bd49"])

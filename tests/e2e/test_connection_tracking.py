@@ -10,7 +10,19 @@ from typing import NamedTuple
 
 import pytest
 
-from e2e.test_released_version import released_host
+from e2e.port_clients import (
+    CLIENT,
+    CLIENT_6,
+    FLOATING,
+    PATIENCE,
+    backend,
+    bound,
+    listening,
+    outside_client,
+    passes,
+    publish,
+)
+from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import ANSWERED, SILENT, Echo, attempt, is_allowed
 from tulle.host.bpf.filters import Direction, attached
@@ -18,10 +30,8 @@ from tulle.host.bpf.loader import maps_of_programs
 from tulle.host.bpf.map import RawMap
 from tulle.host.maps import connections
 
-CLIENT, CLIENT_6, FLOATING = "10.99.0.50", "fd99::50", "10.99.0.60"
 FAR = "198.51.100.1"
 IP_MTU_DISCOVER, MAY_FRAGMENT = 10, 0
-PATIENCE = 20
 FIRST_FILLER = connections.KEY.pack(bytes(16), bytes(8), b"", b"", socket.IPPROTO_TCP)
 
 
@@ -32,28 +42,6 @@ class Site(NamedTuple):
     others: list[Host]
     web: Container
     client: Container
-
-
-def outside_client(lab: Lab) -> Container:
-    client = lab.container("client")
-    lab.switch.plug(client, "eth0", "pclient")
-    client.ip(f"address add {CLIENT}/24 dev eth0", f"address add {CLIENT_6}/64 dev eth0 nodad")
-    return client
-
-
-def backend(host: Host, name: str, short: str = "") -> Container:
-    """A container with a default route through tulle, as on the networks of Docker."""
-    box = host.container(short or name)
-    for _ in range(2):
-        host.attach(box, "--hostname", name)
-        box.ip("route replace default via 169.254.53.53 dev tulle0 onlink")
-    return box
-
-
-def publish(hosts: list[Host], port: str, name: str) -> None:
-    hosts[0].tulle("publish", port, name)
-    rule = f"port {port if '/' in port else f'{port}/tcp'}"
-    wait_until(lambda: all(rule in host.run("nft", "list", "ruleset").stdout for host in hosts))
 
 
 @pytest.fixture(scope="module")
@@ -70,26 +58,6 @@ def site() -> Iterator[Site]:
                 assert is_allowed(made.client, host.address, 4000)
                 assert is_allowed(made.client, f"fd99::{host.number}", 4000)
         yield made
-
-
-def bound(place: Container | Host, kind: socket.SocketKind, port: int, ipv6: bool = False) -> socket.socket:
-    end = place.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, kind)
-    end.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    end.settimeout(PATIENCE)
-    end.bind(("", port))
-    return end
-
-
-def listening(place: Container, port: int, ipv6: bool = False) -> socket.socket:
-    server = bound(place, socket.SOCK_STREAM, port, ipv6)
-    server.listen()
-    return server
-
-
-def passes(sender: socket.socket, receiver: socket.socket, text: bytes = b"still here") -> bool:
-    sender.sendall(text)
-    receiver.settimeout(PATIENCE)
-    return receiver.recv(100) == text
 
 
 @pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])

@@ -7,10 +7,11 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from e2e.test_egress import routed
-from e2e.test_failover import stop_service
-from e2e.test_published_ports import Answering, ask
-from e2e.test_released_version import VERSION_0_7, released_host
+from e2e.egress_lab import routed
+from e2e.ephemeral_tokens import PASSWORD, invite
+from e2e.port_backends import Answering, ask
+from e2e.releases import VERSION_0_7, released_host
+from e2e.service_stop import stop_service
 from lab import Host, Lab, Mode, wait_until
 from lab.host import tulle_program
 from testlib.problem_codes import provoked
@@ -23,15 +24,9 @@ from tulle.problems import Code
 
 pytestmark = pytest.mark.slow
 
-PASSWORD = ("--password", "a long enough password")
 NETWORKS = ("shop", "blog", "mail", "wiki")
 IN_KERNEL = ("--trusted-subnets", "10.99.0.0/16")
 """Frames then pass without a daemon, even in a kernel without WireGuard."""
-
-
-def invite(host: Host, *words: str) -> str:
-    command = ("host", "invite", "--reusable", "--ephemeral", *words)
-    return str(wait_until(lambda: host.json(*command), 60, "all hosts support leases")["invitation"])
 
 
 def states(host: Host) -> dict[str, str]:

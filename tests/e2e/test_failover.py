@@ -8,25 +8,15 @@ from contextlib import ExitStack
 
 import pytest
 
-from e2e.test_egress import FAR, gateways, leaves, routed, site_behind, warnings
-from e2e.test_published_ports import Answering, ask
-from e2e.test_released_version import released_host
+from e2e.egress_lab import FAR, gateways, leaves, routed, site_behind, warnings
+from e2e.port_backends import Answering, ask
+from e2e.releases import released_host
+from e2e.service_stop import stop_service
 from lab import Container, Host, Lab, Mode, wait_until
-from lab.host import tulle_program
 from lab.reach import Echo, is_allowed
 from testlib.problem_codes import provoked
 from tulle.host.state.store import STATE_FILE
 from tulle.problems import Code
-
-
-def stop_service(host: Host, system_state: str) -> None:
-    """What systemd does with the unit. Only its answer about the machine is made up."""
-    systemctl = host.directory / "systemctl"
-    systemctl.write_text(f'#!/bin/sh\n[ "$1" = is-system-running ] && echo {system_state}\n')
-    systemctl.chmod(0o755)
-    environment = host.environment() | {"PATH": f"{host.directory}:{os.environ['PATH']}"}
-    host.run(*tulle_program(), "drain-at-shutdown", env=environment)
-    host.stop()
 
 
 def drained(host: Host) -> list[str]:

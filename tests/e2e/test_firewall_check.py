@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from e2e.test_egress import FAR, FAR_6, PORT, leaves, routed, servers, site_behind
+from e2e.egress_lab import FAR, FAR_6, PORT, leaves, routed, servers, site_behind
 from lab import Host, Lab, Mode
 from lab.reach import attempt
 from testlib.local_bypass import filter_bridges

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.test_connection_tracking import backend, outside_client, publish
+from e2e.port_clients import backend, outside_client, publish
 from lab import Host, Lab, Mode, wait_until
 from lab.echo import serve
 from testlib.health import assert_healthy

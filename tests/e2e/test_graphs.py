@@ -9,8 +9,8 @@ import random
 from collections.abc import Generator
 
 import pytest
-from test_underlays import Broadcaster, Link, Network, all_pairs_talk, heard_everywhere
 
+from e2e.underlay_graphs import Broadcaster, Link, Network, all_pairs_talk, heard_everywhere
 from lab import Lab, wait_until
 
 HOSTS = range(1, 7)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from e2e.test_clients import add, closed_network, reach_each_other, started
-from e2e.test_connection_tracking import outside_client, publish
+from e2e.port_clients import outside_client, publish
+from e2e.vpn_clients import add, closed_network, reach_each_other, started
 from lab import Lab, Mode, wait_until
 from lab.reach import Echo, is_allowed
 from lab.vpn_client import GatewayHost, VpnClient

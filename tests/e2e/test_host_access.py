@@ -6,8 +6,8 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from test_published_ports import Answering, ask
 
+from e2e.port_backends import Answering, ask
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.reachability import TCP, UDP, Observer, Probe, Target, probes_from
 from testlib.problem_codes import provoked

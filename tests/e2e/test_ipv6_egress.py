@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from e2e.test_cni_runtimes import Runtime
+from e2e.cni_runtime import Runtime
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.plugin_host import PluginHost
 

@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import pytest
 
-from e2e.test_egress import routed
-from e2e.test_policy import Place, port_of
-from e2e.test_released_version import released_host
-from e2e.test_traffic import traffic
+from e2e.egress_lab import routed
+from e2e.policy_lab import Place, port_of
+from e2e.releases import released_host
+from e2e.traffic_report import traffic
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.container import PATIENCE
 from lab.podman import NewPodmanHost, PodmanHost, missing

@@ -8,8 +8,8 @@ from http.client import HTTPException
 
 import pytest
 
-from e2e.test_released_version import released_host
-from e2e.test_weave_peers import dialled, weave_peer
+from e2e.releases import released_host
+from e2e.weave_lab import dialled, weave_peer
 from lab import Lab, Mode, wait_until
 from lab.container import PingStream
 from lab.host import Host

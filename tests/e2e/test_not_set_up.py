@@ -1,26 +1,17 @@
 """A daemon whose first start had no credentials, peers or options."""
 
-import socket
-
 import pytest
 
-from lab import Host, Lab, Mode, wait_until
+from e2e.public_hosts import OTHER_PUBLIC, PUBLIC, reaches
+from lab import Lab, Mode, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
 pytestmark = pytest.mark.mode(Mode.BARE)
 
-PUBLIC, OTHER_PUBLIC = "192.88.99.1", "192.88.99.2"
-"""These exist only in the lab's namespaces."""
 DEFAULT_DENY = """table inet filter { chain input {
     type filter hook input priority 0; policy drop; iif lo accept; ct state established accept
 }; }"""
-
-
-def reaches(host: Host, address: object) -> bool:
-    with host.socket(kind=socket.SOCK_STREAM) as probe:
-        probe.settimeout(2)
-        return probe.connect_ex((str(address), 6783)) == 0
 
 
 def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peers(lab: Lab) -> None:

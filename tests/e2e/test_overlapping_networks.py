@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import pytest
 
-from e2e.test_egress import FAR, FAR_6, PORT, exit_of, leaves, routed, site_behind, warnings
-from e2e.test_published_ports import CLIENT, Answering, ask
+from e2e.egress_lab import FAR, FAR_6, PORT, exit_of, leaves, routed, site_behind, warnings
+from e2e.port_backends import CLIENT, Answering, ask
 from lab import Container, Host, Lab, wait_until
 from lab.address_space import wait_for_address_space
 from lab.container import receive_all

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from e2e.test_clients import closed_network
+from e2e.vpn_clients import closed_network
 from lab import Host, Lab, Mode, wait_until
 from lab.vpn_client import GatewayHost
 

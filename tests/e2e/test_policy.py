@@ -9,15 +9,13 @@ import socket
 import struct
 from collections.abc import Generator
 from contextlib import ExitStack, suppress
-from ipaddress import IPv4Address
-from itertools import count
 
 import pytest
 
-from e2e.test_released_version import released_host
+from e2e.policy_lab import Place, notes, port_of
+from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, receive_all, wait_until
 from lab.echo import serve
-from lab.host import tulle_program
 from lab.reach import ANSWERED, RESET, SILENT, Echo, attempt, is_allowed
 from tulle.host.bpf import hook_order
 from tulle.host.bpf.filters import Direction
@@ -26,34 +24,12 @@ from tulle.host.vxlan.device import EARLY_CHECKS
 from tulle.networks.ipv6 import with_prefix
 
 SCHED_CLS = 3
-_numbers = count(1)
-
-
-class Place:
-    """A network of one test, on hosts that several tests share."""
-
-    def __init__(self, hosts: list[Host], *options: str, shared: bool = False) -> None:
-        self.network = "" if shared else f"net{next(_numbers)}"
-        self.options = ["--network", self.network] if self.network else []
-        if self.network:
-            hosts[0].tulle("network", "create", *options, self.network)
-            for host in hosts:
-                wait_until(lambda host=host: host.http("GET", f"/networks/{self.network}")[0] == 200)
-
-    def start(self, host: Host, name: str, *options: str) -> tuple[Container, IPv4Address]:
-        box = host.container(f"{name}{next(_numbers)}")
-        return box, host.attach(box, *self.options, "--hostname", name, *options).ip
 
 
 @pytest.fixture(scope="module")
 def hosts() -> Generator[list[Host]]:
     with Lab(mode=Mode.KERNEL_PATH | Mode.ALWAYS_IPV6) as made:
         yield made.cluster(2)
-
-
-def notes(host: Host, *words: object) -> str:
-    """What a command says beside its result."""
-    return host.run(*tulle_program(), *map(str, words), env=host.environment()).stderr
 
 
 def is_reset(client: Container | Host, address: object, port: int) -> bool:
@@ -345,11 +321,6 @@ def test_programs_of_other_tools_do_not_skip_the_policy(hosts: list[Host]) -> No
             attach_passing_program(one, veth, direction)
         check(*Direction)
     wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
-
-
-def port_of(host: Host, box: Container) -> str:
-    index = box.run("cat", "/sys/class/net/tulle0/iflink").stdout.strip()
-    return host.inside(lambda: socket.if_indextoname(int(index)))
 
 
 @pytest.mark.mode(Mode.BARE)  # for the old version

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 import pytest
 
-from e2e.test_policy import Place
+from e2e.policy_lab import Place
 from lab import Container, Host, Lab, Mode, receive_all, wait_until
 from lab.container import INTERFACE
 from lab.reach import ANSWERED, Echo, attempt, is_allowed

@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 import pytest
 
-from e2e.test_connection_tracking import CLIENT, backend, outside_client
-from e2e.test_published_ports import Answering, ask
-from e2e.test_released_version import released_host
+from e2e.port_backends import Answering, ask
+from e2e.port_clients import CLIENT, backend, outside_client
+from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import RESET, Echo, attempt, is_allowed
 from testlib.advice import followed

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.test_connection_tracking import CLIENT, CLIENT_6, backend, listening, outside_client, passes, publish
+from e2e.port_clients import CLIENT, CLIENT_6, backend, listening, outside_client, passes, publish
 from lab import Lab, Mode, firewalls, wait_until
 from lab.engines import EngineHost
 from lab.namespace import Namespace

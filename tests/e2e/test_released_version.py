@@ -6,44 +6,18 @@ import shlex
 import socket
 import subprocess
 from ipaddress import IPv4Address
-from pathlib import Path
 
 import pytest
 
+from e2e.releases import PASSWORD, ROOT, VERSION_0_7, released_host
 from lab import Host, Lab, Mode, wait_until
 from lab.container import Container
-from lab.released import released_source
 from tulle.networks.ipv6 import with_prefix
 
 pytestmark = pytest.mark.mode(Mode.BARE)  # old versions lack the README's options
 
-RELEASED = "31844bc"
-VERSION_0_7 = "28c36038"
 WITH_LANES = "8275bd49"
 """Hosts of this version use a VXLAN device of their own (a lane) for each busy neighbour."""
-ROOT = Path(__file__).resolve().parents[2]
-PASSWORD = "the-same-everywhere"
-
-
-class ReleasedHost(Host):
-    """A host that runs the released version until ``upgraded`` is set."""
-
-    upgraded = False
-
-    def environment(self) -> dict[str, str]:
-        """Python finds the sources of the released version before the installed ones."""
-        source = {} if self.upgraded else {"PYTHONPATH": str(self.directory / "src")}
-        return super().environment() | source
-
-
-def released_host(lab: Lab, commit: str = RELEASED) -> ReleasedHost:
-    host = lab.host(kind=ReleasedHost)
-    unpack_release(host, commit)
-    return host
-
-
-def unpack_release(host: Host, commit: str) -> None:
-    (host.directory / "src").symlink_to(released_source(commit))
 
 
 def test_a_downgrade_to_the_first_version_works(lab: Lab) -> None:

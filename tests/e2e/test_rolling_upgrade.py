@@ -2,11 +2,10 @@
 
 import pytest
 
-from e2e.test_large_cluster import FLAGS, SIZE, Cluster, is_direct
-from e2e.test_released_version import released_host
+from e2e.large_cluster import FLAGS, SIZE, Cluster, is_direct
+from e2e.releases import PREVIOUS_RELEASE, released_host
 from lab import Lab, wait_until
 
-PREVIOUS_RELEASE = "08eeefd6"
 VERSION_0_13, VERSION_0_12, VERSION_0_11 = "94bea55e", "e9421b3d", "f6e6405f"
 
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.test_clients import closed_network
+from e2e.vpn_clients import closed_network
 from lab import Host, Lab, wait_until
 from lab.saved_firewall import assert_loads_at_boot
 from lab.vpn_client import GatewayHost

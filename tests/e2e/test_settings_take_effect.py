@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from e2e.test_connection_tracking import backend
+from e2e.port_clients import backend
 from lab import CommandFailed, Container, Host, Lab, wait_until
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from e2e.test_weave_name import WeaveHost
+from e2e.weave_host import WeaveHost
 from lab import Lab, Mode, wait_until
 from lab.reach import ANSWERED, Echo, attempt
 from lab.vpn_client import GatewayHost, VpnClient

@@ -5,9 +5,9 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from test_published_ports import Answering
-from test_released_version import released_host
 
+from e2e.port_backends import Answering
+from e2e.releases import released_host
 from lab import Host, Lab, Mode, wait_until
 
 CLIENT = "10.99.0.50"

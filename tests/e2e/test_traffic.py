@@ -1,16 +1,9 @@
 """Traffic between containers, as the API, the metrics and `tulle top` report it."""
 
-import json
 from typing import Any
 
-from lab import Host, Lab, wait_until
-
-
-def traffic(host: Host, everywhere: bool = True) -> dict[str, Any]:
-    """What the API says of each host, by host name."""
-    status, text = host.http("GET", f"/traffic?all={str(everywhere).lower()}")
-    assert status == 200, text
-    return {one["nickname"]: one for one in json.loads(text)["hosts"]}
+from e2e.traffic_report import traffic
+from lab import Lab, wait_until
 
 
 def partners(said: dict[str, Any], container: str) -> dict[str, dict[str, Any]]:

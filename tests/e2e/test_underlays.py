@@ -10,67 +10,20 @@ Eight hosts, two rings that share a side:
 Where the tunnel's ports are blocked frames go by the sleeve. Each test leaves the underlay as it found it.
 """
 
-import itertools
-import socket
-import threading
 import time
-from collections import Counter
-from collections.abc import Generator, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass
-from ipaddress import IPv4Interface
+from collections.abc import Generator, Iterable
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, Mode, wait_until
+from e2e.underlay_graphs import Broadcaster, Link, Network, all_pairs_talk, heard_everywhere
+from lab import Lab, Mode, wait_until
 from netns.vxlan_lab import transfer
-
-Link = tuple[int, int]
 
 LINKS: list[Link] = [(1, 2), (2, 3), (3, 4), (4, 5), (5, 6), (6, 7), (4, 7), (7, 8), (1, 8)]
 SLEEVES: list[Link] = [(2, 3), (4, 5), (7, 8)]
 """Links on which UDP 6784 is blocked."""
-PORT = 6000
-
-
-@dataclass
-class Network:
-    """The hosts, a container on each, and the links that are up."""
-
-    lab: Lab
-    hosts: list[Host]
-    boxes: list[Container]
-    addresses: list[IPv4Interface]
-
-    def use(self, links: Iterable[Link], one_way: Iterable[Link] = ()) -> None:
-        """From now on these pairs exchange packets; the first of each pair in ``one_way`` sends in vain."""
-        whole = {*links, *((other, one) for one, other in links)} - set(one_way)
-        pairs = itertools.permutations(range(1, len(self.hosts) + 1), 2)
-        self.lab.switch.cut(
-            (self.hosts[one - 1].address, self.hosts[other - 1].address)
-            for one, other in pairs
-            if (one, other) not in whole
-        )
-
-    def transport(self, one: int, other: int) -> str | None:
-        """What takes frames from one host to another; None if the two have no established connection."""
-        for line in self.hosts[one - 1].view("connections").splitlines():
-            words = line.replace(" encrypted ", " ", 1).split()
-            if words[2] == "established" and words[4].endswith(f"({self.hosts[other - 1].short})"):
-                return words[3]
-        return None
-
-    def wait_for(self, links: Iterable[Link]) -> None:
-        """Until these links are established at both ends."""
-        for one, other in [*links, *((other, one) for one, other in links)]:
-            wait_until(lambda one=one, other=other: self.transport(one, other), 90, f"{one} to {other}")  # type: ignore[misc]
-
-    def box(self, number: int) -> Container:
-        return self.boxes[number - 1]
-
-    def ip(self, number: int) -> str:
-        return str(self.addresses[number - 1].ip)
 
 
 def neighbours(number: int) -> list[int]:
@@ -103,77 +56,6 @@ def network() -> Generator[Network]:
             made.addresses.append(host.attach(made.boxes[-1]))
         made.wait_for(LINKS)
         yield made
-
-
-@contextmanager
-def heard_everywhere(network: Network) -> Iterator[list[Counter[bytes]]]:
-    """How often each container receives each datagram that is broadcast meanwhile."""
-    heard: list[Counter[bytes]] = [Counter() for _ in network.boxes]
-    ended = threading.Event()
-
-    def listen(receiver: socket.socket, counter: Counter[bytes]) -> None:
-        receiver.settimeout(0.2)
-        while not ended.is_set():
-            try:
-                counter[receiver.recv(2000)] += 1
-            except TimeoutError:
-                continue
-
-    receivers = [box.socket() for box in network.boxes]
-    for receiver in receivers:
-        receiver.bind(("", PORT))
-    threads = [threading.Thread(target=listen, args=pair) for pair in zip(receivers, heard, strict=True)]
-    for thread in threads:
-        thread.start()
-    try:
-        yield heard
-    finally:
-        ended.set()
-        for thread in threads:
-            thread.join()
-        for receiver in receivers:
-            receiver.close()
-
-
-class Broadcaster:
-    """Sends numbered datagrams to everybody out of one container."""
-
-    def __init__(self, network: Network, number: int) -> None:
-        self._number = number
-        self._target = str(network.addresses[number - 1].network.broadcast_address)
-        self._socket = network.box(number).socket()
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-        self.sent: list[bytes] = []
-
-    def send(self) -> bytes:
-        self.sent.append(b"%d:%d" % (self._number, len(self.sent)))
-        self._socket.sendto(self.sent[-1], (self._target, PORT))
-        return self.sent[-1]
-
-    @contextmanager
-    def going_on(self) -> Iterator[None]:
-        """Meanwhile send fifty a second."""
-        ended = threading.Event()
-
-        def go_on() -> None:
-            while not ended.wait(0.02):
-                self.send()
-
-        thread = threading.Thread(target=go_on)
-        thread.start()
-        try:
-            yield
-        finally:
-            ended.set()
-            thread.join()
-
-    def close(self) -> None:
-        self._socket.close()
-
-
-def all_pairs_talk(network: Network) -> bool:
-    pairs = itertools.permutations(range(1, len(network.hosts) + 1), 2)
-    return all(network.box(one).pings(network.ip(other)) for one, other in pairs)
 
 
 def drops(network: Network, counter: str) -> int:

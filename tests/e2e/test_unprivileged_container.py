@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from e2e.test_connection_tracking import outside_client
+from e2e.port_clients import outside_client
 from lab import Container, Host, Lab, wait_until
 from lab.echo import is_open, serve
 from lab.host import tulle_program

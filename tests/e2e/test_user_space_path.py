@@ -1,13 +1,12 @@
 """Hosts that lack eBPF, each for a different reason, use the userspace data path."""
 
 import sys
-from pathlib import Path
 
+from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Lab, wait_until
 
 HIDDEN = 'mount --bind /dev/null "$(ldconfig -p | sed -n "s/.*libbpf.so.1 .*=> //p" | xargs readlink -f)"'
 WITHOUT_LIBBPF = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", f'{HIDDEN} && exec "$@"', "sh"]
-WITHOUT_BPF = [sys.executable, str(Path(__file__).with_name("without_bpf.py"))]
 
 
 def test_containers_reach_each_other_through_user_space(lab: Lab) -> None:

@@ -1,37 +1,17 @@
 """Weave Net peers in a tulle cluster, played by the independent implementation in ``weave_peer``."""
 
 import socket
-from collections.abc import Generator
-from contextlib import contextmanager
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 import pytest
 from weave_peer import WeavePeer
 
+from e2e.weave_lab import THEIR_CONTAINER, dialled, heard, weave_peer
 from lab import Container, Host, Lab, Mode, wait_until
 
 pytestmark = pytest.mark.mode(Mode.BARE)  # as with `weave launch`
 
 PASSWORD = "correct horse battery"
-THEIR_CONTAINER = IPv4Address("10.47.0.99")
-
-
-@contextmanager
-def weave_peer(
-    place: Host, password: str = "", overlays: str = "sleeve", trusts: bool = False, number: int = 1
-) -> Generator[WeavePeer]:
-    """A peer on a host; its container has the address 10.47.0.99, or that of another number."""
-    container = THEIR_CONTAINER + number - 1
-    peer = WeavePeer(number, place.socket(), container, password.encode(), overlays, trusts=trusts)
-    try:
-        yield peer
-    finally:
-        peer.close()
-
-
-def dialled(peer: WeavePeer, place: Host, target: Host) -> None:
-    peer.dial(place.socket(kind=socket.SOCK_STREAM), target.address)
-    peer.start()
 
 
 def connection(host: Host) -> str:
@@ -77,10 +57,6 @@ def everybody_is_heard_once(peer: WeavePeer, box: Container, far: Container, net
             out.sendto(word, (str(network.broadcast_address), 6000))
         wait_until(lambda word=word: heard(peer, word) > 0, 5, "the broadcast is heard")
     assert [heard(peer, word) for word in (b"from near", b"from far")] == [1, 1]
-
-
-def heard(peer: WeavePeer, word: bytes) -> int:
-    return sum(word in frame for frame in peer.container.heard)
 
 
 def smaller_path(ours: Host, theirs: Host, box: Container, mtu: int) -> None:

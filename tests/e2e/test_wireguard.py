@@ -5,6 +5,7 @@ import secrets
 import pytest
 from reported import saved_peers
 
+from e2e.wireguard_lab import FULL_SIZE, PASSWORD, transports
 from lab import Host, Lab, probe, wait_until
 from lab.container import Container
 from lab.families import also_over_ipv6
@@ -14,16 +15,7 @@ from tulle.host.wireguard.device import is_available
 from tulle.host.wireguard.netlink import Device, WireguardSocket
 from tulle.node.nat_traversal.agreement import public_key
 
-PASSWORD = "swordfish-in-the-kernel"
-FULL_SIZE = 1376 - 28
-
 pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
-
-
-def transports(host: Host) -> set[str]:
-    """What takes the frames of each connection that is established."""
-    found = host.report()["Router"]["Connections"]
-    return {one["Attrs"]["name"] for one in found if one["State"] == "established"}
 
 
 def key_of(host: Host) -> bytes:

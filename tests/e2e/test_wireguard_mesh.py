@@ -4,10 +4,10 @@ import secrets
 import socket
 
 import pytest
-from test_multicast import PORT, Tap, numbered, received, send
-from test_weave_peers import THEIR_CONTAINER, dialled, heard, weave_peer
-from test_wireguard import PASSWORD, transports
 
+from e2e.multicast_lab import PORT, Tap, numbered, received, send
+from e2e.weave_lab import THEIR_CONTAINER, dialled, heard, weave_peer
+from e2e.wireguard_lab import PASSWORD, transports
 from lab import Lab, probe, wait_until
 from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from test_wireguard import PASSWORD, transports
 
+from e2e.wireguard_lab import PASSWORD, transports
 from lab import Host, Lab, machine, probe, wait_until
 from lab.namespace import run
 from lab.wiretap import Wiretap

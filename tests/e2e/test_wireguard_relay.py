@@ -4,9 +4,9 @@ import re
 import secrets
 
 import pytest
-from test_wireguard import FULL_SIZE, transports
 
-from e2e.test_released_version import released_host
+from e2e.releases import released_host
+from e2e.wireguard_lab import FULL_SIZE, transports
 from lab import Host, Lab, probe, wait_until
 from lab.nat import Kind, Nat
 from lab.wiretap import Wiretap

@@ -9,9 +9,9 @@ import pytest
 
 from lab.namespace import Namespace
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
+from netns.gateway_lab import CONFIG, Boxes, boxes, serve
+from netns.hardening_lab import BACKEND, HERE
 from netns.support import Run
-from netns.test_firewall_hardening import BACKEND, HERE
-from netns.test_gateway import CONFIG, Boxes, boxes, serve
 from tulle.errors import UserError
 from tulle.host.firewall import nft
 from tulle.host.firewall.other_bridges import route_to_other_bridges

@@ -9,8 +9,8 @@ import pytest
 from lab.container import PATIENCE
 from lab.namespace import Namespace
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
-from netns.support import Run
-from netns.test_firewall_hardening import (
+from netns.gateway_lab import OUTSIDE, Boxes, boxes, serve
+from netns.hardening_lab import (
     BACKEND,
     BANNED,
     HERE,
@@ -21,7 +21,7 @@ from netns.test_firewall_hardening import (
     publish,
     servers,
 )
-from netns.test_gateway import OUTSIDE, Boxes, boxes, serve
+from netns.support import Run
 from testlib.problem_codes import provoked, provoked_alone
 from tulle.config.options import parse_options
 from tulle.core.kernel_plan import kernel_plan

@@ -3,8 +3,8 @@
 import pytest
 
 from lab import Lab
-from netns.test_vxlan_device import CHAIN, meet, pings
 from netns.vxlan_lab import Postman, connect, make_nodes
+from netns.vxlan_traffic import CHAIN, meet, pings
 
 GUEST = bytes.fromhex("020000000001")
 

@@ -11,7 +11,7 @@ import pytest
 from lab import Host, Lab, probe, receive_all
 from lab.offloads import merge_datagrams, receive_timestamps
 from lab.saved_firewall import assert_loads_at_boot
-from netns.test_wireguard_port import ANSWER, COOKIE, DATA, HANDSHAKE, SLEEVE, WIREGUARD
+from netns.wireguard_messages import ANSWER, COOKIE, DATA, HANDSHAKE, SLEEVE, WIREGUARD
 from tulle.datapath.relay_tables import RelayClient, RelayedPath, RelayTables
 from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table

@@ -20,8 +20,7 @@ from lab.lab import FAST_PATH
 from lab.namespace import run
 from lab.wiretap import Wiretap
 from netns.living import Living
-from netns.test_vxlan_pmtu import NARROW, OVERHEAD, learned_mtu, route_between, speak_ipv6
-from netns.test_wireguard_device import make_encrypted
+from netns.pmtu_lab import NARROW, OVERHEAD, learned_mtu, route_between, speak_ipv6
 from netns.vxlan_lab import (
     BRIDGE,
     MTU,
@@ -34,6 +33,7 @@ from netns.vxlan_lab import (
     survey_uplinks,
     transfer,
 )
+from netns.wireguard_tunnels import make_encrypted
 from tulle.datapath.tables import Tables
 from tulle.host.bpf import hook_order
 from tulle.host.bpf.filters import Direction

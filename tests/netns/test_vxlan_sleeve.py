@@ -8,8 +8,8 @@ import pytest
 
 from lab import Lab
 from lab.wait import wait_until
-from netns.test_vxlan_device import arrivals, count, meet, pings, send_raw
 from netns.vxlan_lab import Links, Node, Postman, connect, make_nodes, transfer
+from netns.vxlan_traffic import arrivals, count, meet, pings, send_raw
 from tulle.datapath.echo import Echo, decode_reply
 from tulle.datapath.heartbeat import encode as heartbeat
 from tulle.datapath.tables import ShortId, Tables, Tree, sleeve_hop

@@ -13,18 +13,13 @@ from lab import receive_all
 from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import Run
+from netns.wireguard_messages import HANDSHAKE, SLEEVE, WIREGUARD
 from tulle.errors import UserError
 from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
 from tulle.host.firewall.table import Firewall
 from tulle.host.wireguard import device
 
-HANDSHAKE = b"\x01\0\0\0".ljust(148, b"h")
-ANSWER = b"\x02\0\0\0".ljust(76, b"a") + bytes(16)
-COOKIE = b"\x03\0\0\0".ljust(64, b"c")
-DATA = b"\x04\0\0\0".ljust(12, b"d") + bytes(4) + b"data"
-WIREGUARD = [HANDSHAKE, ANSWER, COOKIE, DATA]
-SLEEVE = [HANDSHAKE[1:], ANSWER[:-1] + b"a", HANDSHAKE + b"h", COOKIE[:-1], DATA.replace(b"\0d", b"\1d")]
 SLEEVE += [bytes([kind, 0, 0, 0, 0, 1]) + b"a Weave Net peer with such a name" for kind in (1, 2, 3, 4)]
 
 

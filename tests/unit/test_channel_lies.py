@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from test_channel_laws import AUTHORS, NOW, Groups, Keys, Names, Networks, Notes, OfChannel, Versions
+from channel_models import AUTHORS, NOW, Groups, Keys, Names, Networks, Notes, OfChannel, Versions
 
 from tulle.errors import BadMessage
 from tulle.mesh.channel import Comparable

@@ -1,7 +1,7 @@
 """Hosts without a direct path speak WireGuard through the kernel of a relay."""
 
 import pytest
-from test_promises import WIREGUARD, Cluster, behind_symmetric_nat
+from whole_clusters import WIREGUARD, Cluster, behind_symmetric_nat
 
 from tulle.daemon.status.connections import path_reason
 from tulle.datapath.relay_tables import RelayTables

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from whole_clusters import WIREGUARD, Cluster, behind_symmetric_nat
 
 from stress.histories import ci_histories, mutants
-from stress.histories.monitor import Monitor
-from stress.histories.random_histories import SEEDS_PER_CLUSTER, form_cluster, random_history
+from stress.histories.random_histories import SEEDS_PER_CLUSTER, random_history
 from tulle.datapath.tables import Tables
 from tulle.mesh.dialing.backoff import Backoff
 from tulle.mesh.gossip.router import GossipRouter
@@ -34,7 +34,6 @@ from tulle.sim.operations import (
     Heal,
     Launch,
     LimitMtu,
-    Operation,
     Partition,
     Readdress,
     RestartRouter,
@@ -44,47 +43,14 @@ from tulle.sim.operations import (
     Traffic,
 )
 from tulle.sim.promises import Promise, Violation
-from tulle.sim.settings import Settings, Site, name_of
+from tulle.sim.settings import Site, name_of
 from tulle.sim.sleeve import SimulatedSleeve
-from tulle.sim.world import World
 
 pytestmark = pytest.mark.slow
 
 TESTS = Path(__file__).parents[2]
 RUNNER = sys.executable, "-m", "stress.histories"
-WIREGUARD = {"password": b"password", "wireguard": True}
 LONG_CLUSTERS = {seed // SEEDS_PER_CLUSTER for seed in ci_histories.LONG_SEEDS}
-
-
-class Cluster:
-    def __init__(self, hosts: int, **settings: Any) -> None:
-        seeds = tuple(range(1, hosts + 1))
-        self.world = World(
-            Settings(hosts, targets=1, seeds=seeds, frames=True, sleeve=True, **settings), "promises"
-        )
-        self.monitor: Monitor = form_cluster(self.world)
-
-    def play(self, *steps: Operation | float) -> None:
-        """A number is a pause in seconds."""
-        for step in steps:
-            if isinstance(step, Operation):
-                step.apply(self.world)
-            else:
-                self.monitor.run(step)
-
-    def node(self, host: int) -> Node:
-        return self.world.machines[host].daemon.node
-
-    def path(self, source: int, target: int) -> list[int]:
-        machines = self.world.machines
-        return [
-            machine.number for machine in Walk(self.world.running()).path(machines[source], machines[target])
-        ]
-
-
-def behind_symmetric_nat(*hosts: int) -> tuple[Site, ...]:
-    """They have the same private address, and need a relay to reach each other."""
-    return tuple(Site((host,), Kind.SYMMETRIC, subnet="192.168.0.0/24") for host in hosts)
 
 
 def test_the_random_histories_cover_all_faults_and_sizes() -> None:

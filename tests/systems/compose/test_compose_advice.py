@@ -5,7 +5,7 @@ import shlex
 from functools import partial
 
 import pytest
-from test_proxy_project import executable
+from compose_executable import executable
 
 from lab import Lab
 from lab.engines import IMAGE, Engine, joined_engines

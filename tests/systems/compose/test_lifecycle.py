@@ -5,7 +5,7 @@ from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from test_compose import Project, program  # noqa: F401
+from compose_project import Project, program  # noqa: F401
 
 from lab import Lab, wait_until
 from lab.engines import Engine, joined_engines

@@ -3,8 +3,8 @@
 from functools import partial
 
 import pytest
-from test_proxy_project import executable
-from test_updates import Project, server
+from compose_executable import executable
+from updated_project import Project, server
 
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines

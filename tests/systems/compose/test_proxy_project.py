@@ -1,10 +1,10 @@
 """A project with dnsmasq, and nginx in front of two applications, behaves on two hosts as on one bridge."""
 
 import json
-import subprocess
 from collections import Counter
 from functools import partial
-from pathlib import Path
+
+from compose_executable import TEMPORARY, executable
 
 from lab import Container, Lab, wait_until
 from lab.engine_image import DNSMASQ, HOST_LIBRARIES
@@ -12,9 +12,6 @@ from lab.engines import IMAGE, Engine, joined_engines
 
 OUTSIDE, PUBLIC_NAME, PUBLIC_ADDRESS = "10.99.0.53", "shop.example.org", "192.0.2.80"
 REPLICAS = 3
-TEMPORARY = "".join(
-    f"{kind}_temp_path /tmp/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-)
 APPLICATION = """listen 80; listen [::]:80; root /tmp;
 allow 10.0.0.0/8; allow 172.16.0.0/12; allow 192.168.0.0/16; deny all;"""
 PROXY = "listen 80; location /shop/ { proxy_pass http://shop/; } location /blog/ { proxy_pass http://blog/; }"
@@ -26,11 +23,6 @@ EXPECTED = {
     "replicas that glibc uses": REPLICAS,
     "IPv6 addresses": "",
 }
-
-
-def executable(script: str) -> str:
-    path = Path(__file__).parents[3] / "scripts" / script
-    return subprocess.run([path], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
 
 
 def compose_file(driver: str, dns_port: int) -> str:

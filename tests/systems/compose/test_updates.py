@@ -1,23 +1,20 @@
 """An updated service keeps its address on every host, and no other container inherits anything with it."""
 
-import json
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from test_proxy_project import TEMPORARY, executable
+from compose_executable import TEMPORARY, executable
+from updated_project import COMMON, Project, server
 
 from lab import Lab, Mode, wait_until
 from lab.engine_image import HOST_LIBRARIES
-from lab.engines import IMAGE, Engine, joined_engines
+from lab.engines import Engine, joined_engines
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
 pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a daemon is down
-
-SERVER = "echo $$VERSION >/tmp/index.html; exec httpd -f -h /tmp"
-COMMON = {"image": IMAGE, "stop_signal": "SIGKILL"}
 
 
 @pytest.fixture(scope="module")
@@ -29,33 +26,6 @@ def joined() -> Generator[list[Engine]]:
 @pytest.fixture(scope="module")
 def program() -> str:
     return executable("docker-compose")
-
-
-class Project:
-    """A Compose file whose ``services`` the test changes."""
-
-    def __init__(self, program: str, name: str, services: dict[str, dict[str, object]]) -> None:
-        self.program, self.name, self.services = program, name, services
-        self.network = f"{name}_default"
-
-    def compose(self, engine: Engine, *words: str) -> str:
-        text = json.dumps({"services": self.services, "networks": {"default": {"driver": "tulle"}}})
-        command = self.program, "--project-name", self.name, "--file", "-", *words
-        return engine.host.run(*command, text=text, env=engine.host.environment(), timeout=120).stdout
-
-    def address(self, engine: Engine, service: str, replica: int = 1) -> str:
-        networks = engine.inspect(f"{self.name}-{service}-{replica}")["NetworkSettings"]["Networks"]
-        return str(networks[self.network]["IPAddress"])
-
-    def known_address(self, engine: Engine, service: str, replica: int = 1) -> str:
-        """The address, once the daemon has seen the container. Until then, it can have no successor."""
-        name = f"{self.name}-{service}-{replica}.{self.network}"
-        wait_until(lambda: engine.host.knows(name), what=name)
-        return self.address(engine, service, replica)
-
-
-def server(version: object, **settings: object) -> dict[str, object]:
-    return {**COMMON, "command": ["sh", "-c", SERVER], "environment": {"VERSION": str(version)}, **settings}
 
 
 def nginx(backends: list[str]) -> dict[str, object]:

@@ -5,7 +5,7 @@ import re
 import socket
 from collections.abc import Iterator
 
-from e2e.test_connection_tracking import CLIENT
+from e2e.port_clients import CLIENT
 from lab.debian import Debian
 
 DESTINATIONS = CLIENT, "192.0.2.80", "10.40.0.80", "2001:db8::80", "fd00:1::80", "127.0.0.1", "::1"

@@ -13,8 +13,7 @@ import pytest
 from lab import Lab, run, wait_until
 from lab.debian import REPOSITORY, Debian
 from lab.engine_image import image_archive
-from systems.install.test_image import IN_THE_LAB
-from systems.install.test_second_server import PACKAGES
+from systems.install.engine_packages import IN_THE_LAB, PACKAGES
 from systems.install.two_hosts import can_log_in
 from testlib.health import assert_healthy
 

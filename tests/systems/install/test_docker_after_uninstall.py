@@ -7,7 +7,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.engine_image import image_archive
-from systems.install.test_image import ENGINES, IN_THE_LAB
+from systems.install.engine_packages import ENGINES, IN_THE_LAB
 
 NETWORKS = "docker network ls --quiet --filter driver=tulle"
 RESPONDERS = "grep -lsz 'responder[.]py$' /proc/[0-9]*/cmdline | cut -d / -f 3"

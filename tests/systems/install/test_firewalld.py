@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from e2e.test_connection_tracking import backend, outside_client
+from e2e.port_clients import backend, outside_client
 from lab import Lab, Mode, wait_until
 from lab.debian import Debian
 from lab.reach import ANSWERED, Echo, attempt

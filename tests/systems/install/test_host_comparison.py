@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.test_connection_tracking import CLIENT, outside_client
+from e2e.port_clients import CLIENT, outside_client
 from lab import Lab, wait_until
 from lab.debian import REPOSITORY, Debian
 from lab.engine_image import image_archive

@@ -8,7 +8,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.engine_image import image_archive
-from systems.install.test_image import ENGINES, IN_THE_LAB
+from systems.install.engine_packages import ENGINES, IN_THE_LAB
 from systems.install.two_hosts import PING, SSH, can_log_in, connect_containers
 from systems.release.build import released_package
 from testlib.advice import enter, followed, followed_trace

@@ -16,12 +16,11 @@ import pytest
 from lab import Lab, run, wait_until
 from lab.certificates import make_certificates
 from lab.debian import REPOSITORY, RebootableDebian
-from systems.install.test_image import ENGINES, IN_THE_LAB
-from systems.install.two_hosts import SSH, can_log_in
+from systems.install.engine_packages import IN_THE_LAB, PACKAGES
+from systems.install.two_hosts import can_log_in
 from systems.stack import guide, images, name_server
 from testlib.health import assert_healthy
 
-PACKAGES = (*SSH, *ENGINES["docker"], "docker-cli", "docker-compose", "systemd-sysv", "dbus")
 ADDRESSES = {"h1": "192.0.2.1", "h2": "192.0.2.7"}
 ROW = "first-order"
 CURL = "curl", "-sS", "--fail-with-body", "--max-time", "60", "--noproxy", "*"

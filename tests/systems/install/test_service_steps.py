@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from e2e.test_not_set_up import OTHER_PUBLIC, PUBLIC, reaches
+from e2e.public_hosts import OTHER_PUBLIC, PUBLIC, reaches
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.mode import PASSWORD

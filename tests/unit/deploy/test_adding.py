@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from deploy.test_survey import GOOD, PACKAGE
+from deploy.surveys import GOOD, PACKAGE
 from tulle.deploy import adding
 from tulle.deploy.adding import _undone
 from tulle.deploy.ssh import Shell

@@ -1,16 +1,12 @@
 """A host on which the package cannot work is refused with one line, before anything is copied."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
-from tulle.deploy.package import Package
+from deploy.surveys import GOOD, PACKAGE
 from tulle.deploy.survey import Survey, check, version_numbers
 from tulle.errors import UserError
-
-PACKAGE = Package(Path("tulle.deb"), "0.5", "amd64", "2.34")
-GOOD = Survey("x86_64", "2.36", True, "", "", False, False, "192.0.2.1", None)
 
 
 def test_a_good_host_is_accepted() -> None:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from deploy.test_survey import GOOD, PACKAGE
+from deploy.surveys import GOOD, PACKAGE
 from tulle.deploy import upgrading
 from tulle.deploy.ssh import Lost, Shell
 from tulle.errors import UserError

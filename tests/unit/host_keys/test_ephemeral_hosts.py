@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from host_keys.ephemeral_lab import GUEST, guest_with
 from host_keys.members_lab import Lab, shake_hands
 from testlib.problem_codes import provoked
 from tulle.errors import BadMessage, UserError
@@ -19,12 +20,6 @@ from tulle.host_keys.statement import ADMISSION, REMOVAL, REVOCATION, encode, si
 from tulle.host_keys.statement_contents import Admission, Removal, Revocation, write
 from tulle.mesh.peername import PeerName
 from tulle.problems import Code
-
-GUEST = PeerName(9)
-
-
-def guest_with(token: Invitation, name: int = GUEST) -> MembersChannel:
-    return MembersChannel(ThisHost(HostKey(bytes([name]) * 32), PeerName(name), "", None, token), Random(1))
 
 
 @pytest.fixture

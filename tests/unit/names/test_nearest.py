@@ -7,8 +7,7 @@ import dns.message
 import dns.rcode
 import pytest
 
-from names.builders import OTHER, entry
-from names.test_network_answers import (
+from names.answers_lab import (
     ANYBODY,
     BLOG,
     IN_SHOP,
@@ -22,6 +21,7 @@ from names.test_network_answers import (
     waits,
     with_names,
 )
+from names.builders import OTHER, entry
 from tulle.names import weave
 from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers

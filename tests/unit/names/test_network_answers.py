@@ -1,7 +1,7 @@
 """A container finds what it can reach, its own network's names first, and nothing else."""
 
 from collections import Counter
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 from random import Random
 
 import dns.flags
@@ -10,8 +10,24 @@ import dns.rcode
 import dns.reversename
 import pytest
 
-from names.builders import OTHER, Disk, entry, nameserver, write
-from tulle.instant import Instant
+from names.answers_lab import (
+    ANYBODY,
+    BLOG,
+    IN_BLOG,
+    IN_BOTH,
+    IN_SHARED,
+    IN_SHOP,
+    NOW,
+    ON_SHOP,
+    OWN_AND_OTHER,
+    SHOP,
+    ask,
+    restarted,
+    time_out_sync,
+    waits,
+    with_names,
+)
+from names.builders import OTHER, entry, write
 from tulle.mesh.peername import PeerName
 from tulle.names import weave
 from tulle.names.learning import LEARNING, SYNC_TIMEOUT
@@ -21,11 +37,6 @@ from tulle.names.projects import Project
 from tulle.names.resolver import Verdict
 from tulle.names.visible import View, Zone
 
-NOW = Instant(1000.0, 1_700_000_000.0)
-SHOP, BLOG = IPv4Network("10.1.0.0/24"), IPv4Network("10.2.0.0/24")
-IN_SHOP, IN_BLOG, IN_BOTH, IN_SHARED, ANYBODY = map(
-    IPv4Address, ("10.1.0.9", "10.2.0.9", "10.1.0.8", "10.32.0.9", "10.32.0.8")
-)
 NAMES = {
     "db.shop": "10.1.0.1",
     "db.blog": "10.2.0.1",
@@ -51,23 +62,6 @@ def answers() -> NetworkAnswers:
     }
     made.set_views([SHOP, BLOG], views)
     return made
-
-
-def ask(made: NetworkAnswers, asker: IPv4Address, name: str, rtype: str = "A") -> set[str] | None:
-    """The addresses; None if there is no such name. Twice, since answers are kept."""
-    query = dns.message.make_query(name, rtype).to_wire()
-    found = []
-    for answer in (
-        made.answer_udp(query, asker.packed),
-        made.answer_udp(query, asker.packed),
-        made.answer_tcp(query, asker.packed),
-    ):
-        assert isinstance(answer, bytes)
-        message = dns.message.from_wire(answer)
-        missing = message.rcode() == dns.rcode.NXDOMAIN
-        found.append(None if missing else {str(one) for each in message.answer for one in each})
-    assert found[0] == found[1] == found[2]
-    return found[0]
 
 
 def test_the_own_name_is_that_of_the_own_network() -> None:
@@ -221,18 +215,6 @@ def test_queries_wait_until_the_networks_of_the_containers_are_known() -> None:
     assert ask(made, ANYBODY, "db") is None
 
 
-def with_names(view: View, *records: str) -> tuple[Nameserver, NetworkAnswers]:
-    """Records are a name and an address. The client IN_SHOP has the ``view``."""
-    server = Nameserver(PeerName(1), "tulle.internal")
-    for name, address in map(str.split, records):
-        server.add(address, f"{name}.tulle.internal", IPv4Address(address), NOW)
-    made = NetworkAnswers(server, 1, Random(1))
-    made.set_views([SHOP, BLOG], {IN_SHOP: view})
-    return server, made
-
-
-ON_SHOP = frozenset({Zone("shop", SHOP)})
-OWN_AND_OTHER = frozenset({Zone("shop", SHOP, own_project=True), Zone("blog", BLOG)})
 MEMBERS = (
     "db.shop 10.1.0.1",
     "db.shop 10.1.0.2",
@@ -254,30 +236,6 @@ def test_dockers_order_of_networks_precedes_their_names() -> None:
     zones = frozenset({Zone("shop", SHOP), Zone("blog", BLOG, rank=1)})
     _, made = with_names(View(zones), "app.shop 10.1.0.1", "app.blog 10.2.0.1")
     assert ask(made, IN_SHOP, "app") == {"10.1.0.1"}
-
-
-def restarted(
-    view: View, remote: list[str], *local: str, first: bool = False
-) -> tuple[Nameserver, NetworkAnswers]:
-    """After a power cut. The host with the ``remote`` names is still off."""
-    before, disk = nameserver(), Disk()
-    for name, address in map(str.split, local):
-        before.add(address, f"{name}.tulle.internal", IPv4Address(address), NOW)
-    entries = [entry(name, OTHER, address) for name, address in map(str.split, remote)]
-    before.merge("weave", weave.encode(0, {one.key: one for one in entries}), OTHER, False, NOW)
-    before.snapshot.is_enabled = True
-    before.tick(NOW)
-    disk.keep(before)
-    server = nameserver(restored=disk.records())
-    server.learn(NOW)
-    server.tick(NOW)
-    made = NetworkAnswers(server, 1, Random(1), first)
-    made.set_views([SHOP, BLOG], {IN_SHOP: view})
-    return server, made
-
-
-def waits(made: NetworkAnswers, name: str) -> bool:
-    return made.answer_udp(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) is Verdict.WAIT
 
 
 def test_names_created_while_the_daemon_was_down_are_neither_replaced_nor_denied() -> None:
@@ -320,12 +278,6 @@ def test_only_the_same_stored_name_of_the_own_project_delays_a_local_name() -> N
     server, made = restarted(View(OWN_AND_OTHER), remote, "site 10.32.0.1", "db.blog 10.2.0.1")
     time_out_sync(server)
     assert [waits(made, name) for name in ("site", "db.blog")] == [False, True]
-
-
-def time_out_sync(server: Nameserver) -> None:
-    server.learning.extend_sync(NOW)
-    assert server.next_deadline() == NOW.mono + SYNC_TIMEOUT
-    server.tick(NOW.later(SYNC_TIMEOUT))
 
 
 def test_a_local_name_waits_only_if_the_own_project_had_it_on_an_absent_host() -> None:

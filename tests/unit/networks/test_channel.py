@@ -1,6 +1,5 @@
 """Networks are the same on all hosts, whatever was made and removed where."""
 
-from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 from typing import Any
@@ -8,13 +7,13 @@ from typing import Any
 import pytest
 from announcements import describe
 
+from networks.channel_lab import NOW, ONE, TWO, exchange, hosts
 from testlib.network_numbers import two_with_one_number
 from tulle.errors import BadMessage, UserError
-from tulle.instant import Instant
-from tulle.mesh.channel import Broadcast, Channel
+from tulle.mesh.channel import Broadcast
 from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.gossip.removed_records import LATEST
-from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.peername import format_name
 from tulle.networks import channel as module
 from tulle.networks.channel import Entry, NetworkChannel
 from tulle.networks.host_advertisements import (
@@ -26,33 +25,6 @@ from tulle.networks.host_advertisements import (
     uses_network,
 )
 from tulle.networks.network import TRANSIENT, Network, number_of
-
-NOW = Instant(1000.0, 1_700_000_000.0)
-ONE, TWO = PeerName(1), PeerName(2)
-
-
-def hosts(count: int = 2) -> list[NetworkChannel]:
-    made = [NetworkChannel(PeerName(number + 1)) for number in range(count)]
-    for channel in made:
-        channel.hosts.known_peers({PeerName(number + 1) for number in range(count)})
-    return made
-
-
-def exchange(*networks: NetworkChannel, now: Instant = NOW) -> None:
-    """Until nobody has news: three rounds are enough for an answer to an answer."""
-    exchange_one(networks, now)
-    exchange_one([one.hosts for one in networks], now)
-    exchange_one(networks, now)
-
-
-def exchange_one(channels: Sequence[Channel], now: Instant) -> None:
-    for _ in range(3):
-        for channel in channels:
-            for other in channels:
-                for payload in channel.encode_all("weave", now):
-                    if other is not channel:
-                        other.merge("weave", payload, PeerName(1), False, now)
-    assert len({tuple(channel.encode_all("weave", now)) for channel in channels}) == 1
 
 
 def shop(**more: object) -> Network:

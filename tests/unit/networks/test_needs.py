@@ -2,6 +2,7 @@
 
 import pytest
 
+from networks.channel_lab import NOW, ONE, TWO, exchange, hosts
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.networks.channel import MAX_NETWORKS, NetworkChannel
@@ -9,8 +10,6 @@ from tulle.networks.host_advertisements import Fact, has_containers_on, has_rout
 from tulle.networks.lifecycle import Need, Removal, outcome
 from tulle.networks.needs import NOTES_TIMEOUT, restored_needs
 from tulle.networks.network import Network
-
-from .test_channel import NOW, ONE, TWO, exchange, hosts
 
 SHOP = Network(name="shop", subnet="10.9.0.0/24")
 RUNNING, STOPPED = uses_network(SHOP), has_containers_on(SHOP.id)

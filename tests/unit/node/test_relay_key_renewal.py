@@ -11,7 +11,7 @@ from tulle.host.sleeve.inbound_sessions import MAX_REMEMBERED
 from tulle.mesh.links.key_renewal import MAX_KEY_AGE
 from tulle.mesh.peername import PeerName
 from tulle.node.keys import OVERLAP, PublicKeys
-from unit.host.test_sleeve_end_to_end import MTU, SMALL, End, addressed
+from unit.host.sleeve_ends import MTU, SMALL, End, addressed
 
 NAMES = {ShortId(number): PeerName(number) for number in (1, 2)}
 

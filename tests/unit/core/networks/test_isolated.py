@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from announcements import describe
 
-from core.node.test_runner import Rig
+from core.node.runner_rig import Rig
 from testlib.problem_codes import provoked_alone
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks import host_routes as module

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from core.node.test_runner import Rig
+from core.node.runner_rig import Rig
 from tulle.core.networks import unseen_removals
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.rpc import Rpc

@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 from node.world import RANGE, World
 
-from core.node.test_runner import FakeKernel
+from core.node.runner_rig import FakeKernel
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.kernel import Kernel

@@ -5,8 +5,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from host_keys.ephemeral_lab import GUEST, guest_with
 from host_keys.members_lab import SECRET, Lab, shake_hands
-from host_keys.test_ephemeral_hosts import GUEST, guest_with
 
 from tulle.core.requests import RevokeTerms
 from tulle.errors import Kind, UserError

@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from core.containers import test_containers
+from core.containers.containers_rig import BOX, Rig
 from core.fakes import FakeVeths
 
 from tulle.core.requests import AttachRequest
@@ -27,7 +27,7 @@ from tulle.networks.endpoints import PODMAN, Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
 from tulle.resources.policy import ALLOW_ALL, format_rules, parse_rules
 
-FORMER, BOX = "netns:former", test_containers.BOX
+FORMER = "netns:former"
 IN_PODMAN = {"engine": PODMAN, "attachment": "a" * 64, "names": ("db",)}
 SHOP = Network(name="shop", subnet="172.20.0.0/24")
 
@@ -58,7 +58,7 @@ class Veths(FakeVeths):
             listener(change)
 
 
-class Rig(test_containers.Rig):
+class PolicyRig(Rig):
     def __init__(self) -> None:
         super().__init__()
         self.veths = Veths()
@@ -90,15 +90,15 @@ class Rig(test_containers.Rig):
 
 
 @pytest.fixture
-def rig(monkeypatch: pytest.MonkeyPatch) -> Rig:
-    made = Rig()
+def rig(monkeypatch: pytest.MonkeyPatch) -> PolicyRig:
+    made = PolicyRig()
     monkeypatch.setattr(netns_lookup, "expect_container", made.expect)
     monkeypatch.setattr(netns_lookup, "find_container", made.find)
     monkeypatch.setattr(netns_lookup, "exists", made.exists)
     return made
 
 
-async def test_the_former_interface_ends_after_the_next_start(rig: Rig) -> None:
+async def test_the_former_interface_ends_after_the_next_start(rig: PolicyRig) -> None:
     for ident in (FORMER, BOX):
         await rig.attach(ident=ident, allow="web", **IN_PODMAN)
     rig.alive.remove(FORMER)
@@ -106,7 +106,7 @@ async def test_the_former_interface_ends_after_the_next_start(rig: Rig) -> None:
     assert rig.accepted() == ["web"]
 
 
-async def test_the_former_interface_ends_during_the_next_start(rig: Rig) -> None:
+async def test_the_former_interface_ends_during_the_next_start(rig: PolicyRig) -> None:
     await rig.attach(ident=FORMER, allow="web", **IN_PODMAN)
     rig.alive.remove(FORMER)
     rig.addresses.wait = wait = asyncio.Event()
@@ -119,7 +119,7 @@ async def test_the_former_interface_ends_during_the_next_start(rig: Rig) -> None
 
 
 @pytest.mark.parametrize("user_first", [False, True])
-async def test_the_rules_of_attach_apply_at_all_interfaces(rig: Rig, user_first: bool) -> None:
+async def test_the_rules_of_attach_apply_at_all_interfaces(rig: PolicyRig, user_first: bool) -> None:
     for changes in [IN_PODMAN, {"network": "shop"}][:: -1 if user_first else 1]:
         await rig.attach(**changes)
     await rig.attach(network="shop", allow="backup")
@@ -128,7 +128,7 @@ async def test_the_rules_of_attach_apply_at_all_interfaces(rig: Rig, user_first:
 
 @pytest.mark.parametrize(("command", "expected"), [(None, "everybody"), ("backup", "backup")])
 async def test_a_cancelled_attach_takes_back_only_its_own_rules(
-    rig: Rig, command: str | None, expected: str
+    rig: PolicyRig, command: str | None, expected: str
 ) -> None:
     await rig.attach()
     rig.containers.attachments.saved = asyncio.Event().wait  # type: ignore[assignment]
@@ -144,7 +144,7 @@ async def test_a_cancelled_attach_takes_back_only_its_own_rules(
     assert rig.accepted() == [expected]
 
 
-async def test_a_host_without_ebpf_attaches_no_container_with_rules(rig: Rig) -> None:
+async def test_a_host_without_ebpf_attaches_no_container_with_rules(rig: PolicyRig) -> None:
     rig.rules._path = lambda: Mock(in_kernel=False, reason="no eBPF")
     with pytest.raises(UserError, match="cannot enforce rules: no eBPF"):
         await rig.attach(allow="web")
@@ -153,7 +153,7 @@ async def test_a_host_without_ebpf_attaches_no_container_with_rules(rig: Rig) ->
 
 
 async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
+    rig: PolicyRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tulle.features.policy.enforcer.RETRY", 0.0)
     await rig.attach()

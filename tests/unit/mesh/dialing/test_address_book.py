@@ -5,6 +5,7 @@ import math
 import pytest
 
 from mesh.builders import edge, summary
+from mesh.dialing.dials import failed_dials
 from mesh.stage import Stage
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.address_book import SAVE_SECONDS, AddressBook
@@ -31,16 +32,6 @@ def book_with(*peers: int) -> tuple[AddressBook, Topology]:
     topology = Topology(summary(9000))
     topology.merge(summary(peer) for peer in peers)
     return AddressBook(MeshConfig(PeerName(9000), "me", 1), topology), topology
-
-
-def failed_dials(stage: Stage, seconds: int, failure: DialFailure = DialFailure.SILENT) -> list[tuple]:
-    dialled = []
-    for _ in range(seconds):
-        for event in stage.pass_time(1):
-            if isinstance(event, Dial):
-                stage.mesh.dial_failed(event.target, "failed", stage.now, failure)
-                dialled.append(event.target)
-    return dialled
 
 
 def test_several_connections_are_saved_together() -> None:

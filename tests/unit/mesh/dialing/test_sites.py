@@ -2,7 +2,7 @@
 
 import pytest
 
-from mesh.dialing.test_address_book import failed_dials
+from mesh.dialing.dials import failed_dials
 from mesh.stage import Stage
 from tulle.mesh.mesh_events import HostAddresses
 from tulle.mesh.peername import PeerName

@@ -20,7 +20,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from core.fakes import SHARED_ONLY, FakeAddresses, FakeFiles, FakeNames
-from core.node.test_runner import FakeKernel
+from core.node.runner_rig import FakeKernel
 from node.world import Disk, World
 
 from tulle.core.containers import Containers

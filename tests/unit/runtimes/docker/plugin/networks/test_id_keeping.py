@@ -8,16 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tulle.errors import StorageError
-from tulle.networks.docker_subnets import DOCKER, GWBRIDGE
-from tulle.networks.host_advertisements import has_route, uses_network
-from tulle.networks.network import TRANSIENT
-from tulle.runtimes.docker.client import Summary
-from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRepair
-from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
-from tulle.runtimes.docker.plugin.plugin import Plugin
-
-from .test_isolated_network_sync import (
+from runtimes.docker.plugin.networks.sync_lab import (
     PROJECT,
     FakeEngine,
     Here,
@@ -26,6 +17,14 @@ from .test_isolated_network_sync import (
     tell_from_elsewhere,
     use_elsewhere,
 )
+from tulle.errors import StorageError
+from tulle.networks.docker_subnets import DOCKER, GWBRIDGE
+from tulle.networks.host_advertisements import has_route, uses_network
+from tulle.networks.network import TRANSIENT
+from tulle.runtimes.docker.client import Summary
+from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRepair
+from tulle.runtimes.docker.plugin.networks.network_records import KEEP_ID
+from tulle.runtimes.docker.plugin.plugin import Plugin
 
 
 async def create(engine: FakeEngine, name: str, subnet: str, by_api: bool = True, **settings: Any) -> bool:

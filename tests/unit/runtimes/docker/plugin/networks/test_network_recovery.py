@@ -6,6 +6,15 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from runtimes.docker.plugin.networks.sync_lab import (
+    PROJECT,
+    FakeEngine,
+    Here,
+    let_time_pass,
+    new_engine,
+    start_daemon,
+    subnets,
+)
 from testlib.problem_codes import provoked, provoked_alone
 from tulle.errors import UserError
 from tulle.networks.network import SHARED, Network
@@ -15,15 +24,6 @@ from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord,
 from tulle.runtimes.docker.plugin.networks.network_sync import SharedOnly
 
 from ..conftest import Docker
-from .test_isolated_network_sync import (
-    PROJECT,
-    FakeEngine,
-    Here,
-    let_time_pass,
-    new_engine,
-    start_daemon,
-    subnets,
-)
 
 CLOSED = {"tulle.closed": "true"}
 SHOP = Network(name="shop", subnet="172.18.0.0/16", engine="the former peer ID", options=CLOSED)

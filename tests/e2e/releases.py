@@ -1,0 +1,34 @@
+"""Hosts that run a released version, unpacked from the repository's history."""
+
+from pathlib import Path
+
+from lab import Host, Lab
+from lab.released import released_source
+
+PREVIOUS_RELEASE = "08eeefd6"
+
+RELEASED = "31844bc"
+VERSION_0_7 = "28c36038"
+ROOT = Path(__file__).resolve().parents[2]
+PASSWORD = "the-same-everywhere"
+
+
+class ReleasedHost(Host):
+    """A host that runs the released version until ``upgraded`` is set."""
+
+    upgraded = False
+
+    def environment(self) -> dict[str, str]:
+        """Python finds the sources of the released version before the installed ones."""
+        source = {} if self.upgraded else {"PYTHONPATH": str(self.directory / "src")}
+        return super().environment() | source
+
+
+def released_host(lab: Lab, commit: str = RELEASED) -> ReleasedHost:
+    host = lab.host(kind=ReleasedHost)
+    unpack_release(host, commit)
+    return host
+
+
+def unpack_release(host: Host, commit: str) -> None:
+    (host.directory / "src").symlink_to(released_source(commit))
