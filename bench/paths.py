@@ -6,8 +6,8 @@ from bench.load import Ends
 from lab.container import Container
 from lab.host import Host
 from lab.wait import wait_until
-from tulle.host.firewall import checkpoints
-from tulle.host.firewall.outcome import BUSY_RATE
+from tulle.host.firewall.foreign import checkpoints
+from tulle.host.firewall.foreign.outcome import BUSY_RATE
 from tulle.mtu import DEFAULT_MTU as MTU
 
 PASSWORD = ("--password", "a long and rather random secret 4711")

@@ -9,7 +9,7 @@ from lab import Host, Lab, Mode
 from lab.reach import attempt
 from testlib.local_bypass import filter_bridges
 from testlib.problem_codes import provoked
-from tulle.host.firewall.outcome import MIN_LOST
+from tulle.host.firewall.foreign.outcome import MIN_LOST
 from tulle.problems import Code
 
 __all__ = ["servers"]

@@ -17,7 +17,7 @@ from lab import Lab, Namespace, wait_until
 from lab.echo import TCP, UDP, answered, ask, is_open, serve, socket_for
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
 from tulle.host.dns import container_probes
-from tulle.host.firewall.pods_denied import NEW_FLOWS_BURST
+from tulle.host.firewall.kubernetes.pods_denied import NEW_FLOWS_BURST
 
 PORT, KUBELET = 5060, 10250
 EXPERIMENTAL = 253

@@ -18,7 +18,7 @@ from lab.namespace import Namespace
 from netns.support import MAC, Run
 from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge
 from tulle.host.containers.veth import VethConfig
-from tulle.host.firewall import legacy_iptables
+from tulle.host.firewall.foreign import legacy_iptables
 
 Result = TypeVar("Result")
 _numbers = itertools.count(1)

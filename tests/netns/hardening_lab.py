@@ -10,9 +10,9 @@ from lab.reach import Echo
 from netns.gateway_lab import Boxes
 from tulle.core.containers.port_mappings import commands
 from tulle.core.requests import Published
-from tulle.host.firewall import nft
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.table import Firewall
+from tulle.host.nftables import nft
 from tulle.resources.published_ports import Backend, Port
 
 HERE, BANNED, BACKEND = "192.168.7.1", "192.168.7.3", IPv4Address("10.40.1.1")

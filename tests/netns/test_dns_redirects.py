@@ -36,8 +36,8 @@ from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.server import DnsServer
 from tulle.host.dns.upstream import Upstream
-from tulle.host.firewall import encoder
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6
+from tulle.host.nftables import encoder
 from tulle.host.sockets.client_limit import raise_file_limit
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName

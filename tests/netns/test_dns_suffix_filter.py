@@ -22,10 +22,10 @@ from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER
 from tulle.host.dns.original_destination import unredirected_socket
 from tulle.host.dns.redirect_rules import PROBE, PassTo, Scope
 from tulle.host.dns.suffix_filter import SuffixFilter
-from tulle.host.firewall import encoder
 from tulle.host.firewall.resolver_port import FOR_HOST
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import encoder
 from tulle.names import suffixes
 from tulle.problems import Code
 

@@ -13,14 +13,14 @@ from netns.gateway_lab import CONFIG, Boxes, boxes, serve
 from netns.hardening_lab import BACKEND, HERE
 from netns.support import Run
 from tulle.errors import UserError
-from tulle.host.firewall import nft
+from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
 from tulle.host.firewall.other_bridges import route_to_other_bridges
-from tulle.host.firewall.other_firewalls import OtherFirewalls
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.resolver_port import FOR_HOST
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import nft
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Reconciler
 from tulle.resources.published_ports import Backend, Port
 

@@ -10,11 +10,12 @@ from lab.namespace import Namespace
 from lab.saved_firewall import assert_loads_at_boot
 from netns.support import MAC, Run
 from testlib.problem_codes import provoked_alone
-from tulle.host.firewall import docker_user, nft, saved_rules
 from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.foreign import docker_user, saved_rules
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import nft
 from tulle.problems import Code, Problem
 
 GATEWAY = Gateway("tulle", MAC, DEFAULT_RESOLVER, IPv4Network("10.32.0.0/12"))

@@ -25,9 +25,10 @@ from netns.support import Run
 from testlib.problem_codes import provoked, provoked_alone
 from tulle.config.options import parse_options
 from tulle.core.kernel_plan import kernel_plan
-from tulle.host.firewall import lost_marks, outcome, reverse_path
-from tulle.host.firewall.checkpoints import EGRESS_ARRIVES, PASSAGES, Traffic
-from tulle.host.firewall.outcome import MIN_LOST, losses_between
+from tulle.host.firewall import lost_marks
+from tulle.host.firewall.foreign import outcome, reverse_path
+from tulle.host.firewall.foreign.checkpoints import EGRESS_ARRIVES, PASSAGES, Traffic
+from tulle.host.firewall.foreign.outcome import MIN_LOST, losses_between
 from tulle.host.firewall.table import Firewall
 from tulle.mesh.peername import PeerName
 from tulle.problems import Code, Problem

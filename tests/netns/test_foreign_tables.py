@@ -9,11 +9,11 @@ import pytest
 from lab import wait_until
 from lab.namespace import Namespace
 from netns.support import Run
-from tulle.host.firewall.nfnetlink import NEWCHAIN, NEWSET, NEWTABLE, SET_ID, Message, NftSocket
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables.nfnetlink import NEWCHAIN, NEWSET, NEWTABLE, SET_ID, Message, NftSocket
 from tulle.host.reconcile.reconciler import Reconciler
 from tulle.host.reconcile.repair_limit import LIMIT
 

@@ -33,11 +33,11 @@ from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge, re
 from tulle.host.containers.expose import Exposure
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, attach
-from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import nft
 from tulle.host.reconcile.reconciler import Reconciler
 from tulle.resources.published_ports import Backend, Port
 

@@ -17,10 +17,10 @@ from tulle.host.containers.bridge import Bridge
 from tulle.host.containers.expose import Exposure
 from tulle.host.containers.netns_lookup import find_container
 from tulle.host.containers.veth import VethConfig, attach
-from tulle.host.firewall import nfnetlink
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import nfnetlink
 from tulle.host.reconcile.reconciler import Reconciler
 
 CONFIG = FirewallConfig("tulle", closed_ports=(8080,), resolver=DEFAULT_RESOLVER)

@@ -12,9 +12,9 @@ from netns.support import Run
 from tulle.errors import UserError
 from tulle.host import kernel_features
 from tulle.host.bpf import loader
-from tulle.host.firewall import encoder, nfnetlink, nft
 from tulle.host.kernel_features import MissingFeature
 from tulle.host.netlink import requests as netlink
+from tulle.host.nftables import encoder, nfnetlink, nft
 from tulle.host.wireguard import device as wireguard
 
 

@@ -14,14 +14,15 @@ from lab.saved_firewall import assert_loads_at_boot
 from netns.support import MAC
 from tulle.core.containers import port_mappings as published_ports
 from tulle.core.requests import Published
-from tulle.host.firewall import checkpoints, nft
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Gateway, Routed
-from tulle.host.firewall.nfnetlink import NftSocket
-from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.foreign import checkpoints
 from tulle.host.firewall.published_ports import ANY, Forward, cluster_table, rules_of
 from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import nft
+from tulle.host.nftables.nfnetlink import NftSocket
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.resources.published_ports import MAX_BACKENDS, Backend, Port
 
 IP_PKTINFO = 8

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import ACCEPT
-from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import ACCEPT
+from tulle.host.nftables.owned_table import OwnedTable
 
 
 def limit(name: str) -> int:

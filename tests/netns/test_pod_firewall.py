@@ -10,11 +10,12 @@ import pytest
 from lab import Lab, wait_until
 from testlib.problem_codes import provoked
 from tulle.features.kubernetes.policies import Policies
-from tulle.host.firewall import nfnetlink, pods_denied
-from tulle.host.firewall.pods_denied import read_flows
-from tulle.host.firewall.pods_iptables import kube_proxy_ranges
-from tulle.host.firewall.pods_policy import KernelSupport, PolicyTables, probe_kernel
+from tulle.host.firewall.kubernetes import pods_denied
+from tulle.host.firewall.kubernetes.pods_denied import read_flows
+from tulle.host.firewall.kubernetes.pods_iptables import kube_proxy_ranges
+from tulle.host.firewall.kubernetes.pods_policy import KernelSupport, PolicyTables, probe_kernel
 from tulle.host.netlink.conntrack import forget_addresses
+from tulle.host.nftables import nfnetlink
 from tulle.problems import Code
 from tulle.resources.network_policy.ruleset import Ruleset
 

@@ -14,11 +14,12 @@ from tulle.core.requests import Published
 from tulle.host.containers.bridge import Bridge
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.veth import VethConfig
-from tulle.host.firewall import encoder, published_ports
-from tulle.host.firewall.nfnetlink import NftSocket
+from tulle.host.firewall import published_ports
 from tulle.host.firewall.table import Firewall, FirewallConfig
 from tulle.host.netlink.conntrack import ConntrackEntry, forget_udp
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import encoder
+from tulle.host.nftables.nfnetlink import NftSocket
 from tulle.networks.endpoints import PODMAN, Container, Endpoint
 from tulle.networks.network import SHARED
 from tulle.resources.published_ports import Backend, Port

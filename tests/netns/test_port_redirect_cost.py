@@ -5,8 +5,8 @@ from unittest.mock import Mock, patch
 
 from lab.namespace import Namespace
 from tulle.host.containers import port_redirect
-from tulle.host.firewall import nft
-from tulle.host.firewall.nfnetlink import DELTABLE
+from tulle.host.nftables import nft
+from tulle.host.nftables.nfnetlink import DELTABLE
 from tulle.networks.network import SHARED
 from tulle.networks.port_ranges import port_ranges
 

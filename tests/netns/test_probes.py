@@ -16,7 +16,7 @@ import pytest
 from lab import wait_until
 from lab.namespace import Namespace
 from lab.wait import freeze
-from tulle.host.firewall.drops import find_drops
+from tulle.host.firewall.foreign.drops import find_drops
 from tulle.host.probes.listeners import Listener, find_listeners, taken_ports
 from tulle.host.probes.packets import connect, ping
 from tulle.host.probes.paused import is_paused

@@ -13,8 +13,8 @@ from lab.offloads import merge_datagrams, receive_timestamps
 from lab.saved_firewall import assert_loads_at_boot
 from netns.wireguard_messages import ANSWER, COOKIE, DATA, HANDSHAKE, SLEEVE, WIREGUARD
 from tulle.datapath.relay_tables import RelayClient, RelayedPath, RelayTables
-from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
+from tulle.host.nftables import nft
 from tulle.host.sleeve.control_messages import UDP_GRO
 from tulle.host.sleeve.udp import UdpSocket
 from tulle.host.wireguard import fair_queue, relay

@@ -11,8 +11,8 @@ from lab import Lab, probe, wait_until
 from lab.wiretap import Wiretap
 from netns.vxlan_lab import BRIDGE, Node, make_nodes, open_path
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree
-from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
+from tulle.host.nftables import nft
 
 OWN, PEER = IPv4Address("241.0.0.1"), IPv4Address("247.1.2.3")
 TUNSETIFF, IFF_TUN = 0x400454CA, 1

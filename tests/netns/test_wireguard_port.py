@@ -15,9 +15,9 @@ from lab.namespace import Namespace
 from netns.support import Run
 from netns.wireguard_messages import HANDSHAKE, SLEEVE, WIREGUARD
 from tulle.errors import UserError
-from tulle.host.firewall import nft
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
 from tulle.host.firewall.table import Firewall
+from tulle.host.nftables import nft
 from tulle.host.wireguard import device
 
 SLEEVE += [bytes([kind, 0, 0, 0, 0, 1]) + b"a Weave Net peer with such a name" for kind in (1, 2, 3, 4)]

@@ -31,14 +31,15 @@ from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.expose import Exposure
 from tulle.host.containers.reannounce import Reannouncer
 from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig
-from tulle.host.firewall import nft, published_ports
+from tulle.host.firewall import published_ports
 from tulle.host.firewall.forwarding import Forwarding, NoRouter
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
-from tulle.host.firewall.stale_tables import StaleTables
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink.requests import KernelRefused
+from tulle.host.nftables import nft
+from tulle.host.nftables.stale_tables import StaleTables
 from tulle.host.probes.full_tables import FullTables
 from tulle.host.reconcile.mark_conflicts import MarkConflicts
 from tulle.host.reconcile.objects import KernelObject

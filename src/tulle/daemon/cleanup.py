@@ -25,21 +25,16 @@ from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
-from tulle.host.firewall import (
-    firewalld_api,
-    forwarding,
-    host_access,
-    node_routes,
-    published_ports,
-    source_routing,
-)
+from tulle.host.firewall import forwarding, host_access, published_ports, source_routing
+from tulle.host.firewall.foreign import firewalld_api
+from tulle.host.firewall.kubernetes import node_routes
 from tulle.host.firewall.pods import remove_node_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
-from tulle.host.firewall.stale_tables import StaleTables
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.links import list_links
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables.stale_tables import StaleTables
 from tulle.host.state import safeguards
 from tulle.host.state.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.state.store import STATE_FILE, Store

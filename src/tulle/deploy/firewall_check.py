@@ -11,8 +11,8 @@ import re
 import sys
 from typing import Any
 
-from tulle.host.firewall.blocked_traffic import Obstacles
-from tulle.host.firewall.other_firewalls import OtherFirewalls
+from tulle.host.firewall.foreign.blocked_traffic import Obstacles
+from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
 from tulle.mesh.peer_addresses import split_port
 
 _RESPECTS_EXPLICIT_RULES = [0, 12]

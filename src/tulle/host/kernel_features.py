@@ -23,8 +23,10 @@ from tulle.host.bpf.loader import BpfObject
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import namespace
 from tulle.host.fast_path import controller as fast_path
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import (
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     HAS_SOCKET,
     IS_LOCAL,
     MASQUERADE,
@@ -34,8 +36,6 @@ from tulle.host.firewall.expressions import (
     hashed,
     match,
 )
-from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Rtnl
 from tulle.host.wireguard import device as wireguard
 
 

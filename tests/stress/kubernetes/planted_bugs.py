@@ -25,7 +25,7 @@ BUGS = {
     ),
     "ipv6-is-not-isolated": Bug(
         "forbidden",
-        "host/firewall/pods_policy.py",
+        "host/firewall/kubernetes/pods_policy.py",
         '_in_set(SUBJECT[direction], f"isolated-{direction}"):',
         '_in_set(SUBJECT[direction], f"isolated-{direction}")[:1]:',
     ),

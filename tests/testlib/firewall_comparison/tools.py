@@ -11,7 +11,7 @@ from typing import NamedTuple
 from lab import firewalls, wait_until
 from lab.engines import EngineHost
 from testlib.firewall_comparison.rulesets import MESH_PORT, Rule, Ruleset
-from tulle.host.firewall import firewalld, protected_tables
+from tulle.host.firewall.foreign import firewalld, protected_tables
 
 _PROGRAMS = {4: "iptables", 6: "ip6tables"}
 _PRIVATE = "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"

@@ -2,8 +2,15 @@
 
 import pytest
 
-from tulle.host.firewall.blocked_traffic import Obstacles
-from tulle.host.firewall.foreign_rules import BaseChain, Condition, Field, ForeignRule, ForeignTable, Verdict
+from tulle.host.firewall.foreign.blocked_traffic import Obstacles
+from tulle.host.firewall.foreign.foreign_rules import (
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Verdict,
+)
 
 INVALID = Condition(Field.STATE, ("invalid",))
 

@@ -9,8 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tulle.host.firewall.default_gateway import Gateway, Routed
-from tulle.host.firewall.early_exit import SUFFIX, with_early_exits
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.ruleset import FirewallConfig, Wanted, all_rules
+from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables.early_exit import SUFFIX, with_early_exits
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     NOTRACK,
@@ -21,9 +23,7 @@ from tulle.host.firewall.expressions import (
     match,
     meta,
 )
-from tulle.host.firewall.nft import Rule
-from tulle.host.firewall.ruleset import FirewallConfig, Wanted, all_rules
-from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables.nft import Rule
 
 DEVICE, PORT, MARK = meta("iifname"), field("th", "dport"), meta("mark")
 SELECTORS = {"from a": match(DEVICE, "a"), "from b": match(DEVICE, "b"), "marked": match(MARK, 0, "!=")}

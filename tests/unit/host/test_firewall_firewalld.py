@@ -4,8 +4,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from tulle.host.firewall.firewalld import Change, Settings, Zone, plan, rejects_forwarding
-from tulle.host.firewall.protected_tables import PortRule, ProtectedTable
+from tulle.host.firewall.foreign.firewalld import Change, Settings, Zone, plan, rejects_forwarding
+from tulle.host.firewall.foreign.protected_tables import PortRule, ProtectedTable
 from tulle.host.firewall.ruleset import FirewallConfig
 
 CONFIG = FirewallConfig("tulle", wireguard="tulle-wg")

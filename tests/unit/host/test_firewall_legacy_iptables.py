@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tulle.host.firewall import chain_policy, docker_user, legacy_iptables
-from tulle.host.firewall.accepted_traffic import AcceptedTraffic
-from tulle.host.firewall.chain_policy import ChainPlan
-from tulle.host.firewall.iptables_syntax import format_rule
+from tulle.host.firewall.foreign import chain_policy, docker_user, legacy_iptables
+from tulle.host.firewall.foreign.accepted_traffic import AcceptedTraffic
+from tulle.host.firewall.foreign.chain_policy import ChainPlan
+from tulle.host.firewall.foreign.iptables_syntax import format_rule
 
 PLAIN = AcceptedTraffic("tulle")
 DOCKER = "-P FORWARD DROP\n-N DOCKER-USER\n-A FORWARD -j DOCKER-USER\n"

@@ -2,8 +2,14 @@
 
 import pytest
 
-from tulle.host.firewall.checkpoints import EGRESS_ARRIVES as PASSAGE
-from tulle.host.firewall.outcome import BUSY_RATE, LOSS_LIFETIME, MIN_COUNTING, PROOF_LIFETIME, Outcome
+from tulle.host.firewall.foreign.checkpoints import EGRESS_ARRIVES as PASSAGE
+from tulle.host.firewall.foreign.outcome import (
+    BUSY_RATE,
+    LOSS_LIFETIME,
+    MIN_COUNTING,
+    PROOF_LIFETIME,
+    Outcome,
+)
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from itertools import permutations
 import pytest
 
 from tulle.errors import UserError
-from tulle.host.firewall import nft
 from tulle.host.firewall.published_ports import ANY, Forward, cluster_table, rules_of
+from tulle.host.nftables import nft
 from tulle.mesh.peername import PeerName
 from tulle.names.catalog import Kind, encode_name
 from tulle.names.directory import Directory

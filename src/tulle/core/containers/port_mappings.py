@@ -18,10 +18,10 @@ from tulle.errors import UserError
 from tulle.events import Save
 from tulle.host.concurrency.tasks import uncancelled
 from tulle.host.containers.bridge_endpoints import Veths
-from tulle.host.firewall import nft
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.published_ports import ANY, FAMILIES, Forward, move_udp_clients, table
 from tulle.host.netlink import sysctl
+from tulle.host.nftables import nft
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.state.store import Record
 from tulle.networks.endpoints import Endpoint

@@ -11,8 +11,8 @@ from ipaddress import IPv4Address
 
 from tulle.host.dns import resolved
 from tulle.host.dns.upstream import PORT
-from tulle.host.firewall.blocked_traffic import Obstacles
-from tulle.host.firewall.other_firewalls import OtherFirewalls
+from tulle.host.firewall.foreign.blocked_traffic import Obstacles
+from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
 from tulle.host.firewall.resolver_port import FOR_HOST
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.reconcile.reconciler import Difference

@@ -9,8 +9,8 @@ import os
 from collections.abc import Callable
 
 from tulle.features.kubernetes.client import Client, Watch
-from tulle.host.firewall.blocked_traffic import new_connection
-from tulle.host.firewall.foreign_rules import FAMILIES_OF, Field, addresses, single
+from tulle.host.firewall.foreign.blocked_traffic import new_connection
+from tulle.host.firewall.foreign.foreign_rules import FAMILIES_OF, Field, addresses, single
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.mesh.peer_addresses import parse_ip_address

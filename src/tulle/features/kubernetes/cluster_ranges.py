@@ -20,7 +20,7 @@ from tulle.config import flag_values
 from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, IPV4
 from tulle.errors import UserError
 from tulle.features.kubernetes.client import NOT_FOUND, ApiError, Client
-from tulle.host.firewall import pods_iptables
+from tulle.host.firewall.kubernetes import pods_iptables
 from tulle.networks.ipv6 import PREFIX
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues, Node, PodCommands, ServiceCidr

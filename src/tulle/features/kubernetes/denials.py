@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from tulle.features.policy.schema import DeniedConnection, DeniedQuery
-from tulle.host.firewall.pods_denied import DeniedFlow
+from tulle.host.firewall.kubernetes.pods_denied import DeniedFlow
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
 

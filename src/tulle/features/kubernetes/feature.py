@@ -37,9 +37,9 @@ from tulle.features.policy.schema import (
     DeniedScope,
 )
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import node_routes
+from tulle.host.firewall.kubernetes import node_routes
+from tulle.host.firewall.kubernetes.pods_policy import probe_kernel
 from tulle.host.firewall.pods import remove_policy_tables, reserved_subnets
-from tulle.host.firewall.pods_policy import probe_kernel
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.route_conflicts import HostRoute
 from tulle.kubernetes_remedies import DELETE_NODE

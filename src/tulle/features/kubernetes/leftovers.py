@@ -12,11 +12,12 @@ from typing import NamedTuple
 
 from tulle.features.kubernetes.cni_files import NETWORKS, network_files
 from tulle.host.containers.bridge import ports_of
-from tulle.host.firewall import nft, pods_iptables
-from tulle.host.firewall.pods_iptables import IptablesChain
+from tulle.host.firewall.kubernetes import pods_iptables
+from tulle.host.firewall.kubernetes.pods_iptables import IptablesChain
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables import nft
 from tulle.names.short_names import some_of
 
 log = logging.getLogger(__name__)

@@ -22,11 +22,11 @@ from tulle.features.kubernetes.leftovers import FLANNEL, KUBE_ROUTER, Leftovers,
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import nft
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.pods import HAIRPINS, MIGRATION_TABLE, migration_table
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.route_conflicts import HostRoute
+from tulle.host.nftables import nft
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.problems import Code, Problem

@@ -30,10 +30,10 @@ from tulle.features.kubernetes.api_endpoints import ApiEndpoints
 from tulle.features.kubernetes.nodes import Nodes, duplicate_remedy
 from tulle.features.kubernetes.underlay import MAX_REPEATED_PROBES, Finding, Found, Underlay
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import node_routes
-from tulle.host.firewall.node_routes import Selection
-from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.kubernetes import node_routes
+from tulle.host.firewall.kubernetes.node_routes import Selection
 from tulle.host.netlink.host_addresses import all_addresses
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import restore
 from tulle.host.reconcile.reconciler import Difference, KernelObjects
 from tulle.mesh.dialing.sites import is_private

@@ -29,8 +29,8 @@ from tulle.features.kubernetes.stale_connections import StaleConnections
 from tulle.features.policy.schema import MAX_DENIED, DeniedConnection, DeniedQuery
 from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.tasks import uncancelled
-from tulle.host.firewall import pods_denied
-from tulle.host.firewall.pods_policy import KernelSupport, PolicyTables
+from tulle.host.firewall.kubernetes import pods_denied
+from tulle.host.firewall.kubernetes.pods_policy import KernelSupport, PolicyTables
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.reconcile.reconciler import Difference
 from tulle.node.starting_pods import StartingPod

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
-from tulle.host.firewall import node_routes
+from tulle.host.firewall.kubernetes import node_routes
 from tulle.mesh.dialing.sites import is_private
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peer_addresses import split_port

@@ -20,9 +20,10 @@ from tulle.errors import UserError
 from tulle.features.gateways.feature import Gateways
 from tulle.features.published_ports.feature import PublishedPorts
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import nft, overlaps
+from tulle.host.firewall import overlaps
 from tulle.host.firewall.default_gateway import Routed
-from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.nftables import nft
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change
 from tulle.networks.network import Network

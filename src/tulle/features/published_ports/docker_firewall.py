@@ -10,10 +10,12 @@ import asyncio
 from tulle.core.core import Core
 from tulle.core.feature import Feature
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import docker_user, forwarding, nft
-from tulle.host.firewall.docker_user import AddressRule, Choice, PortAddresses
-from tulle.host.firewall.foreign_rules import ForeignTable
-from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall import forwarding
+from tulle.host.firewall.foreign import docker_user
+from tulle.host.firewall.foreign.docker_user import AddressRule, Choice, PortAddresses
+from tulle.host.firewall.foreign.foreign_rules import ForeignTable
+from tulle.host.nftables import nft
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change
 from tulle.problems import Code, Problem

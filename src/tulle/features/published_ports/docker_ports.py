@@ -15,8 +15,8 @@ from tulle.core.core import Core
 from tulle.core.feature import Feature
 from tulle.core.requests import Published
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.published_ports import move_udp_clients, table
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.ranking import ranked

@@ -15,8 +15,8 @@ from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.features.trace.probes import Probe, Probes
-from tulle.host.firewall.checkpoints import Traffic
-from tulle.host.firewall.outcome import Counts, losses_between
+from tulle.host.firewall.foreign.checkpoints import Traffic
+from tulle.host.firewall.foreign.outcome import Counts, losses_between
 from tulle.host.maps.egress import Destination
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER, RESOLVER_6

@@ -13,7 +13,7 @@ import msgspec
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.host.concurrency.threads import run_in_new_thread
-from tulle.host.firewall.drops import find_drops
+from tulle.host.firewall.foreign.drops import find_drops
 from tulle.host.probes import packets
 from tulle.kubernetes_remedies import DAEMON_PODS, RESET_NODE
 from tulle.mesh.mesh_events import Address

@@ -22,7 +22,7 @@ from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.containers import netns_lookup
 from tulle.host.dns import resolv_conf
 from tulle.host.dns.server import DnsServer
-from tulle.host.firewall.drops import find_drops
+from tulle.host.firewall.foreign.drops import find_drops
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import Rtnl

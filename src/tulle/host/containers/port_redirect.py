@@ -34,9 +34,6 @@ from tulle.host.containers import gwbridge_guard, netns_lookup, reply_routing
 from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_link
 from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import DROP, connection, field, match, meta, prefix, put
-from tulle.host.firewall.nfnetlink import FAMILIES, NftSocket, comment_of
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import forget_udp_to
@@ -44,6 +41,9 @@ from tulle.host.netlink.links import Link, find_link
 from tulle.host.netlink.notifications import ROUTES, ROUTING
 from tulle.host.netlink.qdiscs import NO_QDISC
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import DROP, connection, field, match, meta, prefix, put
+from tulle.host.nftables.nfnetlink import FAMILIES, NftSocket, comment_of
 from tulle.host.sockets.readiness import ready_sockets
 from tulle.host.system.kernel_version import kernel_version
 from tulle.networks.docker_subnets import GWBRIDGE

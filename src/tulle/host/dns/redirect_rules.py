@@ -42,9 +42,12 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import Self
 
-from tulle.host.firewall import nfnetlink, nft
-from tulle.host.firewall.encoder import text
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.resolver_port import FOR_HOST, GRACE_PERIOD
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables import nfnetlink, nft
+from tulle.host.nftables.encoder import text
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     LOOPBACK,
@@ -60,11 +63,8 @@ from tulle.host.firewall.expressions import (
     tracked_destination,
     transport,
 )
-from tulle.host.firewall.nfnetlink import Message
-from tulle.host.firewall.nft import Chain, Rule
-from tulle.host.firewall.resolver_port import FOR_HOST, GRACE_PERIOD
-from tulle.host.firewall.ruleset import REDIRECTED_DNS
-from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.nfnetlink import Message
+from tulle.host.nftables.nft import Chain, Rule
 from tulle.names.nearest import NEAREST, NEAREST_LABEL
 
 TABLE = "tulle-dns"

@@ -24,12 +24,12 @@ from tulle.host.concurrency import failures
 from tulle.host.dns import redirect_rules, suffix_filter
 from tulle.host.dns.redirect_rules import MARK, NO_ROUTE, TABLE, PassTo, Scope
 from tulle.host.dns.resolv_conf import read
-from tulle.host.firewall import nft
-from tulle.host.firewall.nfnetlink import Message
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.nfnetlink import Message
 from tulle.networks.ipv6 import link_local_address
 from tulle.problems import Code
 

@@ -1,6 +1,11 @@
-"""tulle's nftables tables, and the accept rules that it adds to the chains of other firewalls.
+"""tulle's own nftables rules. They keep working without the daemon.
 
-Rules are data (``expressions``), which ``encoder`` and ``nft`` send through netlink without the ``nft``
-command. Each change of a table is one transaction. The tables keep working without the daemon. tulle's rules
-in other chains are recognized by their comments.
+- The main table: ``table`` loads the ``ruleset``, which has the rules of ``default_gateway``, ``after_dnat``,
+  ``other_clients``, ``missing_routes``, ``lost_marks``, ``wireguard_rules`` and ``pods``.
+- A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``host_access``, ``resolver_port``,
+  ``forwarding``, ``overlaps`` and ``vpn``.
+- For all of them: the packet ``marks``, and the ``other_bridges`` of the host.
+
+``foreign`` adapts to the host's other firewalls, and ``kubernetes`` enforces network policies on a node. Of
+the modules here, only ``table`` imports them.
 """

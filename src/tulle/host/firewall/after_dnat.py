@@ -38,7 +38,8 @@ from tulle.host.firewall.default_gateway import (
     Routed,
     neighbour_rule,
 )
-from tulle.host.firewall.expressions import (
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     LOOPBACK,
@@ -53,8 +54,7 @@ from tulle.host.firewall.expressions import (
     prefix,
     tracked_destination,
 )
-from tulle.host.firewall.nft import Rule
-from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.nft import Rule
 
 STAND_IN = IPv4Address("169.254.53.54")
 

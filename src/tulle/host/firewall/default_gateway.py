@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, collapse_addresses
 
 from tulle.host.firewall import marks
-from tulle.host.firewall.expressions import (
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.expressions import (
     DROP,
     IS_LOCAL,
     MASQUERADE,
@@ -33,8 +34,7 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
 )
-from tulle.host.firewall.nft import Rule
-from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.nft import Rule
 from tulle.networks.docker_subnets import GWBRIDGE
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
 

@@ -17,15 +17,15 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Network
 from typing import ClassVar
 
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import DROP, match, meta
-from tulle.host.firewall.nfnetlink import key_of, text_of
 from tulle.host.firewall.other_bridges import local_bridges
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink import interfaces, ipv6_forwarding, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import is_container_veth
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import DROP, match, meta
+from tulle.host.nftables.nfnetlink import key_of, text_of
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 
 TABLE, _LINKS = "tulle-no-router", "links"

@@ -14,8 +14,9 @@ from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network
 
 from tulle.events import Save
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import (
+from tulle.host.netlink.interfaces import index_of
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     DROP,
     MASQUERADE,
     NOT_TRANSLATED,
@@ -25,8 +26,7 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
 )
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.netlink.interfaces import index_of
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.state.store import Record
 from tulle.networks.docker_subnets import GWBRIDGE

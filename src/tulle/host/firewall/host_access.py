@@ -35,9 +35,15 @@ import zlib
 from collections.abc import Iterable, Iterator, Set
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
-from tulle.host.firewall import marks, nft
+from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.resolver_port import PRIVATE_PORTS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
+from tulle.host.netlink.own_interfaces import RESOLVER_6, bridge_index
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.reserved_subnets import change_routes, set_routes
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     HAS_SNAT,
     IS_FIRST,
     IS_LOCAL,
@@ -55,13 +61,8 @@ from tulle.host.firewall.expressions import (
     span,
     tracked_destination,
 )
-from tulle.host.firewall.nfnetlink import key_of
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.resolver_port import PRIVATE_PORTS
-from tulle.host.firewall.ruleset import REDIRECTED_DNS
-from tulle.host.netlink.own_interfaces import RESOLVER_6, bridge_index
-from tulle.host.netlink.requests import Rtnl
-from tulle.host.netlink.reserved_subnets import change_routes, set_routes
+from tulle.host.nftables.nfnetlink import key_of
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule

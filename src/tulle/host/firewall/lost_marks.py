@@ -12,8 +12,8 @@ but the nftables sets of the container subnets with and without egress.
 
 from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import ROUTED, ROUTED_6, UNROUTED, UNROUTED_6
-from tulle.host.firewall.expressions import TRACKED, TRANSLATED, connection, field, jump, match, meta
-from tulle.host.firewall.nft import Rule
+from tulle.host.nftables.expressions import TRACKED, TRANSLATED, connection, field, jump, match, meta
+from tulle.host.nftables.nft import Rule
 
 _CHAIN = "lost_marks"
 

@@ -18,7 +18,7 @@ connections and rules from before an upgrade remain valid.
 from collections.abc import Sequence
 from functools import cache
 
-from tulle.host.firewall.expressions import Expression, bits, connection, match, meta, put
+from tulle.host.nftables.expressions import Expression, bits, connection, match, meta, put
 from tulle.host.reconcile.routing_rules import Rule
 
 MASK = 0x1017

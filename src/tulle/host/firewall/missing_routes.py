@@ -13,9 +13,9 @@ bridge, and then a saved ruleset does not load at boot.
 
 from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import Gateway
-from tulle.host.firewall.expressions import ACCEPT, bits, field, match, meta, route
-from tulle.host.firewall.nft import Rule
 from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.expressions import ACCEPT, bits, field, match, meta, route
+from tulle.host.nftables.nft import Rule
 
 _SYN = 2
 _CLOSED_PORT = 0

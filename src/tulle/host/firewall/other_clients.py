@@ -7,7 +7,9 @@ of tulle's ports, so that one rule at the start of the chain can still accept al
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Address
 
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.resolver_port import FOR_HOST
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.expressions import (
     DROP,
     HAS_NO_REVERSE_PATH,
     HAS_SNAT,
@@ -24,9 +26,7 @@ from tulle.host.firewall.expressions import (
     tracked_source,
     transport,
 )
-from tulle.host.firewall.nft import Rule
-from tulle.host.firewall.resolver_port import FOR_HOST
-from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.nft import Rule
 
 _DNS_CLIENTS = "dns_clients"
 _IS_VXLAN = match(transport(64, 32), 0x08000000)

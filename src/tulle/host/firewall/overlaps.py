@@ -12,8 +12,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from typing import NamedTuple
 
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.vpn import sent_on
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.conntrack import forget_addresses
+from tulle.host.netlink.own_interfaces import bridge_index
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     Expression,
@@ -24,11 +29,6 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
 )
-from tulle.host.firewall.vpn import sent_on
-from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.conntrack import forget_addresses
-from tulle.host.netlink.own_interfaces import bridge_index
-from tulle.host.netlink.requests import Rtnl
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import network_of
 

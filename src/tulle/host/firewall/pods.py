@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from tulle.datapath.wireguard import INSIDE
-from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Gateway
-from tulle.host.firewall.expressions import (
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     LOOPBACK,

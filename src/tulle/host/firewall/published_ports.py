@@ -35,8 +35,18 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from tulle.host.firewall import marks, nft, retry
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall import marks, retry
+from tulle.host.firewall.forwarding import Forwarding
+from tulle.host.firewall.source_routing import SourceRouting
+from tulle.host.firewall.table import Firewall
+from tulle.host.netlink import interfaces, sysctl
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.conntrack import ConntrackEntry, Place, forget_udp
+from tulle.host.netlink.host_addresses import all_addresses
+from tulle.host.netlink.own_interfaces import bridge_index
+from tulle.host.netlink.requests import LOCAL_TABLE, Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     HAS_SOCKET,
     IS_LOCAL,
     LOOPBACK,
@@ -49,16 +59,7 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
 )
-from tulle.host.firewall.forwarding import Forwarding
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.source_routing import SourceRouting
-from tulle.host.firewall.table import Firewall
-from tulle.host.netlink import interfaces, sysctl
-from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.conntrack import ConntrackEntry, Place, forget_udp
-from tulle.host.netlink.host_addresses import all_addresses
-from tulle.host.netlink.own_interfaces import bridge_index
-from tulle.host.netlink.requests import LOCAL_TABLE, Rtnl
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix

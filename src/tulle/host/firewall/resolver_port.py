@@ -15,8 +15,9 @@ these clients ask again. Names that exist are not delayed.
 import asyncio
 from collections.abc import Iterator
 
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import (
+from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     DROP,
     HAS_SOCKET,
     RETURN,
@@ -29,8 +30,7 @@ from tulle.host.firewall.expressions import (
     put,
     transport,
 )
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 
 TABLE = "tulle-resolver"

@@ -8,8 +8,9 @@ closed is still refused. This is for TCP ports with several backends; it is part
 ``published_ports``.
 """
 
-from tulle.host.firewall import marks, nft
-from tulle.host.firewall.expressions import ACCEPT, DROP, field, match, meta
+from tulle.host.firewall import marks
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import ACCEPT, DROP, field, match, meta
 
 REFUSED = "refused"
 """The set of the client ports that were refused a moment ago."""

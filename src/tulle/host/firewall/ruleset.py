@@ -23,11 +23,16 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Network
 
-from tulle.host.firewall import after_dnat, lost_marks, marks, missing_routes, nft, other_clients, pods
+from tulle.host.firewall import after_dnat, lost_marks, marks, missing_routes, other_clients, pods
 from tulle.host.firewall import default_gateway as gateway
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
-from tulle.host.firewall.early_exit import with_early_exits
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.resolver_port import PRIVATE_PORTS
+from tulle.host.firewall.vpn import sent_on_isolated_network
+from tulle.host.firewall.wireguard_rules import client_rules, source_port_rule, wireguard_rules
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables import nft
+from tulle.host.nftables.early_exit import with_early_exits
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     IS_LOCAL,
@@ -46,11 +51,7 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
 )
-from tulle.host.firewall.nft import Chain, Command, Rule
-from tulle.host.firewall.resolver_port import PRIVATE_PORTS
-from tulle.host.firewall.vpn import sent_on_isolated_network
-from tulle.host.firewall.wireguard_rules import client_rules, source_port_rule, wireguard_rules
-from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables.nft import Chain, Command, Rule
 
 REDIRECTED_DNS = 5354
 """The DNS server's port for redirected queries, which containers sent to other servers
@@ -67,7 +68,7 @@ PRIVATE_SUBNETS: tuple[IPv4Network | IPv6Network, ...] = (
 )
 _ALL_MULTICAST = IPv4Network("224.0.0.0/4")
 _FOR_HOST = marks.give(marks.PACKET, marks.FOR_HOST)
-"""For the input chains of other processes: see ``tulle.host.firewall.foreign_chains``."""
+"""For the input chains of other processes: see ``tulle.host.firewall.foreign.foreign_chains``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,7 +279,7 @@ def _own_connections(bridge: str) -> Rule:
 
 def _bridged(config: FirewallConfig) -> list[Rule]:
     """Mark bridged packets, which the IP layer sees if ``bridge-nf-call-iptables`` is on, for the prerouting
-    chains of other processes: see ``tulle.host.firewall.foreign_chains``.
+    chains of other processes: see ``tulle.host.firewall.foreign.foreign_chains``.
 
     The first rule has two steps, because nftables evaluates it from left to right. It marks every bridged
     packet. If the packet is also unicast (``tracked``), it exempts it from conntrack, which would cost much

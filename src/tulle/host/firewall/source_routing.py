@@ -12,8 +12,13 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Any, NamedTuple
 
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall.marks import PACKET
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.host_addresses import all_addresses
+from tulle.host.netlink.interfaces import has_ipv6
+from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     TRANSLATED,
     bits,
     connection,
@@ -22,12 +27,7 @@ from tulle.host.firewall.expressions import (
     put,
     tracked_destination,
 )
-from tulle.host.firewall.marks import PACKET
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.host_addresses import all_addresses
-from tulle.host.netlink.interfaces import has_ipv6
-from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, OWN_TABLES, TO_TABLE
 

@@ -20,37 +20,33 @@ from ipaddress import ip_address
 from typing import Any
 
 from tulle.errors import UserError
-from tulle.host.firewall import (
+from tulle.host.firewall import ruleset as rules
+from tulle.host.firewall import vpn as clients
+from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Routed
+from tulle.host.firewall.foreign import (
     docker_user,
     firewalld,
     firewalld_api,
     legacy_iptables,
-    nft,
     outcome,
     protected_tables,
     reverse_path,
 )
-from tulle.host.firewall import ruleset as rules
-from tulle.host.firewall import vpn as clients
-from tulle.host.firewall.accepted_traffic import AcceptedTraffic
-from tulle.host.firewall.allowlists import Allowlists
-from tulle.host.firewall.blocked_traffic import Obstacle, Obstacles
-from tulle.host.firewall.chain_policy import ChainPlan
-from tulle.host.firewall.checkpoints import Traffic
-from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Routed
-from tulle.host.firewall.firewall_check import FirewallCheck
-from tulle.host.firewall.foreign_rules import ForeignRule
-from tulle.host.firewall.nfnetlink import FAMILIES, key_of
-from tulle.host.firewall.nft import parse_networks
+from tulle.host.firewall.foreign.accepted_traffic import AcceptedTraffic
+from tulle.host.firewall.foreign.allowlists import Allowlists
+from tulle.host.firewall.foreign.blocked_traffic import Obstacle, Obstacles
+from tulle.host.firewall.foreign.chain_policy import ChainPlan
+from tulle.host.firewall.foreign.checkpoints import Traffic
+from tulle.host.firewall.foreign.firewall_check import FirewallCheck
+from tulle.host.firewall.foreign.foreign_rules import ForeignRule
+from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
+from tulle.host.firewall.foreign.protected_tables import ProtectedTable
 from tulle.host.firewall.other_bridges import (
     concerns_bridges,
     forget_other_bridges,
     machine_bridges,
     route_to_other_bridges,
 )
-from tulle.host.firewall.other_firewalls import OtherFirewalls
-from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.protected_tables import ProtectedTable
 from tulle.host.firewall.ruleset import (
     ATTACHED,
     OWN_TABLE,
@@ -62,6 +58,10 @@ from tulle.host.firewall.ruleset import (
 )
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
+from tulle.host.nftables import nft
+from tulle.host.nftables.nfnetlink import FAMILIES, key_of
+from tulle.host.nftables.nft import parse_networks
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.problems import Code, Problem
 

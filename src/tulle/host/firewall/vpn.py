@@ -21,8 +21,9 @@ from collections.abc import Collection, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import NamedTuple
 
-from tulle.host.firewall import marks, nft
-from tulle.host.firewall.expressions import (
+from tulle.host.firewall import marks
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
     RETURN,
     TCP_UDP,
     UNTRACKED,

@@ -16,7 +16,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET
 from tulle.host.firewall import marks
-from tulle.host.firewall.expressions import (
+from tulle.host.nftables.expressions import (
     ACCEPT,
     DROP,
     NOTRACK,
@@ -28,7 +28,7 @@ from tulle.host.firewall.expressions import (
     put,
     transport,
 )
-from tulle.host.firewall.nft import Rule
+from tulle.host.nftables.nft import Rule
 
 _BOUND = IPv4Network("232.0.0.0/5")
 """Stands in for ``INSIDE``, the hosts' addresses inside WireGuard, while the kernel routes a tunnel packet

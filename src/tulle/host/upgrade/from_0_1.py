@@ -1,7 +1,7 @@
 """Removes the DNS redirection of version 0.1, which was on the host instead of inside the containers."""
 
-from tulle.host.firewall import nft
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.nftables import nft
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 
 

@@ -20,10 +20,10 @@ from msgspec import structs
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import CorrectEndpoint
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import ACCEPT, DROP, field, match, put
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.wireguard_rules import rewriting
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import ACCEPT, DROP, field, match, put
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.wireguard.device import Wireguard
 from tulle.mesh.peer_addresses import is_ipv6
 

@@ -35,11 +35,11 @@ import msgspec
 
 from tulle.datapath.relay_tables import ALIAS_PORTS, FORWARDED, RelayClient, RelayedPath, RelayTables
 from tulle.datapath.wireguard import PORT_OFFSET
-from tulle.host.firewall import nft
-from tulle.host.firewall.expressions import ACCEPT, DROP, Expression, field, match, put
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.wireguard_rules import datagram_bytes, message_forms, rewriting
 from tulle.host.netlink import interfaces
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import ACCEPT, DROP, Expression, field, match, put
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.wireguard import endpoints, fair_queue
 from tulle.mesh.peer_addresses import is_ipv6

@@ -13,7 +13,6 @@ from typing import Any, ClassVar, NamedTuple
 from tulle.host.containers.bridge import RESOLVER_TABLE
 from tulle.host.firewall import vpn as rules
 from tulle.host.firewall.forwarding import Forwarding
-from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.firewall.vpn import Segment
 from tulle.host.netlink import interfaces, sysctl
@@ -21,6 +20,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import device_name
 from tulle.host.netlink.requests import MAIN_TABLE, Request, Rtnl
 from tulle.host.netlink.reserved_subnets import METRIC
+from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import KernelObject, differences, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.wireguard.netlink import Peer, WireguardSocket

@@ -10,7 +10,7 @@ from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked_alone
 from tulle.features.kubernetes import cluster_ranges
 from tulle.features.kubernetes.cluster_ranges import ClusterRanges
-from tulle.host.firewall import pods_iptables
+from tulle.host.firewall.kubernetes import pods_iptables
 from tulle.problems import Code
 from tulle.resources.kubernetes import Node, NodeSpec, ServiceCidr, ServiceCidrSpec
 

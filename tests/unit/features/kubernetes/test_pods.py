@@ -15,7 +15,7 @@ from tulle.errors import UserError
 from tulle.features.kubernetes import policies as module
 from tulle.features.kubernetes.pods import MAX_WAIT, Pods
 from tulle.features.kubernetes.policies import Policies
-from tulle.host.firewall.pods_policy import KernelSupport
+from tulle.host.firewall.kubernetes.pods_policy import KernelSupport
 from tulle.host.netlink import conntrack
 from tulle.resources.kubernetes import Metadata, NetworkPolicy, Object, Pod, PodSpec, PolicySpec
 

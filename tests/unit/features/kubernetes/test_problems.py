@@ -12,7 +12,7 @@ from virtual_clock import VirtualLoop
 from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked_alone
 from tulle.features.kubernetes import password, policies
-from tulle.host.firewall.pods_policy import KernelSupport
+from tulle.host.firewall.kubernetes.pods_policy import KernelSupport
 from tulle.problems import Code
 from tulle.resources.kubernetes import KeyValues, VersionedMetadata
 

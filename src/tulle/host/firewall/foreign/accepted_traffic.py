@@ -1,0 +1,150 @@
+"""Describes the traffic that the chains of other firewalls must accept for tulle, as rules. ``chain_policy``
+places the rules.
+
+tulle's own table has already judged most of these packets, and marked those that it accepts: ``FOR_HOST`` for
+the host itself, ``ROUTED`` for egress and its replies, ``PUBLISHED`` for published ports, and ``BRIDGED``
+between containers. So most rules only match a mark.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from ipaddress import IPv4Network, collapse_addresses
+
+from tulle.datapath.wireguard import INSIDE
+from tulle.host.firewall import marks
+from tulle.host.firewall.foreign.foreign_rules import (
+    COMMENT_PREFIX,
+    Condition,
+    Field,
+    ForeignRule,
+    Mark,
+    Verdict,
+    addresses,
+)
+from tulle.host.firewall.foreign.reverse_path import Source
+from tulle.host.firewall.ruleset import FirewallConfig, Wanted
+from tulle.networks.docker_subnets import GWBRIDGE
+from tulle.networks.ipv6 import PREFIX
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedTraffic:
+    """The rules cover traffic within ``bridge``, to and from ``exposed`` networks, and if ``routed``, packets
+    with a mark.
+    """
+
+    bridge: str
+    exposed: tuple[IPv4Network, ...] = ()
+    routed: bool = False
+    has_pods: bool = False
+    wireguard: str = ""
+    docker_ports: bool = False
+    sources: tuple[Source, ...] = ()
+    """What reverse-path rules must accept."""
+
+    @classmethod
+    def of(cls, config: FirewallConfig, wanted: Wanted) -> "AcceptedTraffic":
+        """The traffic that tulle's own table accepts."""
+        networks = {exposed.address.network for exposed in wanted.exposed}
+        forwards = bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients
+        routed = config.gateway is not None and forwards
+        exposed, sources = tuple(sorted(networks)), tuple(_sources(config, wanted))
+        return cls(config.bridge, exposed, routed, config.has_pods, config.wireguard, sources=sources)
+
+    def internal(self, hook: str, family: str) -> list[ForeignRule]:
+        """The rules for packets that use only tulle's own interfaces, such as containers' DNS queries."""
+        bridge = self.bridge
+        if family == "bridge":
+            field = Field.OUTGOING_BRIDGE if hook == "output" else Field.INCOMING_BRIDGE
+            return [_accept(f"on {bridge}", Condition(field, (bridge,)))]
+        if hook == "prerouting":
+            return [_accept(f"bridged by {bridge}", _mark(marks.BRIDGED))]
+        if hook == "forward":  # kube-proxy and policy controllers must see the packets of pods first
+            return [] if self.has_pods else [_accept(f"within {bridge}", _from(bridge), _to(bridge))]
+        links = filter(None, (bridge, self.wireguard))
+        if hook == "input":
+            return [_accept(f"from {link}", _from(link), _mark(marks.FOR_HOST)) for link in links]
+        return [_accept(f"to {link}", _to(link), _mark(marks.FOR_HOST)) for link in links]
+
+    def restored_marks(self) -> list[ForeignRule]:
+        """The rules before a reverse-path check that uses marks.
+
+        wg-quick copies the marks of connections to their packets. With these marks, the route back to any
+        other machine is the bridge. The WireGuard device's name begins with the bridge's name.
+        """
+        if not self.routed or self.has_pods:
+            return []
+        external = Condition(Field.INCOMING, (f"{self.bridge}*",), negated=True)
+        return [
+            ForeignRule((external, _mark(mark)), Verdict.NONE, comment=f"{COMMENT_PREFIX}restored mark")
+            for mark in (marks.ROUTED, marks.PUBLISHED)
+        ]
+
+    def after_docker_user(self) -> list[ForeignRule]:
+        """Stands in for Docker's own rules for published ports: see ``docker_user``."""
+        return [_accept("Docker ports", _to(GWBRIDGE), _mark(marks.DOCKER_PORT))] if self.docker_ports else []
+
+    def external(self, hook: str, family: str) -> list[ForeignRule]:
+        """The rules for packets from and to other machines."""
+        if family == "bridge" or hook == "prerouting":
+            return []
+        if hook == "forward":
+            return self._forwarded(() if family == "ip6" else self.exposed)
+        direction = "in" if hook == "input" else "out"
+        return [_accept(f"let {direction} for {self.bridge}", _mark(marks.FOR_HOST))]
+
+    @property
+    def published(self) -> ForeignRule:
+        """The rule for external clients of published ports."""
+        return _accept(f"published to {self.bridge}", _to(self.bridge), _mark(marks.PUBLISHED))
+
+    def _forwarded(self, exposed: tuple[IPv4Network, ...]) -> list[ForeignRule]:
+        bridge, rules = self.bridge, []
+        if self.has_pods:
+            return [_accept("pods: out", _from(bridge)), _accept("pods: in", _to(bridge))]
+        if exposed:
+            rules.append(_accept(f"out of {bridge}", _from(bridge), _mark(marks.OTHER_BRIDGE, negated=True)))
+        rules += [
+            _accept(
+                f"into {subnet}",
+                _to(bridge),
+                Condition(Field.DESTINATION, (addresses(subnet),)),
+                _mark(marks.PUBLISHED, negated=True),
+            )
+            for subnet in exposed
+        ]
+        if self.routed:
+            rules += [
+                _accept(f"routed from {bridge}", _from(bridge), _mark(marks.ROUTED)),
+                _accept(f"routed to {bridge}", _to(bridge), _mark(marks.ROUTED)),
+                self.published,
+            ]
+        return rules
+
+
+def _sources(config: FirewallConfig, wanted: Wanted) -> Iterator[Source]:
+    """A Kubernetes node has a route to its pods. VPN clients have addresses of container networks."""
+    if config.wireguard:
+        yield Source(config.wireguard, INSIDE, is_tunnel=True)
+    if config.gateway is None or config.has_pods:
+        return
+    subnets = list(collapse_addresses(filter(None, (config.gateway.inside, *wanted.routed.networks))))
+    for link in filter(None, (config.bridge, config.wireguard if wanted.has_clients else "")):
+        yield from (Source(link, subnet) for subnet in subnets)
+        yield Source(link, PREFIX)
+
+
+def _accept(comment: str, *conditions: Condition) -> ForeignRule:
+    return ForeignRule(conditions, Verdict.ACCEPT, comment=COMMENT_PREFIX + comment)
+
+
+def _from(interface: str) -> Condition:
+    return Condition(Field.INCOMING, (interface,))
+
+
+def _to(interface: str) -> Condition:
+    return Condition(Field.OUTGOING, (interface,))
+
+
+def _mark(value: int, negated: bool = False) -> Condition:
+    return Condition(Field.MARK, (Mark(value, marks.MASK),), negated)

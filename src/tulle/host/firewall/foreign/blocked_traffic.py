@@ -1,0 +1,188 @@
+"""Finds the explicit rules of other firewalls that drop what tulle needs. Blocking. Raises OSError.
+
+Only certain results are reported: a rule that restricts a port to some sources is no problem by itself.
+
+A default deny (``default_deny``) is no obstacle: tulle puts accept rules before it.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign import default_deny
+from tulle.host.firewall.foreign.foreign_rules import (
+    ANY_UPLINK,
+    FAMILIES_OF,
+    Field,
+    ForeignTable,
+    Packet,
+    Place,
+    Value,
+    Verdict,
+    addresses,
+    single,
+)
+from tulle.host.firewall.ruleset import REDIRECTED_DNS, FirewallConfig
+from tulle.host.netlink import interfaces
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.requests import Rtnl
+from tulle.problems import Code, Problem, limited
+
+INTERNET_ADDRESS = IPv4Address("192.0.2.1")
+_MAX_SHOWN = 3
+_MAX_HOSTS = 32
+"""So many other hosts are checked."""
+
+
+class Flow(NamedTuple):
+    """A sample packet at a netfilter hook.
+
+    ``is_internal``: it uses only tulle's own interfaces. In a chain with a default deny, tulle's accept rule
+    for it then precedes all rules but DOCKER-USER.
+    """
+
+    hook: str
+    packet: Packet
+    is_internal: bool = False
+
+
+class Obstacle(NamedTuple):
+    """The names of a base chain, and of the rule that drops."""
+
+    chain: str
+    rule: str
+
+
+class Obstacles:
+    """Evaluates sample packets against the other firewalls' tables."""
+
+    def __init__(self, tables: Sequence[ForeignTable]) -> None:
+        self._chains = [
+            (table, base, frozenset(deny.place for deny in default_deny.find(table, base)))
+            for table in tables
+            for base in table.base_chains
+            if any(rule.verdict is Verdict.DROP for _, rule in table.reachable(base.name))
+        ]
+
+    @property
+    def has_drop_rules(self) -> bool:
+        return bool(self._chains)
+
+    def of(self, flow: Flow, family: str = "") -> Iterator[Obstacle]:
+        """``family``: of the tables, instead of those that see the packet's IP version."""
+        families = (family,) if family else FAMILIES_OF[flow.packet[Field.FAMILY]]
+        for table, base, denies in self._chains:
+            if base.hook != flow.hook or table.family not in families:
+                continue
+            overridden = denies
+            if flow.is_internal and denies:
+                later = range(default_deny.first_position(table, base.name), len(table.rules(base.name)))
+                overridden = frozenset(Place(base.name, position) for position in later)
+            if (place := table.dropping_rule(base.name, flow.packet, overridden)) is not None:
+                yield Obstacle(table.chain_name(base.name), table.rule_name(place))
+
+    def between_containers(self, config: FirewallConfig, has_ipv6: bool) -> list[Obstacle]:
+        """The rules that drop all packets on the bridge. ``has_ipv6``: some container has such an address."""
+        bridged = {Field.INCOMING: config.bridge, Field.OUTGOING: config.bridge, Field.STATE: "untracked"}
+        ipv4 = {**bridged, Field.FAMILY: "ipv4", **_in_range(config, Field.SOURCE, Field.DESTINATION)}
+        packets: list[Packet] = [ipv4, {**bridged, Field.FAMILY: "ipv6"}] if has_ipv6 else [ipv4]
+        return sorted({found for packet in packets for found in self.of(Flow("forward", packet, True))})
+
+    def for_bypass(self, bridge: str) -> list[Problem]:
+        """The rules of the family ``bridge`` that drop invalid TCP segments. The local bypass hides most
+        segments from conntrack, so the others seem to be outside of the window.
+        """
+        tcp: Packet = {Field.INCOMING_BRIDGE: bridge, Field.OUTGOING_BRIDGE: bridge, Field.PROTOCOL: "tcp"}
+        invalid, established = (
+            {found.rule for found in self.of(Flow("forward", {**tcp, Field.STATE: state}), "bridge")}
+            for state in ("invalid", "established")
+        )
+        remedy = f"exempt the bridge {bridge} from it, or run `tulle set --no-bypass`"
+        facts = "can stall TCP between the containers of this host"
+        return [
+            Problem(Code.FIREWALL_RULE_BLOCKS, f"{rule} {facts}", remedy)
+            for rule in sorted(invalid - established)
+        ]
+
+    def between_hosts(self, port: int, peers: Sequence[str]) -> Iterator[tuple[str, Obstacle]]:
+        """The rules that block the mesh port for these addresses, each with a description of that traffic."""
+        hosts = [ip_address(address.partition("%")[0]) for address in peers[:_MAX_HOSTS]]
+        for traffic, flow in _host_flows(port, hosts):
+            yield from ((traffic, found) for found in self.of(flow))
+
+    def to_local_server(self, address: IPv4Address | IPv6Address, port: int) -> str:
+        """The rule that drops this host's UDP packets to its own address; "" if there is none."""
+        own = single(int(address))
+        packet = {**new_connection("udp", port, address.version), Field.SOURCE: own, Field.DESTINATION: own}
+        flows = (
+            Flow("output", {**packet, Field.OUTGOING: "lo"}),
+            Flow("prerouting", {**packet, Field.INCOMING: "lo"}),
+            Flow("input", {**packet, Field.INCOMING: "lo"}),
+        )
+        return next((found.rule for flow in flows for found in self.of(flow)), "")
+
+    def problems(self, config: FirewallConfig, peers: Sequence[str], routes: bool) -> list[Problem]:
+        """One for each rule. ``peers``: addresses of other hosts. ``routes``: containers have egress."""
+        if not self._chains:
+            return []
+        blocked: dict[str, str] = {}
+        for traffic, found in self.between_hosts(config.port, peers):
+            blocked.setdefault(found.rule, traffic)
+        for traffic, flow in _container_flows(config, routes):
+            for found in self.of(flow):
+                blocked.setdefault(found.rule, traffic)
+        remedy = "delete it, or accept that traffic before it"
+        problems = (
+            Problem(Code.FIREWALL_RULE_BLOCKS, f"{rule} blocks {traffic}", remedy)
+            for rule, traffic in blocked.items()
+        )
+        return limited(problems, _MAX_SHOWN, "firewall rules block tulle's traffic", "correct these first")
+
+
+def _host_flows(port: int, hosts: Iterable[IPv4Address | IPv6Address]) -> Iterator[tuple[str, Flow]]:
+    for host in (None, *hosts):
+        link, own = route_to(host) if host else (ANY_UPLINK, None)
+        for protocol in default_deny.PROTOCOLS:
+            packet = new_connection(protocol, port, host.version if host else 4)
+            inbound, outbound = {**packet, Field.INCOMING: link}, {**packet, Field.OUTGOING: link}
+            if host:
+                inbound[Field.SOURCE] = outbound[Field.DESTINATION] = single(int(host))
+            if own:
+                inbound[Field.DESTINATION] = outbound[Field.SOURCE] = single(int(ip_address(own)))
+            who = f"the host at {host}" if host else "all other hosts"
+            yield f"port {port}/{protocol} from {who}", Flow("input", inbound)
+            yield f"port {port}/{protocol} to {who}", Flow("output", outbound)
+
+
+def _container_flows(config: FirewallConfig, routes: bool) -> Iterator[tuple[str, Flow]]:
+    sent = {Field.FAMILY: "ipv4", Field.INCOMING: config.bridge, **_in_range(config, Field.SOURCE)}
+    if config.resolver is not None and not config.has_pods:
+        for port in (53, REDIRECTED_DNS):
+            query = {**sent, **new_connection("udp", port), Field.DESTINATION: single(int(config.resolver))}
+            yield f"containers' DNS queries to {config.resolver}:{port}", Flow("input", query, True)
+    if routes:
+        uplink, _ = route_to(INTERNET_ADDRESS)
+        request = {**sent, Field.OUTGOING: uplink, Field.STATE: "new"}
+        yield f"all connections from {config.bridge} to external networks", Flow("forward", request)
+        links = {Field.FAMILY: "ipv4", Field.INCOMING: uplink, Field.OUTGOING: config.bridge}
+        reply = {**links, Field.STATE: "established", **_in_range(config, Field.DESTINATION)}
+        yield f"all replies from external networks to {config.bridge}", Flow("forward", reply)
+
+
+def new_connection(protocol: str, port: int, version: int = 4) -> dict[Field, Value]:
+    first = {Field.FAMILY: f"ipv{version}", Field.STATE: "new", Field.TCP_FLAGS: "syn"}
+    return {**first, Field.PROTOCOL: protocol, Field.PORT: single(port)}
+
+
+def _in_range(config: FirewallConfig, *fields: Field) -> dict[Field, Value]:
+    inside = config.gateway.inside if config.gateway is not None else None
+    return dict.fromkeys(fields, addresses(inside)) if inside is not None else {}
+
+
+def route_to(address: IPv4Address | IPv6Address) -> tuple[str, str | None]:
+    """The interface and the source of the route to an address. This sends no packet."""
+    with Rtnl() as rtnl:
+        route = rtnl.get(netlink.find_route(address))
+    if route is None:
+        return ANY_UPLINK, None
+    return interfaces.name_of(route.get_attr("RTA_OIF") or 0) or ANY_UPLINK, route.get_attr("RTA_PREFSRC")

@@ -1,0 +1,216 @@
+"""Decides where tulle's accept rules go in another firewall's table.
+
+An accept rule in tulle's table does not override a drop in another table, so chains with a ``default_deny``
+need accept rules too. The rules for other machines come just before each default deny, so that explicit rules
+take precedence. The rules for tulle's own interfaces come first, but after DOCKER-USER: `ufw deny 53` or a
+list of bogons is not meant for containers' DNS queries, or for the inside of a WireGuard tunnel.
+
+The backends, ``foreign_chains`` for nftables and ``legacy_iptables``, only parse rules and apply changes.
+
+An input chain ``deny 53; allow 22; drop`` becomes ``ACCEPT from tulle's bridge; deny 53; allow 22; ACCEPT
+other hosts; drop``.
+"""
+
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign import default_deny, reverse_path
+from tulle.host.firewall.foreign.accepted_traffic import AcceptedTraffic
+from tulle.host.firewall.foreign.default_deny import PROTOCOLS, first_position
+from tulle.host.firewall.foreign.foreign_rules import (
+    UNSELECTIVE,
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Packet,
+    Place,
+    Verdict,
+)
+
+_UFW_DEFAULT_CHAINS = tuple(
+    f"{ufw}-{stage}-" for ufw in ("ufw", "ufw6") for stage in ("after-logging", "reject", "track")
+)
+"""Prefixes of the chains with which ufw handles what its rules have not accepted."""
+_DOCKER_PORT_CHAINS = "DOCKER", "DOCKER-FORWARD"
+_IPV4 = Condition(Field.FAMILY, ("ipv4",))
+
+
+class ChainPlan(NamedTuple):
+    """All rules that a chain should have, in order. ``hook``: "" if it needs no rule of tulle."""
+
+    table: ForeignTable
+    chain: str
+    hook: str
+    rules: Sequence[ForeignRule]
+
+    def __str__(self) -> str:
+        return self.table.chain_name(self.chain)
+
+    @property
+    def actual(self) -> Sequence[ForeignRule]:
+        return self.table.chains.get(self.chain, ())
+
+    @property
+    def differs(self) -> bool:
+        # Rules in a form that `iptables-save` would misread are rewritten, even if they mean the same.
+        if self.table.is_unsafe_to_save(self.chain):
+            return True
+        return [rule.meaning for rule in self.actual] != [rule.meaning for rule in self.rules]
+
+    def is_routine(self, written: Sequence[ForeignRule]) -> bool:
+        """Whether normal operation causes the difference. ``written``: tulle's former rules in the chain.
+
+        Each new rule of fail2ban or Docker can displace tulle's rules. For each container, Docker's nftables
+        backend replaces all rules, and its iptables backend adds or removes a drop rule in prerouting.
+        """
+        missing = {rule.meaning for rule in self.rules} - {rule.meaning for rule in self.actual}
+        was_removed = any(rule.meaning in missing for rule in written)
+        return not was_removed or self.table.name == "docker-bridges" or self.hook == "prerouting"
+
+
+def needs_accepts(table: ForeignTable, base: BaseChain) -> bool:
+    """Whether it has a default deny, or, in prerouting, drops any packets.
+
+    Drop rules in prerouting expect each address on one interface only, but an isolated network can have the
+    subnet of a Docker network.
+    """
+    if base.hook == "prerouting" and any(rule.verdict is Verdict.DROP for rule in table.rules(base.name)):
+        return True
+    return bool(reverse_path.checks(table, base) or default_deny.find(table, base))
+
+
+def plans(table: ForeignTable, accepted: AcceptedTraffic | None) -> list[ChainPlan]:
+    """A plan for each chain that has or needs rules of tulle. For None, no chain needs any."""
+    # ``table.rules`` omits tulle's rules, so these are the chains that have some now.
+    hooks = {chain: "" for chain, rules in table.chains.items() if len(rules) > len(table.rules(chain))}
+    wanted: dict[Place, list[ForeignRule]] = {}
+    for base in table.base_chains:
+        for place, rule in _accepts(table, base, accepted) if accepted is not None else ():
+            hooks[place.chain] = base.hook
+            wanted.setdefault(place, []).append(rule)
+    found = []
+    for chain, hook in hooks.items():
+        rules = list(table.rules(chain))
+        for place in sorted((place for place in wanted if place.chain == chain), reverse=True):
+            rules[place.position : place.position] = dict.fromkeys(wanted[place])
+        found.append(ChainPlan(table, chain, hook, rules))
+    return found
+
+
+def _accepts(
+    table: ForeignTable, base: BaseChain, accepted: AcceptedTraffic
+) -> Iterator[tuple[Place, ForeignRule]]:
+    """tulle's rules for one base chain, each with its place. There are five kinds, in this order:
+
+    - Traffic on tulle's own interfaces: first in the chain.
+    - Exemptions for containers' addresses, to which the host has no plain route: before reverse-path checks.
+    - Rules that replace a tulle mark which would mislead a reverse-path check: before such a check.
+    - Traffic of Docker's ``ports``: after DOCKER-USER, before Docker's own chains.
+    - Traffic from and to other machines: before each default deny, limited to its scope.
+    """
+    first = Place(base.name, first_position(table, base.name))
+    if needs_accepts(table, base):
+        yield from ((first, rule) for rule in accepted.internal(base.hook, table.family))
+    checks = reverse_path.checks(table, base)
+    for source in accepted.sources:
+        for place, rules in reverse_path.exemptions(table, checks, source):
+            yield from ((place, rule) for rule in rules)
+    for place in reverse_path.using_marks(table, checks):
+        yield from ((place, rule) for rule in accepted.restored_marks())
+    if first.position and (base.hook, table.family) == ("forward", "ip"):
+        targets = list(enumerate(rule.target for rule in table.rules(base.name)))[first.position :]
+        position = next((index for index, target in targets if target in _DOCKER_PORT_CHAINS), first.position)
+        yield from ((Place(base.name, position), rule) for rule in accepted.after_docker_user())
+    for deny in default_deny.find(table, base):
+        place = _before_logging(table, _before_appended(table, deny.place, base.hook, accepted.bridge))
+        rules = accepted.external(base.hook, table.family)
+        if accepted.published in rules and not _is_on_main_path(table, base, deny.place):
+            rules.remove(accepted.published)
+        for scope in _alternatives(deny.scope):
+            yield from ((place, scoped) for rule in rules if (scoped := _within(scope, rule, table.family)))
+
+
+def _is_on_main_path(table: ForeignTable, base: BaseChain, place: Place) -> bool:
+    """A chain behind `-A FORWARD -i eth0 -j ALLOWED` is how administrators restrict published ports."""
+    jumps = (rule.target for rule in table.rules(base.name) if rule.target and not rule.conditions)
+    called = (found.chain for target in jumps for found, _ in table.reachable(target))
+    return place.chain == base.name or place.chain in called
+
+
+def _within(scope: Sequence[Condition], rule: ForeignRule, family: str) -> ForeignRule | None:
+    """The rule, limited to the scope of a default deny; None if they contradict, which `nft` would not load.
+
+    In a table for both IP versions, a condition for an IPv4 address needs exactly one for the version.
+    """
+    if family == "inet" and any(condition.field is Field.DESTINATION for condition in rule.conditions):
+        if any(condition.matches({Field.FAMILY: "ipv4"}) is False for condition in scope):
+            return None
+        scope = [*(each for each in scope if each.field is not Field.FAMILY), _IPV4]
+    return rule._replace(conditions=(*scope, *rule.conditions))
+
+
+def _before_appended(table: ForeignTable, deny: Place, hook: str, bridge: str) -> Place:
+    """The place just after ufw's chains, if the rules that others have appended there leave tulle alone.
+
+    ufw logs a packet as blocked before these rules see it.
+    """
+    packets: list[Packet] = (
+        [{Field.INCOMING: bridge}, {Field.OUTGOING: bridge}] if hook == "forward" else [{}]
+    )
+    for position, rule in reversed(list(enumerate(table.rules(deny.chain)[: deny.position], 1))):
+        if rule.target.startswith(_UFW_DEFAULT_CHAINS):
+            return Place(deny.chain, position)
+        if not _only_accepts(table, rule, packets):
+            break
+    return deny
+
+
+def _only_accepts(table: ForeignTable, rule: ForeignRule, packets: Sequence[Packet]) -> bool:
+    """Whether a rule and the chains that it calls do nothing to these packets but accept or log them."""
+    matching = [packet for packet in packets if rule.matches(packet) is not False]
+    if matching and rule.verdict is Verdict.JUMP:
+        called = (each for each in table.rules(rule.target) if each.verdict is not Verdict.RETURN)
+        return all(_only_accepts(table, each, matching) for each in called)
+    return not matching or rule.verdict in (Verdict.ACCEPT, Verdict.LOG)
+
+
+def _before_logging(table: ForeignTable, deny: Place) -> Place:
+    """The place before the rules that log a default deny, and never inside a verdict map."""
+    rules, position = table.rules(deny.chain), deny.position
+    handles = [rule.handle for rule in rules]
+    while 0 < position < len(rules) and handles[position - 1] == handles[position]:
+        position -= 1
+    for rule in reversed(rules[:position]):
+        if not _announces_deny(rule):
+            break
+        position -= 1
+    return Place(deny.chain, position)
+
+
+def _announces_deny(rule: ForeignRule) -> bool:
+    """Whether a rule just before a default deny only counts or logs it, or rejects some of its packets."""
+    if rule.verdict is Verdict.DROP:
+        # Only conditions that select neither clients nor services, such as a rate limit.
+        return set(rule.conditions) == {UNSELECTIVE}
+    return rule.verdict is Verdict.LOG or rule.target.startswith(_UFW_DEFAULT_CHAINS)
+
+
+def _alternatives(scope: Sequence[Condition]) -> Iterator[tuple[Condition, ...]]:
+    """The scope of a default deny without sets, as the conditions of one or more rules.
+
+    With a wider scope, an accept rule would override the explicit rules that follow.
+    """
+    choices: list[list[Condition]] = []
+    for condition in dict.fromkeys(scope):
+        singles = [condition._replace(values=(value,)) for value in condition.values]
+        if condition.field is Field.PROTOCOL:
+            names = (name for name in PROTOCOLS if condition.matches({Field.PROTOCOL: name}))
+            choices.append([Condition(Field.PROTOCOL, (name,)) for name in names])
+        elif condition.negated:
+            choices += ([single] for single in singles)
+        else:
+            choices.append(singles)
+    return itertools.product(*choices)

@@ -1,0 +1,273 @@
+"""The nftables tables of the firewall check: they count packets where these enter and leave the IP stack.
+
+A ``Passage`` is the path of one kind of packets through the hooks of other firewalls. It has a counter at
+each end, and ``outcome`` reports it if only the first one grows. Two rules keep that free of false alarms:
+
+- The first counter is narrow: it leaves out the packets that tulle itself drops.
+- The second counter is wide: it sees every successful packet of the first, whatever NAT has done to it.
+
+The tables have their own base chains, so they exist only while ``firewall_check`` needs them.
+`nft list counters table ip tulle-check` shows the counters.
+
+The host has no plain routes to containers: tulle routes their packets by marks, so a firewall that overwrites
+a mark also loses the packet. The sets ``routed`` and ``unrouted`` have the container subnets with and without
+egress.
+"""
+
+from collections.abc import Iterator, Sequence
+from enum import StrEnum, auto
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses
+from typing import NamedTuple
+
+from tulle.host.firewall import marks
+from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway, Routed
+from tulle.host.maps.egress import GATEWAY_MAC
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
+    HAS_SNAT,
+    IS_FIRST,
+    IS_LOCAL,
+    NOT_TRANSLATED,
+    RETURN,
+    TRANSLATED,
+    Expression,
+    bits,
+    connection,
+    field,
+    match,
+    meta,
+    prefix,
+    route,
+    tracked_destination,
+)
+from tulle.host.nftables.nft import Chain, Rule
+from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
+
+TABLE = "tulle-check"
+FAMILIES = {4: "ip", 6: "ip6"}
+"""Each IP version has a table, because a firewall can block one and not the other."""
+
+
+class Traffic(StrEnum):
+    EGRESS = auto()
+    PUBLISHED = auto()
+    HOST = auto()
+
+
+class Passage(NamedTuple):
+    """One kind of ``packets``, and the netfilter ``hooks`` between its two counters.
+
+    ``from_container``: the first counter precedes the reverse-path checks of other firewalls.
+    ``is_reply``: the firewall has accepted the request, so nobody intends to drop these packets.
+    """
+
+    name: str
+    traffic: Traffic
+    packets: str
+    hooks: tuple[str, ...]
+    from_container: bool = False
+    is_reply: bool = False
+    version: int = 4
+
+    def over(self, version: int) -> "Passage":
+        return self._replace(version=version)
+
+    @property
+    def entered(self) -> str:
+        return f"{self.name}_entered{self.version}"
+
+    @property
+    def left(self) -> str:
+        return f"{self.name}_left{self.version}"
+
+    @property
+    def unmarked(self) -> str:
+        """Counts the packets that a firewall has deprived of tulle's mark, to explain a loss."""
+        return f"{self.name}_unmarked{self.version}"
+
+
+_FORWARDED = "prerouting", "forward", "postrouting"
+_TO_EXTERNAL = "new connections from containers to external networks"
+
+# Egress has a passage on each side of tulle's own forward chain, which drops what isolation forbids.
+EGRESS_ARRIVES = Passage("egress_arrives", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[:2], from_container=True)
+_EGRESS_LEAVES = Passage("egress_leaves", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[1:])
+# A flow's first frame crosses the bridge to the VXLAN device before any host routes it. If br_netfilter lets
+# a firewall drop it there, no flow is cached, and the other two passages see nothing.
+_EGRESS_BRIDGED = _EGRESS_LEAVES._replace(name="egress_bridged")
+_EGRESS_REPLY = Passage(
+    "egress_reply", Traffic.EGRESS, "replies from external networks to containers", _FORWARDED
+)
+_CLIENT = Passage("client", Traffic.PUBLISHED, "new connections to published ports", _FORWARDED)
+_BACKEND = Passage(
+    "backend", Traffic.PUBLISHED, "replies of published ports", _FORWARDED, from_container=True, is_reply=True
+)
+_HOST = Passage(
+    "host", Traffic.HOST, "this host's connections to container addresses", ("output", "postrouting")
+)
+_HOST_REPLY = Passage(
+    "host_reply",
+    Traffic.HOST,
+    "containers' replies to this host",
+    ("prerouting", "input"),
+    from_container=True,
+    is_reply=True,
+)
+_EGRESS = EGRESS_ARRIVES, _EGRESS_LEAVES, _EGRESS_BRIDGED, _EGRESS_REPLY
+PASSAGES = tuple(
+    passage.over(version)
+    for version in FAMILIES
+    for passage in (*_EGRESS, _CLIENT, _BACKEND, _HOST, _HOST_REPLY)
+)
+
+CHAINS = (
+    Chain("arrived", "prerouting", "filter", -304),  # before the raw table of iptables
+    Chain("translated", "prerouting", "filter", -98),  # after DNAT, and after tulle has marked the packet
+    Chain("routed", "forward", "filter", -6),  # after the mangle table, before tulle's forward chain
+    Chain("allowed", "forward", "filter", -4),  # after tulle's forward chain, before the filter table
+    Chain("sent", "output", "filter", -309),
+    Chain("delivered", "input", "filter", 311),
+    Chain("leaving", "postrouting", "filter", 301),
+)
+
+_SYN, _ACK = 0x02, 0x10
+_IS_SYN, _IS_SYN_ACK = (
+    match(bits(field("tcp", "flags"), _SYN | _ACK), flags) for flags in (_SYN, _SYN | _ACK)
+)
+_IS_REQUEST, _IS_REPLY = (match(connection("direction"), direction) for direction in ("original", "reply"))
+_HAS_NO_SNAT = match(HAS_SNAT["match"]["left"], 0)
+_HAS_ROUTE = match(route("oif"), 0, "!="), match(route("type"), "local", "!=")
+_LACKS_CONNECTION_MARK = marks.has(marks.CONNECTION, marks.ROUTED, "!=")
+_ROUTED, _UNROUTED, _CONTAINERS = "@routed", "@unrouted", "@containers"
+
+
+def table(
+    version: int, gateway: Gateway, routed: Routed, exposed: Sequence[IPv4Network]
+) -> list[nft.Command]:
+    """The commands that create the table of one IP version.
+
+    ``exposed``: the subnets that this host has routes to, so that their packets need no mark.
+    """
+    containers = collapse_addresses([*routed.networks, *filter(None, [gateway.inside])])
+    subnets: dict[str, list[IPv4Network] | list[IPv6Network]]
+    if version == 4:
+        subnets = {_ROUTED: [*routed.networks], _UNROUTED: [*routed.without], _CONTAINERS: [*containers]}
+    else:
+        with_ipv6 = ([*map(subnet_with_prefix, some)] for some in (routed.networks, routed.without))
+        subnets = dict(zip((_ROUTED, _UNROUTED, _CONTAINERS), (*with_ipv6, [PREFIX]), strict=True))
+    sets = [
+        nft.Set(name[1:], f"ipv{version}_addr", list(map(prefix, members)), {"flags": ["interval"]})
+        for name, members in subnets.items()
+    ]
+    rules = _Rules(version, gateway, exposed if version == 4 else ())
+    return nft.whole_table(TABLE, CHAINS, rules.all(), sets, FAMILIES[version])
+
+
+class _Rules:
+    """Builds the counting rules of one IP version, with a method for each kind of traffic."""
+
+    def __init__(self, version: int, gateway: Gateway, exposed: Sequence[IPv4Network]) -> None:
+        self._version, self._protocol, self._exposed = version, FAMILIES[version], exposed
+        self._own_address = str(gateway.address if version == 4 else RESOLVER_6)
+        self._source, self._destination = (field(self._protocol, name) for name in ("saddr", "daddr"))
+        self._from_bridge, self._to_bridge = (
+            match(meta(key), gateway.bridge) for key in ("iifname", "oifname")
+        )
+        self._external, self._outwards = (
+            match(meta(key), gateway.bridge, "!=") for key in ("iifname", "oifname")
+        )
+        # With br_netfilter, the hooks also see bridged packets, which have another destination MAC address.
+        self._to_gateway = self._from_bridge, match(field("ether", "daddr"), gateway.mac)
+        self._to_elsewhere = match(self._destination, _CONTAINERS, "!="), *_HAS_ROUTE
+        self._host_sources = prefix(HOST_SOURCES if version == 4 else HOST_SOURCES_6)
+
+    def all(self) -> Iterator[Rule]:
+        yield from self._egress()
+        yield from self._egress_replies()
+        yield from self._published()
+        yield from self._of_host()
+
+    def _counters(self, passage: Passage) -> list[Expression]:
+        """The statements that count ``entered``, ``left`` and ``unmarked``."""
+        own = passage.over(self._version)
+        return [{"counter": name} for name in (own.entered, own.left, own.unmarked)]
+
+    def _needs_mark(self, address: Expression) -> list[Expression]:
+        """Match if this address is a container's, to which the host has no route of its own."""
+        return [match(address, _ROUTED), *(match(address, prefix(subnet), "!=") for subnet in self._exposed)]
+
+    def _egress(self) -> Iterator[Rule]:
+        entered, left, _ = self._counters(EGRESS_ARRIVES)
+        has_egress = match(self._source, _ROUTED), match(self._source, _UNROUTED, "!=")
+        # The raw table precedes conntrack, so headers must tell which packets begin a connection.
+        is_ping = match(meta("l4proto"), "icmp" if self._version == 4 else "ipv6-icmp")
+        openers = _IS_SYN, match(field("udp", "dport"), 53), is_ping
+        for begins in openers:
+            yield "arrived", "", [begins, *self._to_gateway, *has_egress, *self._to_elsewhere, entered]
+            yield "routed", "", [begins, *self._to_gateway, left]
+        yield "translated", "redirected, as by a proxy", [TRANSLATED, _IS_REQUEST, self._from_bridge, left]
+
+        entered, left, _ = self._counters(_EGRESS_BRIDGED)
+        internal = _CONTAINERS, self._own_address, self._host_sources
+        bridged = [self._to_bridge, *has_egress, *(match(self._destination, own, "!=") for own in internal)]
+        to_any_gateway = match(field("ether", "daddr"), GATEWAY_MAC)
+        for begins in openers:
+            yield "allowed", "", [begins, to_any_gateway, *bridged, entered]
+        yield "leaving", "", [*bridged, match(meta("pkttype"), "multicast", "!="), left]
+
+        entered, left, unmarked = self._counters(_EGRESS_LEAVES)
+        first = IS_FIRST, self._from_bridge, self._outwards
+        is_marked, lacks_mark = (marks.has(marks.PACKET, marks.ROUTED, op) for op in ("==", "!="))
+        needs_mark = *first, NOT_TRANSLATED, *has_egress, *self._needs_mark(self._source)
+        yield "routed", "lost unless tulle restores the mark", [*needs_mark, lacks_mark, entered, unmarked]
+        yield "allowed", "", [*first, NOT_TRANSLATED, is_marked, entered]
+        not_masqueraded = _LACKS_CONNECTION_MARK, _HAS_NO_SNAT
+        yield "leaving", "no reply could return", [*needs_mark, *not_masqueraded, unmarked, RETURN]
+        yield "leaving", "", [*first, NOT_TRANSLATED, left]
+
+    def _egress_replies(self) -> Iterator[Rule]:
+        entered, left, unmarked = self._counters(_EGRESS_REPLY)
+        reply = _IS_SYN_ACK, _IS_REPLY, HAS_SNAT, NOT_TRANSLATED, self._external
+        to_container = match(self._destination, _ROUTED)
+        yield "translated", "", [*reply, to_container, entered]
+        has_lost_mark = *reply, *self._needs_mark(self._destination), _LACKS_CONNECTION_MARK
+        yield "translated", "", [*has_lost_mark, unmarked]
+        yield "leaving", "the next reply would not be routed", [*has_lost_mark, self._to_bridge, RETURN]
+        to_any_bridge = match(meta("oifkind"), "bridge")  # Docker's bridges can have the same subnets
+        yield "leaving", "", [*reply, to_container, to_any_bridge, left]
+
+    def _published(self) -> Iterator[Rule]:
+        entered, left, _ = self._counters(_CLIENT)
+        yield "translated", "", [IS_FIRST, marks.has(marks.PACKET, marks.AWAITS_ROUTING), entered]
+        forwarded = match(meta("iif"), 0, "!="), self._external, self._to_bridge
+        yield "leaving", "", [IS_FIRST, TRANSLATED, *forwarded, left]
+
+        entered, left, _ = self._counters(_BACKEND)
+        to_client = match(self._destination, self._host_sources, "!="), *self._to_elsewhere
+        yield "arrived", "", [_IS_SYN_ACK, *self._to_gateway, *to_client, entered]
+        yield "leaving", "", [_IS_SYN_ACK, self._from_bridge, left]
+
+    def _of_host(self) -> Iterator[Rule]:
+        entered, left, unmarked = self._counters(_HOST)
+        yield "sent", "", [_IS_SYN, match(self._destination, _CONTAINERS), entered]
+        sent = _IS_SYN, match(meta("iif"), 0)
+        from_uplink = (match(self._source, own, "!=") for own in (_ROUTED, self._own_address))
+        missed_snat = match(marks.CONNECTION, 0, "!="), _HAS_NO_SNAT, NOT_TRANSLATED, *from_uplink
+        to_container = self._to_bridge, *self._needs_mark(self._destination)
+        yield "leaving", "no reply could return", [*sent, *to_container, *missed_snat, unmarked, RETURN]
+        yield (
+            "leaving",
+            "",
+            [*sent, match(tracked_destination(self._protocol, "original"), _CONTAINERS), left],
+        )
+
+        # Replies to the gateway's own address pass reverse-path checks, and would hide the others' loss.
+        entered, left, _ = self._counters(_HOST_REPLY)
+        not_to_own = match(self._destination, self._own_address, "!=")
+        for to_host in (match(self._destination, self._host_sources), IS_LOCAL):
+            yield "arrived", "", [_IS_SYN_ACK, *self._to_gateway, not_to_own, to_host, entered, RETURN]
+        reply = _IS_SYN_ACK, self._from_bridge
+        was_not_to_own = match(tracked_destination(self._protocol, "reply"), self._own_address, "!=")
+        yield "delivered", "", [*reply, was_not_to_own, left]
+        yield "leaving", "to a client that the host masquerades", [*reply, was_not_to_own, HAS_SNAT, left]

@@ -1,0 +1,155 @@
+"""Tells another firewall's default deny from the administrator's explicit rules.
+
+A default deny is a drop policy, or a drop that selects no address, port or other detail, in the base chain or
+in a chain that it calls in the same way, such as a firewalld zone. In input chains it may select interfaces,
+TCP or UDP. Elsewhere such a rule is explicit: a VPN's kill switch, or the isolation of a bridge.
+
+The difference matters because tulle puts its accept rules before a default deny, but lets explicit rules take
+precedence. In an input chain:
+
+    tcp dport 22 accept; policy drop           the end of the chain is a default deny
+    ip saddr 192.0.2.1 drop; iif eth0 reject   the drop is explicit; the reject is a partial default deny
+    jump f, with f: ip saddr @ok return; drop  f is an allowlist, so its drop is explicit
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign.foreign_rules import (
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Place,
+    Verdict,
+)
+
+USER_CHAIN = "DOCKER-USER"
+_EXPLICIT_CHAINS = "DOCKER", "KUBE-", "cali-", "ufw-user-", "ufw6-user-"
+"""Prefixes of chains that have only explicit rules, or whose owners tolerate no other rules there."""
+_ANONYMOUS_CHAINS = "__chain"
+"""The prefix for `jump { ... }`. The kernel refuses further rules there."""
+_INTERFACES = Field.INCOMING, Field.OUTGOING
+_NOT_LOOPBACK = [Condition(field, ("lo",), negated=True) for field in _INTERFACES]
+PROTOCOLS = "tcp", "udp"
+_NEW_CONNECTION = {Field.STATE: "new", Field.TCP_FLAGS: "syn"}
+
+
+class DefaultDeny(NamedTuple):
+    """One default deny. ``place``: its chain and position; for a drop policy, the end of the chain.
+
+    ``scope``: its own conditions for interfaces, protocols and IP versions. ``is_partial``: it or a jump to
+    it has such conditions, so it drops only a part of the remaining traffic.
+    """
+
+    place: Place
+    scope: tuple[Condition, ...] = ()
+    is_partial: bool = False
+
+
+def first_position(table: ForeignTable, chain: str) -> int:
+    """The index after the last jump to DOCKER-USER, or 0. No rule of tulle comes earlier."""
+    jumps = (number for number, rule in enumerate(table.rules(chain), 1) if rule.target == USER_CHAIN)
+    return max(jumps, default=0)
+
+
+def is_editable(chain: str) -> bool:
+    """Whether tulle may add rules to a chain."""
+    return not chain.startswith((*_EXPLICIT_CHAINS, _ANONYMOUS_CHAINS))
+
+
+def find(table: ForeignTable, base: BaseChain) -> list[DefaultDeny]:
+    """The default denies that packets can reach from this chain."""
+    if base.hook == "postrouting":  # all its rules are explicit
+        return []
+    search = _Search(table, base.hook)
+    search.visit(base.name, is_partial=False, return_drops=base.has_drop_policy)
+    if base.hook != "input" and all(deny.is_partial for deny in search.found):
+        return []
+    return search.found
+
+
+class _Search:
+    """A walk from one base chain through the chains that it calls, which collects the default denies."""
+
+    def __init__(self, table: ForeignTable, hook: str) -> None:
+        self._table, self._hook = table, hook
+        self.found: list[DefaultDeny] = []
+
+    def visit(self, chain: str, is_partial: bool, return_drops: bool) -> bool:
+        """Collect the default denies of a chain. Returns whether packets can return from it.
+
+        ``is_partial``: a jump on the path here had conditions. ``return_drops``: packets that return from
+        this chain meet the drop policy, so a return is a default deny too.
+        """
+        rules = self._table.rules(chain)
+        can_return = False
+        is_allowlist = False  # after `-s TRUSTED -j RETURN`, a drop means "all other sources": it is explicit
+        for position in range(first_position(self._table, chain), len(rules)):
+            rule, place = rules[position], Place(chain, position)
+            if rule.verdict in (Verdict.LOG, Verdict.NONE) or rule.target.startswith(_EXPLICIT_CHAINS):
+                continue
+            if not _is_broad(rule):
+                is_allowlist |= rule.verdict is Verdict.RETURN and not return_drops
+                continue
+            deny, next_rule_is_reached = _as_deny(rule, place, is_partial), bool(rule.conditions)
+            if self._denies(rule) or (rule.verdict is Verdict.RETURN and return_drops):
+                if not is_allowlist and self._is_default(deny):
+                    self.found.append(deny)
+            elif rule.target.startswith(_ANONYMOUS_CHAINS):
+                next_rule_is_reached = True
+            elif rule.verdict is Verdict.JUMP:
+                next_rule_is_reached |= self.visit(rule.target, deny.is_partial, return_drops=False)
+            elif rule.verdict is Verdict.GOTO:
+                can_return |= self.visit(rule.target, deny.is_partial, return_drops)
+            else:
+                can_return |= rule.verdict is Verdict.RETURN
+            if not next_rule_is_reached:
+                return can_return or is_allowlist
+        if return_drops:
+            self.found.append(DefaultDeny(Place(chain, len(rules)), is_partial=is_partial))
+        return True
+
+    def _is_default(self, deny: DefaultDeny) -> bool:
+        """Whether a drop is a default deny in spite of its ``scope``. Outside of input chains, that is so
+        only in a final series of drops, such as "reset TCP, reject the rest".
+        """
+        if self._hook == "input" or not deny.scope:
+            return True
+        rest = self._table.rules(deny.place.chain)[deny.place.position :]
+        has_interface = any(condition.field in _INTERFACES for condition in deny.scope)
+        return not has_interface and all(map(self._denies, rest)) and not rest[-1].conditions
+
+    def _denies(self, rule: ForeignRule) -> bool:
+        """Whether it drops, or calls a chain like LOGDROP, which explicit rules may call too."""
+        if not rule.target:
+            return rule.verdict is Verdict.DROP
+        called = [each for _, each in self._table.reachable(rule.target)]
+        if any(each.verdict in (Verdict.ACCEPT, Verdict.RETURN) for each in called):
+            return False
+        has_explicit_rule = any(each.verdict is not Verdict.LOG and not _is_broad(each) for each in called)
+        # A chain with rules of its own that all traffic passes, such as a zone, is visited instead.
+        if has_explicit_rule and all(map(_is_broad, self._jumps_to(rule.target))):
+            return False
+        return any(not each.conditions and self._denies(each) for each in self._table.rules(rule.target))
+
+    def _jumps_to(self, chain: str) -> Iterator[ForeignRule]:
+        return (rule for rules in self._table.chains.values() for rule in rules if rule.target == chain)
+
+
+def _as_deny(rule: ForeignRule, place: Place, is_partial: bool) -> DefaultDeny:
+    """The default deny that a broad rule would be."""
+    scope = tuple(
+        each for each in rule.conditions if each.field not in _NEW_CONNECTION and each not in _NOT_LOOPBACK
+    )
+    return DefaultDeny(place, scope, is_partial or bool(scope))
+
+
+def _is_broad(rule: ForeignRule) -> bool:
+    """Whether it matches all new TCP or UDP connections on some interface."""
+    return all(
+        condition.field in (*_INTERFACES, Field.FAMILY)
+        or any(condition.matches({**_NEW_CONNECTION, Field.PROTOCOL: name}) for name in PROTOCOLS)
+        for condition in rule.conditions
+    )

@@ -1,0 +1,73 @@
+"""Finds the chains of other processes that drop packets now, to tell users where to look."""
+
+import struct
+import time
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign.nft_rules import DROP, chain_name, number_of, parse_rule
+from tulle.host.firewall.ruleset import OWN_TABLE
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables.nfnetlink import (
+    CHAIN_COUNTERS,
+    CHAIN_NAME,
+    CHAIN_POLICY,
+    FAMILIES,
+    GETCHAIN,
+    GETRULE,
+    RULE_CHAIN,
+    TABLE,
+    Message,
+    NftSocket,
+    text_of,
+)
+
+_PACKETS = 2
+"""The attribute of a counter."""
+
+
+class _Dropping(NamedTuple):
+    """A rule, or the policy of a chain (without a ``handle``)."""
+
+    chain: str
+    handle: bytes
+
+
+def find_drops(seconds: float) -> list[str]:
+    """The chains that may have dropped packets during this time. Blocking. Raises OSError.
+
+    A rule with a counter, as all iptables rules have, is left out unless the counter has grown. A drop rule
+    without a counter is always suspected.
+    """
+    before = dict(_drops())
+    time.sleep(seconds)
+    return sorted(
+        {dropping.chain for dropping, packets in _drops() if packets < 0 or packets > before.get(dropping, 0)}
+    )
+
+
+def _drops() -> Iterator[tuple[_Dropping, int]]:
+    """Each rule and chain policy that drops packets, with how many it has dropped; -1 without a counter."""
+    with NftSocket() as kernel:
+        chains, rules = kernel.dump(GETCHAIN), kernel.dump(GETRULE)
+    for message, found in _of_others(chains):
+        if number_of(found.get(CHAIN_POLICY, b"")) == DROP:
+            chain = chain_name(message.family, text_of(found[TABLE]), text_of(found[CHAIN_NAME]))
+            yield _Dropping(chain, b""), _packets(found.get(CHAIN_COUNTERS, b""))
+    for message, found in _of_others(rules):
+        rule = parse_rule(found)
+        if rule.drops:
+            chain = chain_name(message.family, text_of(found[TABLE]), text_of(found[RULE_CHAIN]))
+            yield _Dropping(chain, rule.handle), _packets(dict(rule.expressions).get("counter", b""))
+
+
+def _of_others(messages: list[Message]) -> Iterator[tuple[Message, dict[int, bytes]]]:
+    for message in messages:
+        found = dict(attributes(message.body))
+        if message.family in FAMILIES.values() and not text_of(found[TABLE]).startswith(OWN_TABLE):
+            yield message, found
+
+
+def _packets(counter: bytes) -> int:
+    found = dict(attributes(counter)).get(_PACKETS)
+    return -1 if found is None else int(struct.unpack(">Q", found)[0])

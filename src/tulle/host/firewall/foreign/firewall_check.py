@@ -1,0 +1,103 @@
+"""Runs the firewall check: whether containers' traffic really passes this host's other firewalls.
+
+It writes and reads the nftables tables with the counters (``checkpoints``), which ``outcome`` judges. The
+tables slow every packet, so they are removed when the daemon stops, and when ``outcome`` finds the host busy
+and no traffic lost.
+"""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from ipaddress import IPv4Network
+from pathlib import Path
+
+from tulle.host.firewall.default_gateway import Gateway, Routed
+from tulle.host.firewall.foreign import checkpoints
+from tulle.host.firewall.foreign.outcome import Counts, Outcome
+from tulle.host.nftables.owned_table import OwnedTable
+
+log = logging.getLogger(__name__)
+
+_STATISTICS = Path("/proc/thread-self/net")
+
+_Networks = tuple[Routed, Sequence[IPv4Network]]
+"""The networks whose gateway the host is, and the subnets on which it is exposed."""
+
+
+class FirewallCheck:
+    """Reconciles the counting tables, and feeds ``outcome``. It does nothing until ``start``."""
+
+    def __init__(self) -> None:
+        self.outcome = Outcome()
+        self._tables = {
+            version: OwnedTable(checkpoints.TABLE, family) for version, family in checkpoints.FAMILIES.items()
+        }
+        self._lock = asyncio.Lock()
+        self._gateway: Gateway | None = None
+        self._networks: _Networks | None = None
+        self._is_written = False
+
+    def start(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+
+    def resume(self) -> None:
+        """Count again from the next ``count`` on, because a user is looking for a problem."""
+        self.outcome.resume(asyncio.get_running_loop().time())
+
+    async def count(self, networks: _Networks, other_rules: object) -> Counts:
+        """Read the counters; empty if there are none. ``other_rules`` changes with the rules of the other
+        firewalls. Raises OSError."""
+        async with self._lock:
+            if self._gateway is None:
+                return {}
+            if networks != self._networks:
+                self.resume()
+            counts, all_packets = await asyncio.to_thread(lambda: (self._read(), _all_packets()))
+            self.outcome.record(counts, other_rules, asyncio.get_running_loop().time(), all_packets)
+            if not self.outcome.is_counting:
+                await asyncio.to_thread(self._remove)
+            elif networks != self._networks or not counts:
+                await asyncio.to_thread(self._write, self._gateway, networks)
+                counts = await asyncio.to_thread(self._read)
+                self.outcome.counters_reset()
+            return counts
+
+    async def stop(self) -> None:
+        async with self._lock:
+            self._gateway = None
+            try:
+                await asyncio.to_thread(self._remove)
+            except OSError as error:
+                log.warning("the table %s stays until the next start: %s", checkpoints.TABLE, error)
+
+    def _read(self) -> Counts:
+        """Empty if the check has paused, or another process has changed or removed a table."""
+        tables = self._tables.values()
+        if not self._is_written or any(table.difference() for table in tables):
+            return {}
+        return {name: packets for table in tables for name, packets in table.counters().items()}
+
+    def _write(self, gateway: Gateway, networks: _Networks) -> None:
+        self._is_written = True
+        for version, table in self._tables.items():
+            table.write(checkpoints.table(version, gateway, *networks))
+        self._networks = networks
+
+    def _remove(self) -> None:
+        if self._is_written:
+            for table in self._tables.values():
+                table.remove()
+            self._is_written = False
+
+
+def _all_packets() -> int:
+    """The packets that the IP stack has received and sent. A counter in the tables would change the output of
+    `nft list ruleset` all the time, even on an idle host."""
+    names, values = (line.split() for line in (_STATISTICS / "snmp").read_text().splitlines()[:2])
+    statistics = dict(zip(names, values, strict=True))
+    with suppress(FileNotFoundError):  # the kernel has no IPv6
+        words = (_STATISTICS / "snmp6").read_text().split()
+        statistics |= dict(zip(words[::2], words[1::2], strict=True))
+    directions = "InReceives", "OutRequests", "Ip6InReceives", "Ip6OutRequests"
+    return sum(int(statistics.get(name, 0)) for name in directions)

@@ -1,0 +1,212 @@
+"""Decides what tulle needs from a firewalld that protects its nftables table (``NftablesTableOwner=yes``).
+
+Only the runtime configuration changes (``firewalld_api``); the reconciler repeats it after a reload.
+tulle's interfaces join the zone ``trusted``, and tulle's own table filters what arrives on them. Its ports
+are opened in the default zone, unless an administrator may have restricted them: see ``plan``.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign.nft_rules import chain_name
+from tulle.host.firewall.foreign.protected_tables import (
+    PortRule,
+    ProtectedTable,
+    includes,
+    interfaces_of,
+    ports_of_chain,
+)
+from tulle.host.firewall.ruleset import PRIVATE_SUBNETS, FirewallConfig
+from tulle.host.nftables.nfnetlink import FAMILIES
+
+TABLE = FAMILIES["inet"], "firewalld"
+TRUSTED = "trusted"
+OWN_RULE = 'rule priority="26783" '
+"""The beginning of tulle's rich rules. The priority identifies them, and puts them last in their zone."""
+
+
+class Zone(NamedTuple):
+    """The runtime settings of a zone."""
+
+    target: str = "default"
+    interfaces: tuple[str, ...] = ()
+    sources: tuple[str, ...] = ()
+    rules: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The default zone and the other active zones, and the rich rules of the policies for this host.
+
+    ``local``: the bridges of containers and virtual machines on this host, with their subnets.
+    ``egress_zones``: the zones to which the active policies apply.
+    """
+
+    default: str
+    zones: Mapping[str, Zone]
+    policy_rules: tuple[str, ...] = ()
+    local: Collection[str | IPv4Network | IPv6Network] = ()
+    egress_zones: Collection[str] = ()
+
+
+class Change(NamedTuple):
+    """A call that adds an interface or a rich rule to a zone, or removes it."""
+
+    method: str
+    zone: str
+    value: str
+
+
+class Plan(NamedTuple):
+    """``obstacle``: why tulle's ports stay closed although nobody has a rule for them; "" if they do not."""
+
+    changes: list[Change]
+    obstacle: str = ""
+
+
+def plan(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> Plan:
+    """What firewalld lacks. An administrator's decisions take precedence.
+
+    An interface stays in the zone that it has, and a port with a rule is left alone. No port is opened if a
+    rule is specifically for tulle, or if firewalld distinguishes between senders: the administrator then
+    chooses who may connect.
+    """
+    bound = {interface for zone in settings.zones.values() for interface in zone.interfaces}
+    changes = [Change("addInterface", TRUSTED, name) for name in _interfaces(config) if name not in bound]
+    ports = _ports(config)
+    rules = _administrator_rules(settings, table, config)
+    closed = [port for port in ports if not any(rule.matches(*port) for rule in rules)]
+    if settings.zones[settings.default].target == "ACCEPT":
+        closed = []
+    restriction = _restriction(settings, config)
+    if any(_is_for_tulle(rule, config) for rule in rules):
+        restriction = "firewalld has rules for only some of tulle's ports"
+    accepts = [f"{OWN_RULE}{source}{_accept(*port)}" for source in _sources(config) for port in closed]
+    wanted = [] if restriction else [(settings.default, rule) for rule in accepts]
+    actual = own_rules(settings)
+    changes += [Change("addRichRule", *rule) for rule in wanted if rule not in actual]
+    changes += [Change("removeRichRule", *rule) for rule in actual if rule not in wanted]
+    lacks_required_port = any(number == config.port for number, _ in closed)
+    return Plan(changes, restriction if lacks_required_port else "")
+
+
+def _ports(config: FirewallConfig) -> list[tuple[int, str]]:
+    return [(config.port, "tcp"), (config.port, "udp"), (config.port + 1, "udp")]
+
+
+def _sources(config: FirewallConfig) -> list[str]:
+    """The part of each rich rule between its priority and its port."""
+    if not config.private_only:
+        return [""]
+    return [f'family="ipv{subnet.version}" source address="{subnet}" ' for subnet in PRIVATE_SUBNETS]
+
+
+def _accept(port: int, protocol: str) -> str:
+    return f'port port="{port}" protocol="{protocol}" accept'
+
+
+def _administrator_rules(settings: Settings, table: ProtectedTable, config: FirewallConfig) -> list[PortRule]:
+    """The rules for ports that apply to packets from other hosts, without tulle's own.
+
+    The default zone's drops precede tulle's rules, so they apply anyway. They are left out, because a ban of
+    one address would otherwise close the port for all hosts.
+    """
+    zones = settings.default, *_external_zones(settings, config)
+    chains = tuple(f"filter_IN_{name}_" for name in (*zones, "policy"))
+    own = Counter(
+        PortRule(f"filter_IN_{zone}_post", protocol, (range(port, port + 1),))
+        for zone, rule in own_rules(settings)
+        for port, protocol in _ports(config)
+        if rule.endswith(_accept(port, protocol))
+    )
+    ignored = f"filter_IN_{settings.default}_deny", f"filter_IN_{settings.default}_log"
+    rules = Counter(table.ports) - own
+    return [rule for rule in rules if rule.chain.startswith(chains) and rule.chain not in ignored]
+
+
+def _is_for_tulle(rule: PortRule, config: FirewallConfig) -> bool:
+    """Whether it specifies tulle's ports, and not a range that happens to contain them."""
+    return any(config.port <= span.start and span.stop <= config.port + 2 for span in rule.ports)
+
+
+def _external_zones(settings: Settings, config: FirewallConfig) -> list[str]:
+    """The zones besides the default zone that apply to some other machines."""
+    local = [*settings.local, *_interfaces(config)]
+    return [
+        name
+        for name, zone in settings.zones.items()
+        if name != settings.default
+        and not all(_is_local(sender, local) for sender in (*zone.interfaces, *zone.sources))
+    ]
+
+
+def _interfaces(config: FirewallConfig) -> list[str]:
+    return list(filter(None, (config.bridge, config.wireguard)))
+
+
+def own_rules(settings: Settings) -> list[tuple[str, str]]:
+    """tulle's rich rules, each with its zone."""
+    return [
+        (name, rule)
+        for name, zone in settings.zones.items()
+        for rule in zone.rules
+        if rule.startswith(OWN_RULE)
+    ]
+
+
+def _restriction(settings: Settings, config: FirewallConfig) -> str:
+    """How an administrator has restricted who may connect to this host; "" if not at all."""
+    default = settings.zones[settings.default]
+    if default.target != "default":
+        return f"the default zone {settings.default} refuses connections"
+    if zones := _external_zones(settings, config):
+        return f"the zone {zones[0]} is in use"
+    if any(map(_accepts_a_source, (*default.rules, *settings.policy_rules))):
+        return "a rich rule accepts certain sources"
+    return ""
+
+
+def _is_local(sender: str, local: Iterable[str | IPv4Network | IPv6Network]) -> bool:
+    """Whether an interface or a source of a zone stands for containers or virtual machines of this host."""
+    try:
+        return ip_network(sender, strict=False) in local
+    except ValueError:
+        return sender in local
+
+
+def _accepts_a_source(rule: str) -> bool:
+    """Whether a rich rule accepts some sources at any port."""
+    words = set(rule.split())
+    return {"source", "accept"} <= words and not words & {"port", "service", "icmp-type"}
+
+
+def rejects_forwarding(settings: Settings, bridge: str) -> str:
+    """The zone of the bridge, if firewalld forwards nothing to it and no policy decides that; otherwise "".
+
+    Only a policy permits forwarding between zones. A new one needs a reload, which would discard the runtime
+    settings of the administrator and of other software, so tulle creates none.
+    """
+    zone = next((name for name, zone in settings.zones.items() if bridge in zone.interfaces), TRUSTED)
+    is_accepted = zone == settings.default or settings.zones[settings.default].target == "ACCEPT"
+    return "" if is_accepted or zone in settings.egress_zones else zone
+
+
+def rejects_containers(bridge: str, default_denies: Collection[str]) -> bool:
+    """Whether the bridge has no zone, and the default zone rejects connections to this host.
+
+    If the table is unprotected, tulle leaves the zones alone, and its accept rules do not cover the host's
+    services. Blocking. Raises OSError.
+    """
+    has_zone = includes(interfaces_of(*TABLE), bridge)
+    return not has_zone and chain_name(*TABLE, "filter_INPUT") in default_denies
+
+
+def strict_forward_ports() -> list[range] | None:
+    """With StrictForwardPorts=yes, the only ports whose DNAT firewalld accepts; otherwise None.
+
+    Blocking. Raises OSError.
+    """
+    return ports_of_chain(*TABLE, "filter_FORWARD_dnat")

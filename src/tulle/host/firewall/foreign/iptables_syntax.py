@@ -1,0 +1,106 @@
+"""Parses the lines of ``iptables -S`` into ``ForeignRule`` values, the form in which tulle evaluates other
+firewalls, and formats tulle's own rules as such lines.
+"""
+
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from ipaddress import ip_network
+
+from tulle.host.firewall.foreign.foreign_rules import (
+    UNKNOWN,
+    Condition,
+    Field,
+    ForeignRule,
+    Mark,
+    Verdict,
+    addresses,
+    reverse_path,
+    subnet_of,
+)
+from tulle.host.firewall.foreign.nft_rules import XT_TARGETS
+from tulle.host.firewall.foreign.xt_matches import tcp_flags
+from tulle.host.firewall.marks import AWAITS_ROUTING, MASK
+
+_VERDICTS = {**XT_TARGETS, "ACCEPT": Verdict.ACCEPT, "RETURN": Verdict.RETURN}
+_JUMPS = {"-j": Verdict.JUMP, "-g": Verdict.GOTO}
+_NAMED = {"-i": Field.INCOMING, "-o": Field.OUTGOING, "-p": Field.PROTOCOL}
+_ADDRESSES = {"-s": Field.SOURCE, "-d": Field.DESTINATION}
+_OPTIONS = {field: option for option, field in (_NAMED | _ADDRESSES).items()}
+_KNOWN_MATCHES = "tcp", "udp", "multiport", "mark", "comment", "conntrack", "state"
+_RPFILTER_OPTIONS = "--invert", "--validmark", "--accept-local"
+_WHOLE_MARK = "0xffffffff"
+_SET_MARK = f"MARK --set-xmark {AWAITS_ROUTING:#x}/{MASK:#x}"
+
+
+def parse(text: str, chains: Collection[str]) -> ForeignRule:
+    """The rule in the text after "-A CHAIN". ``chains``: the chains of its table."""
+    words, comment = _split(text), ""
+    if "--comment" in words[:-1]:
+        index = words.index("--comment")
+        comment = words[index + 1]
+        del words[index : index + 2]
+    end = next((index for index, word in enumerate(words[:-1]) if word in _JUMPS), len(words))
+    conditions, target = tuple(_conditions(words[:end])), "".join(words[end + 1 : end + 2])
+    if target in chains:
+        return ForeignRule(conditions, _JUMPS[words[end]], target, comment, text)
+    return ForeignRule(conditions, _VERDICTS.get(target, Verdict.NONE), "", comment, text)
+
+
+def _split(text: str) -> list[str]:
+    try:
+        return shlex.split(text) if '"' in text else text.split()
+    except ValueError:  # a comment with a line break
+        return text.split()
+
+
+def _conditions(words: Sequence[str]) -> Iterator[Condition]:
+    for index, option in enumerate(words):
+        arguments = words[index + 1 : index + 3]
+        if not option.startswith("-") or (option == "-m" and arguments and arguments[0] in _KNOWN_MATCHES):
+            continue
+        if option in _RPFILTER_OPTIONS:
+            continue
+        if [option, *arguments[:1]] == ["-m", "rpfilter"] and "--loose" not in words:
+            yield reverse_path(is_valid="--invert" not in words, uses_mark="--validmark" in words)
+            continue
+        try:
+            yield _condition(option, arguments, negated=index > 0 and words[index - 1] == "!")
+        except (ValueError, IndexError):  # such as a netmask that is no prefix
+            yield UNKNOWN
+
+
+def _condition(option: str, arguments: Sequence[str], negated: bool) -> Condition:
+    argument = arguments[0]
+    if option in _NAMED:
+        return Condition(_NAMED[option], (argument.replace("+", "*"),), negated)
+    if option in _ADDRESSES:
+        return Condition(_ADDRESSES[option], (addresses(ip_network(argument)),), negated)
+    if option in ("--dport", "--dports"):
+        spans = [span.split(":") for span in argument.split(",")]
+        return Condition(Field.PORT, tuple(range(int(span[0]), int(span[-1]) + 1) for span in spans), negated)
+    if option in ("--state", "--ctstate") and "NAT" not in argument:
+        return Condition(Field.STATE, tuple(argument.lower().split(",")), negated)
+    if option == "--tcp-flags":
+        # The arguments are a mask and the flags that must be set in it. Would a plain SYN match?
+        return tcp_flags(arguments[1] == ("SYN" if "SYN" in argument else "NONE"), negated)
+    if option == "--mark":
+        value, _, mask = argument.partition("/")
+        return Condition(Field.MARK, (Mark(int(value, 0), int(mask or _WHOLE_MARK, 0)),), negated)
+    return UNKNOWN
+
+
+def format_rule(rule: ForeignRule) -> str:
+    """The iptables arguments for one of tulle's rules. A rule without a verdict sets the packet's mark."""
+    target = _SET_MARK if rule.verdict is Verdict.NONE else rule.verdict.upper()
+    action = f'-m comment --comment "{rule.comment}" -j {target}'
+    return " ".join([*map(_format, rule.conditions), action])
+
+
+def _format(condition: Condition) -> str:
+    (value,) = condition.values
+    negation = "! " if condition.negated else ""
+    if isinstance(value, Mark):
+        return f"-m mark {negation}--mark {value.value:#x}/{value.mask:#x}"
+    if isinstance(value, range):
+        value = str(subnet_of(value))
+    return f"{negation}{_OPTIONS[condition.field]} {value.replace('*', '+')}"

@@ -1,0 +1,264 @@
+"""Decodes nftables rules into ``foreign_rules``. The numbers are from linux/nf_tables.h.
+
+The kernel stores a rule as a sequence of expressions: one loads a field into a register, ``bitwise`` may mask
+it, and ``cmp``, ``range`` or ``lookup`` tests it. Each test becomes a ``Condition``. What is not understood
+becomes ``UNKNOWN``; a test that selects neither clients nor services becomes ``UNSELECTIVE``.
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign import xt_matches
+from tulle.host.firewall.foreign.foreign_rules import (
+    REVERSE_PATHS,
+    UNKNOWN,
+    UNSELECTIVE,
+    Condition,
+    Field,
+    ForeignRule,
+    Mark,
+    Value,
+    Verdict,
+    reverse_path,
+)
+from tulle.host.firewall.foreign.nft_rules import (
+    XT_INFO,
+    XT_NAME,
+    XT_REVISION,
+    Rule,
+    number_of,
+    parse_rule,
+    part_of,
+    value_of,
+    verdict_of,
+)
+from tulle.host.netlink import interfaces
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables.nfnetlink import FAMILIES, RULE_CHAIN, Attributes, NftSocket, key_of, text_of
+
+_LOAD_REGISTER, _KEY = 1, 2
+"""Attributes of ``meta`` and ``ct``. Without that register, they set a value."""
+_PAYLOAD_HEADER, _PAYLOAD_OFFSET, _PAYLOAD_LENGTH = 2, 3, 4
+_OPERATOR, _OPERAND, _RANGE_END = 2, 3, 4
+_EQUAL, _NOT_EQUAL, _LESS, _AT_MOST, _GREATER, _AT_LEAST = range(6)
+_BITWISE_MASK, _BITWISE_XOR = 4, 5
+_LOOKUP_SET, _LOOKUP_RESULT, _LOOKUP_INVERTED = 1, 3, 5
+_VERDICT_REGISTER = 0
+_ELEMENT_DATA, _ELEMENT_FLAGS = 2, 3
+_INTERVAL_END, _CATCH_ALL = 1, 2
+_OBJECT_TYPE, _COUNTER_OBJECT = 1, 1
+_LIMIT_FLAGS, _LIMIT_OVER = 5, 1
+_DYNSET_STATEMENTS = frozenset({7, 10})
+_FIB_RESULT, _FIB_FLAGS = 2, 3
+_FIB_INTERFACE = 1
+_FIB_DESTINATION, _FIB_MARK, _FIB_SOURCE_AND_INCOMING = 2, 4, 1 | 8
+_NETWORK, _TRANSPORT = 1, 2
+_ANONYMOUS = "__"
+_LOADS = "meta", "ct", "payload", "fib"
+_ACTIONS = frozenset({"counter", "log", "immediate", "reject", "target"})
+_STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 64: "untracked"}
+_NAMES = {Field.PROTOCOL: {6: "tcp", 17: "udp"}, Field.FAMILY: {2: "ipv4", 10: "ipv6"}}
+_ADDRESSES = Field.SOURCE, Field.DESTINATION
+_NUMERIC = *_ADDRESSES, Field.PORT, Field.TRACKED_PORT
+_WITHOUT_SETS = Field.OTHER, Field.TCP_FLAGS, *REVERSE_PATHS
+_INDEX_SIZE = 4
+
+
+class _Loaded(NamedTuple):
+    """What a register holds. ``size``: the bytes of the whole field."""
+
+    field: Field
+    size: int = 0
+    mask: bytes = b""
+
+
+_OTHER = _Loaded(Field.OTHER)
+_KEYS = {
+    ("meta", 1): _Loaded(Field.UNSELECTIVE),  # the EtherType
+    ("meta", 19): _Loaded(Field.UNSELECTIVE),  # the packet type
+    ("meta", 3): _Loaded(Field.MARK),
+    ("meta", 4): _Loaded(Field.INCOMING, _INDEX_SIZE),
+    ("meta", 5): _Loaded(Field.OUTGOING, _INDEX_SIZE),
+    ("meta", 6): _Loaded(Field.INCOMING),
+    ("meta", 7): _Loaded(Field.OUTGOING),
+    ("meta", 15): _Loaded(Field.FAMILY),
+    ("meta", 16): _Loaded(Field.PROTOCOL),
+    ("meta", 17): _Loaded(Field.INCOMING_BRIDGE),
+    ("meta", 18): _Loaded(Field.OUTGOING_BRIDGE),
+    ("ct", 0): _Loaded(Field.STATE),
+    ("ct", 12): _Loaded(Field.TRACKED_PORT, 2),
+}
+_NETWORK_FIELDS = {
+    "ipv4": {9: _Loaded(Field.PROTOCOL, 1), 12: _Loaded(Field.SOURCE, 4), 16: _Loaded(Field.DESTINATION, 4)},
+    "ipv6": {6: _Loaded(Field.PROTOCOL, 1), 8: _Loaded(Field.SOURCE, 16), 24: _Loaded(Field.DESTINATION, 16)},
+}
+_TRANSPORT_FIELDS = {2: _Loaded(Field.PORT, 2), 13: _Loaded(Field.TCP_FLAGS, 1)}
+"""Both by offset."""
+_IS_IPV6 = Condition(Field.FAMILY, ("ipv6",))
+
+
+class Decoder(NamedTuple):
+    """Blocking. Raises OSError."""
+
+    kernel: NftSocket
+    family: int
+    table: str
+
+    def rules(self, chain: str = "") -> list[tuple[str, ForeignRule]]:
+        """The rules of a chain or of all chains, each with its chain."""
+        bodies = self.kernel.rules(self.family, self.table)
+        placed = ((text_of(body[RULE_CHAIN]), body) for body in bodies)
+        return [
+            (name, rule)
+            for name, body in placed
+            if chain in ("", name)
+            for rule in self.decode(parse_rule(body))
+        ]
+
+    def decode(self, rule: Rule) -> list[ForeignRule]:
+        """One rule, or one for each entry of its verdict map."""
+        build = partial(ForeignRule, comment=rule.comment, handle=str(number_of(rule.handle)))
+        conditions: list[Condition] = []
+        loaded, is_compared = _OTHER, True
+        for kind, data in rule.expressions:
+            found = dict(attributes(data))
+            if _is_action(kind, found):
+                continue
+            if kind in _LOADS:
+                is_ipv6 = self.family == FAMILIES["ip6"] or _IS_IPV6 in conditions
+                # Several loads in a row are a concatenation.
+                loaded = _load(kind, found, is_ipv6) if is_compared else _OTHER
+            elif kind == "bitwise":
+                mask, changed = (value_of(found.get(key, b"")) for key in (_BITWISE_MASK, _BITWISE_XOR))
+                loaded = loaded._replace(mask=mask) if mask and not any(changed) else _OTHER
+            elif kind == "lookup" and number_of(found.get(_LOOKUP_RESULT, b"")) == _VERDICT_REGISTER:
+                entries = _entries(loaded, self._members(found))
+                rules = [build((*conditions, *key), *verdict_of(verdict)) for key, verdict in entries]
+                return rules or [build((UNKNOWN,), Verdict.NONE)]
+            elif kind == "lookup":
+                conditions.append(self._lookup(loaded, found))
+            elif kind in ("cmp", "range"):
+                conditions.append(_comparison(loaded, found))
+            elif kind == "match":
+                name, revision = text_of(found[XT_NAME]), number_of(found[XT_REVISION])
+                conditions += xt_matches.conditions(name, revision, found[XT_INFO])
+            else:
+                loaded = _OTHER
+                is_limit = kind == "limit" and number_of(found[_LIMIT_FLAGS]) != _LIMIT_OVER
+                conditions.append(UNSELECTIVE if is_limit else UNKNOWN)
+            is_compared = kind not in (*_LOADS, "bitwise")
+        return [build(tuple(conditions), *rule.verdict())]
+
+    def _members(self, lookup: Attributes) -> list[bytes]:
+        return self.kernel.members(self.family, self.table, text_of(lookup[_LOOKUP_SET]))
+
+    def _lookup(self, loaded: _Loaded, found: Attributes) -> Condition:
+        name, negated = text_of(found[_LOOKUP_SET]), number_of(found.get(_LOOKUP_INVERTED, b"")) == 1
+        if loaded.field in _WITHOUT_SETS or loaded.mask or _LOOKUP_RESULT in found:
+            return UNKNOWN
+        if loaded.field in _ADDRESSES and not name.startswith(_ANONYMOUS):  # ban lists are huge
+            return Condition(loaded.field, (), negated, partial(self._has_member, name, loaded.size))
+        keys = [key for key, _ in _entries(loaded, self._members(found))]
+        if not all(keys):
+            return UNKNOWN
+        values = tuple(value for (condition,) in keys for value in condition.values)
+        return Condition(loaded.field, values, negated)
+
+    def _has_member(self, name: str, size: int, number: int) -> bool:
+        if number >> 8 * size:
+            return False
+        with NftSocket() as kernel:
+            return kernel.has_member(self.family, self.table, name, number.to_bytes(size))
+
+
+def _is_action(kind: str, found: Attributes) -> bool:
+    """Whether an expression lets all packets pass on to the next one."""
+    if kind == "objref":
+        return number_of(found.get(_OBJECT_TYPE, b"")) == _COUNTER_OBJECT
+    return kind in _ACTIONS or (kind == "dynset" and _DYNSET_STATEMENTS.isdisjoint(found))
+
+
+def _load(kind: str, found: Attributes, is_ipv6: bool) -> _Loaded:
+    if _LOAD_REGISTER not in found:
+        return _OTHER
+    if kind == "fib":
+        flags, result = number_of(found[_FIB_FLAGS]), number_of(found[_FIB_RESULT])
+        if (flags & _FIB_SOURCE_AND_INCOMING, result) == (_FIB_SOURCE_AND_INCOMING, _FIB_INTERFACE):
+            return _Loaded(Field.REVERSE_PATH_BY_MARK if flags & _FIB_MARK else Field.REVERSE_PATH)
+        return _Loaded(Field.UNSELECTIVE) if flags == _FIB_DESTINATION else _OTHER
+    if kind != "payload":
+        return _KEYS.get((kind, number_of(found[_KEY])), _OTHER)
+    headers = {_NETWORK: _NETWORK_FIELDS["ipv6" if is_ipv6 else "ipv4"], _TRANSPORT: _TRANSPORT_FIELDS}
+    fields = headers.get(number_of(found[_PAYLOAD_HEADER]), {})
+    loaded = fields.get(number_of(found[_PAYLOAD_OFFSET]), _OTHER)
+    return loaded if number_of(found[_PAYLOAD_LENGTH]) <= loaded.size else _OTHER
+
+
+def _comparison(loaded: _Loaded, found: Attributes) -> Condition:
+    operator, operand = number_of(found[_OPERATOR]), value_of(found[_OPERAND])
+    if _RANGE_END not in found and operator in (_EQUAL, _NOT_EQUAL):
+        return _equality(loaded, operand, operator == _NOT_EQUAL)
+    if loaded.field not in _NUMERIC or loaded.mask:
+        return UNKNOWN
+    number = int.from_bytes(operand)
+    if _RANGE_END in found:
+        span = range(number, int.from_bytes(value_of(found[_RANGE_END])) + 1)
+        return Condition(loaded.field, (span,), operator == _NOT_EQUAL)
+    below = range(number + (operator in (_AT_MOST, _GREATER)))
+    return Condition(loaded.field, (below,), operator in (_GREATER, _AT_LEAST))
+
+
+def _equality(loaded: _Loaded, operand: bytes, negated: bool = False) -> Condition:
+    field, mask = loaded.field, loaded.mask or b"\xff" * len(operand)
+    number, bits = (int.from_bytes(part, sys.byteorder) for part in (operand, mask))
+    value: Value
+    if field is Field.UNSELECTIVE:
+        return UNSELECTIVE
+    if field in REVERSE_PATHS:
+        return reverse_path(is_valid=bool(number) != negated, uses_mark=field is Field.REVERSE_PATH_BY_MARK)
+    if field is Field.TCP_FLAGS:
+        return xt_matches.tcp_flags(xt_matches.SYN & bits == number, negated)
+    if field is Field.STATE:
+        states = (state for bit, state in _STATES.items() if (bit & bits == number) != negated)
+        return Condition(field, tuple(states))
+    if field is Field.MARK:
+        value = Mark(number, bits)
+    elif field in _NUMERIC:
+        first, prefix = (int.from_bytes(part.ljust(loaded.size, b"\0")) for part in (operand, mask))
+        count = (1 << 8 * loaded.size) - prefix
+        if count.bit_count() != 1:
+            return UNKNOWN
+        value = range(first, first + count)
+    elif field is Field.OTHER or loaded.mask:
+        return UNKNOWN
+    elif field in _NAMES:
+        value = _NAMES[field].get(number, str(number))
+    elif loaded.size == _INDEX_SIZE:
+        value = interfaces.name_of(number) or str(number)
+    else:
+        value = text_of(operand) + ("" if b"\0" in operand else "*")  # a complete name ends with a zero
+    return Condition(field, (value,), negated)
+
+
+def _entries(loaded: _Loaded, members: Sequence[bytes]) -> Iterator[tuple[tuple[Condition, ...], bytes]]:
+    """The condition for each member of a set, and its data in a map. The member `*` has none, and is last.
+
+    In a set of intervals, each begins at one member and ends before the next.
+    """
+    flags = {member: number_of(part_of(member, _ELEMENT_FLAGS)) for member in members}
+    keyed = (member for member in members if flags[member] != _CATCH_ALL)
+    bounds = sorted((key_of(member), flags[member] != _INTERVAL_END, member) for member in keyed)
+    has_intervals = not all(is_start for _, is_start, _ in bounds)
+    for index, (key, is_start, member) in enumerate(bounds):
+        if not is_start:
+            continue
+        condition = _equality(loaded, key)
+        end = int.from_bytes(bounds[index + 1][0]) if index + 1 < len(bounds) else 1 << 8 * len(key)
+        if has_intervals and loaded.field in _NUMERIC:
+            condition = Condition(loaded.field, (range(int.from_bytes(key), end),))
+        elif has_intervals and end > int.from_bytes(key) + 1:  # names such as "eth*"
+            condition = _equality(loaded, key.rstrip(b"\0"))
+        yield (condition,), part_of(member, _ELEMENT_DATA)
+    yield from (((), part_of(member, _ELEMENT_DATA)) for member in members if flags[member] == _CATCH_ALL)

@@ -1,0 +1,149 @@
+"""Detects tulle's traffic that another firewall drops completely, for ``tulle status``: packets that enter a
+stretch of this host's IP stack (a *passage*) and never leave it.
+
+It only reads the counters of ``checkpoints``. If even one packet passes, nothing is reported: the firewall
+then drops selectively, as for scans and bans. If none passes, the administrator may still intend that, so
+`status` shows a note (``PACKETS_FILTERED``). It warns (``PACKETS_LOST``) only of losses that no policy has a
+reason for, such as the replies to accepted requests.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign.checkpoints import PASSAGES, Passage
+from tulle.host.firewall.foreign.foreign_rules import FAMILIES_OF, BaseChain, ForeignTable, Verdict
+from tulle.host.firewall.marks import MASK
+from tulle.problems import Code, Problem
+
+MIN_LOST = 3
+"""Packets. Fewer may have been between two counters while these were read."""
+LOSS_LIFETIME = 600.0
+"""Seconds for which a loss is reported after its last packet."""
+PROOF_LIFETIME = 3600.0
+"""Seconds for which a packet that has passed shows that the unchanged rules let others pass."""
+BUSY_RATE = 1000
+"""Packets per second from which counting pauses. Below it, counting costs less than a thousandth of a CPU."""
+MIN_COUNTING = 30.0
+"""Seconds for which even a busy host counts: enough to repeat what failed, and run `status` again."""
+
+Counts = Mapping[str, int]
+
+
+class Loss(NamedTuple):
+    """Packets that entered a passage while none left it.
+
+    ``is_unmarked``: a firewall has changed the marks of these packets, instead of dropping them.
+    """
+
+    passage: Passage
+    packets: int
+    is_unmarked: bool = False
+
+
+def losses_between(before: Counts, after: Counts) -> list[Loss]:
+    """Where packets have entered and none has left."""
+    added = Counter(after) - Counter(before)
+    return [
+        Loss(passage, added[passage.entered], bool(added[passage.unmarked]))
+        for passage in PASSAGES
+        if added[passage.entered] and not added[passage.left]
+    ]
+
+
+class Outcome:
+    """Keeps the losses since the other firewalls last changed, and decides whether counting must go on."""
+
+    def __init__(self) -> None:
+        self.is_counting = True
+        self._counts_until = -math.inf
+        self._counts: Counts = {}
+        self._read_at, self._all_packets = -math.inf, 0
+        self._rules: object = None
+        self._passed_at: dict[Passage, float] = {}
+        self._lost: dict[Passage, tuple[Loss, float]] = {}
+        """With the time of the last packet."""
+
+    def resume(self, now: float) -> None:
+        self.is_counting, self._counts_until = True, now + MIN_COUNTING
+
+    def counters_reset(self) -> None:
+        self._counts = {}
+
+    def record(self, counts: Counts, rules: object, now: float, all_packets: int = 0) -> None:
+        """Process a new reading of the counters. ``rules`` is any value that changes with the other
+        firewalls' rules. ``all_packets``: how many packets the host's IP stack has handled so far.
+        """
+        before, self._counts = self._counts, counts
+        is_busy = all_packets - self._all_packets >= BUSY_RATE * max(now - self._read_at, 1)
+        self._read_at, self._all_packets = now, all_packets
+        if rules != self._rules:
+            self._rules, self._passed_at, self._lost = rules, {}, {}
+            self.resume(now)
+            return
+        if Counter(before) - Counter(counts):  # the counters are gone, or a saved ruleset was loaded
+            return
+        added = Counter(counts) - Counter(before)
+        self._passed_at |= {passage: now for passage in PASSAGES if added[passage.left]}
+        for loss in losses_between(before, counts):
+            earlier = self._lost[loss.passage][0].packets if loss.passage in self._lost else 0
+            self._lost[loss.passage] = loss._replace(packets=earlier + loss.packets), now
+        self._lost = {
+            passage: (loss, last)
+            for passage, (loss, last) in self._lost.items()
+            if now - last < LOSS_LIFETIME and now - self._passed_at.get(passage, -math.inf) > PROOF_LIFETIME
+        }
+        if is_busy and not self._lost and now >= self._counts_until:
+            self.is_counting = False
+
+    def losses(self) -> list[Loss]:
+        return [loss for loss, _ in self._lost.values() if loss.packets >= MIN_LOST]
+
+
+def describe(loss: Loss, tables: Sequence[ForeignTable], bridge: str, reverse_path_rule: str) -> Problem:
+    """The problem for a loss in this passage, with the chains that may cause it.
+
+    ``reverse_path_rule``: the name of another firewall's reverse-path check from which tulle could not exempt
+    its packets; "" if there is none.
+    """
+    passage = loss.passage
+    packets = f"{passage.packets} over IPv6" if passage.version == 6 else passage.packets
+    if loss.is_unmarked:
+        facts = f"all {packets} fail, because a firewall rule changes their mark"
+        # A rule that sets a mark has no verdict.
+        chains = _chains(tables, passage._replace(hooks=("prerouting", *passage.hooks)), Verdict.NONE)
+        return Problem(
+            Code.PACKETS_LOST, facts, f"let the rules in {chains} keep the bits {MASK:#x} of marks"
+        )
+    *earlier, last = passage.hooks
+    facts = f"this host has dropped all recent {packets}, at the {', '.join(earlier)} or {last} hook"
+    if reverse_path_rule and passage.from_container:
+        remedy = f"exempt the interface {bridge} from the reverse-path check, {reverse_path_rule}"
+        return Problem(Code.PACKETS_LOST, facts, remedy)
+    remedy = f"accept them in {_chains(tables, passage, Verdict.DROP)}"
+    if "output" in passage.hooks:
+        remedy += ", by their destination: output chains see the uplink as their interface"
+    elif "prerouting" in passage.hooks:  # the passage includes the routing decision
+        remedy += ", or else check `ip rule list`, rp_filter, and the rules that change marks"
+    if passage.is_reply:
+        return Problem(Code.PACKETS_LOST, facts, remedy)
+    return Problem(Code.PACKETS_FILTERED, facts, f"unless you intend that, {remedy}")
+
+
+def _chains(tables: Iterable[ForeignTable], passage: Passage, verdict: Verdict) -> str:
+    """The chains of a passage that have this verdict, hook by hook."""
+    families = FAMILIES_OF[f"ipv{passage.version}"]
+
+    def has_verdict(table: ForeignTable, base: BaseChain) -> bool:
+        by_policy = base.has_drop_policy and verdict is Verdict.DROP
+        return by_policy or any(rule.verdict is verdict for _, rule in table.reachable(base.name))
+
+    names = [
+        table.chain_name(base.name)
+        for hook in dict.fromkeys(passage.hooks)
+        for table in tables
+        for base in table.base_chains
+        if table.family in families and base.hook == hook and has_verdict(table, base)
+    ]
+    return " or ".join(names) or "these hooks' chains (`nft list ruleset`)"

@@ -1,0 +1,110 @@
+"""Reads the tables that only their owner may change, as firewalld 2.2 and later creates them (its setting
+``NftablesTableOwner``).
+
+tulle cannot add its rules there. So it checks whether the owner has rules for tulle's interfaces and ports.
+What these rules allow is the administrator's decision.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign.foreign_rules import Field, ForeignRule, Value
+from tulle.host.firewall.foreign.nft_conditions import Decoder
+from tulle.host.firewall.foreign.nft_rules import number_of
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables.nfnetlink import GETTABLE, NAME, NftSocket, text_of
+
+_FLAGS, _HAS_OWNER = 2, 2
+"""An attribute of a table, and a bit in it."""
+_INTERFACES = Field.INCOMING, Field.OUTGOING, Field.INCOMING_BRIDGE, Field.OUTGOING_BRIDGE
+_PORTS = Field.PORT, Field.TRACKED_PORT
+
+
+class PortRule(NamedTuple):
+    """A rule that matches destination ports. ``protocol``: such as "tcp", or "" for several."""
+
+    chain: str
+    protocol: str
+    ports: tuple[range, ...]
+
+    def matches(self, port: int, protocol: str) -> bool:
+        return self.protocol in ("", protocol) and any(port in span for span in self.ports)
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectedTable:
+    """The interfaces that the rules of a table match, and its rules for destination ports."""
+
+    interfaces: frozenset[str]
+    ports: tuple[PortRule, ...]
+    rules: tuple[str, ...]
+    """The handles of all rules, which change with them."""
+
+    def has_rule_for(self, port: int, protocol: str) -> bool:
+        return any(rule.matches(port, protocol) for rule in self.ports)
+
+
+def read_all() -> dict[tuple[int, str], ProtectedTable]:
+    """All such tables, by family and name. Blocking. Raises OSError."""
+    with NftSocket() as kernel:
+        tables = [(message.family, dict(attributes(message.body))) for message in kernel.dump(GETTABLE)]
+        names = [
+            (family, text_of(found[NAME]))
+            for family, found in tables
+            if number_of(found.get(_FLAGS, bytes(4))) & _HAS_OWNER
+        ]
+        return {(family, name): _read(Decoder(kernel, family, name)) for family, name in names}
+
+
+def ports_of_chain(family: int, table: str, chain: str) -> list[range] | None:
+    """The destination ports that a chain matches; None if it has no rules. Blocking. Raises OSError."""
+    with NftSocket() as kernel:
+        rules = Decoder(kernel, family, table).rules(chain)
+    return [span for _, rule in rules for span in _ports(rule)] if rules else None
+
+
+def interfaces_of(family: int, table: str) -> set[str]:
+    """The interfaces that the rules of any table match, except tulle's rules. Blocking. Raises OSError."""
+    with NftSocket() as kernel:
+        return _interfaces(rule for _, rule in Decoder(kernel, family, table).rules() if not rule.is_ours)
+
+
+def includes(interfaces: Iterable[str], name: str) -> bool:
+    """Whether an interface is among those of a table, which can be patterns such as ``tulle*``."""
+    return any(fnmatchcase(name, pattern) for pattern in interfaces)
+
+
+def _read(decoder: Decoder) -> ProtectedTable:
+    rules = decoder.rules()
+    return ProtectedTable(
+        frozenset(_interfaces(rule for _, rule in rules)),
+        tuple(PortRule(chain, _protocol(rule), ports) for chain, rule in rules if (ports := _ports(rule))),
+        tuple(rule.handle for _, rule in rules),
+    )
+
+
+def _values(rule: ForeignRule, *fields: Field, negated: bool = False) -> list[Value]:
+    conditions = (each for each in rule.conditions if each.field in fields and each.negated == negated)
+    return [value for condition in conditions for value in condition.values]
+
+
+def _protocol(rule: ForeignRule) -> str:
+    protocols = _values(rule, Field.PROTOCOL)
+    return str(protocols[0]) if len(protocols) == 1 else ""
+
+
+def _interfaces(rules: Iterable[ForeignRule]) -> set[str]:
+    conditions = (each for rule in rules for each in rule.conditions if each.field in _INTERFACES)
+    return {str(name) for condition in conditions for name in condition.values}
+
+
+def _ports(rule: ForeignRule) -> tuple[range, ...]:
+    """The destination ports that a rule matches. nft can write a range as two comparisons: then a negated
+    range from 0 gives its lower end.
+    """
+    excluded = (span for span in _values(rule, *_PORTS, negated=True) if isinstance(span, range))
+    first = max((span.stop for span in excluded if span.start == 0), default=0)
+    spans = (span for span in _values(rule, *_PORTS) if isinstance(span, range))
+    return tuple(range(max(first, span.start), span.stop) for span in spans)

@@ -1,0 +1,157 @@
+"""Keeps other firewalls' reverse-path (anti-spoofing) rules, such as ``-m rpfilter``, from dropping
+containers' packets.
+
+Such a rule drops a packet unless the host has a route back to its source, and the host has no plain routes to
+containers (``marks``). So tulle inserts an *exemption* before the rule, for container addresses that arrive
+on tulle's own interfaces. This module only computes these rules.
+
+Netfilter cannot skip a single rule: an exemption skips the whole rest of the chain. So it must decide as that
+rest would for a packet that passes the check, and it repeats later drops, such as Docker's. If the rest is
+too complex for that, there is no exemption, because explicit rules take precedence.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Network, IPv6Network
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign import default_deny
+from tulle.host.firewall.foreign.foreign_rules import (
+    COMMENT_PREFIX,
+    FAMILIES_OF,
+    REVERSE_PATHS,
+    BaseChain,
+    Condition,
+    Field,
+    ForeignRule,
+    ForeignTable,
+    Packet,
+    Place,
+    Verdict,
+    addresses,
+    subnet_of,
+)
+
+_PASSING = Verdict.ACCEPT, Verdict.RETURN
+
+
+class Source(NamedTuple):
+    """A subnet whose packets legitimately arrive on the interface ``link``, and need an exemption.
+
+    ``is_tunnel``: their destination is in the same subnet.
+    """
+
+    link: str
+    subnet: IPv4Network | IPv6Network
+    is_tunnel: bool = False
+
+    @property
+    def family(self) -> str:
+        return f"ipv{self.subnet.version}"
+
+    def packet(self, passes: bool) -> Packet:
+        ends = (Field.SOURCE, Field.DESTINATION) if self.is_tunnel else (Field.SOURCE,)
+        return {
+            Field.FAMILY: self.family,
+            Field.INCOMING: self.link,
+            **dict.fromkeys(REVERSE_PATHS, "valid" if passes else "invalid"),
+            **dict.fromkeys(ends, addresses(self.subnet)),
+        }
+
+
+def checks(table: ForeignTable, base: BaseChain) -> list[Place]:
+    """The reverse-path rules of a chain. firewalld's rule uses tulle's marks, and so finds its routes."""
+    if base.hook != "prerouting" or table.name.startswith("firewalld"):
+        return []
+    return [
+        place
+        for place, rule in table.reachable(base.name)
+        if any(condition.field in REVERSE_PATHS for condition in rule.conditions)
+    ]
+
+
+def using_marks(table: ForeignTable, places: list[Place]) -> Iterator[Place]:
+    """The ``checks`` that look for the route with the packet's mark, if tulle may add rules before them."""
+    for place in places:
+        fields = (condition.field for condition in table.rules(place.chain)[place.position].conditions)
+        if Field.REVERSE_PATH_BY_MARK in fields and default_deny.is_editable(place.chain):
+            yield place
+
+
+def exemptions(
+    table: ForeignTable, places: list[Place], source: Source
+) -> Iterator[tuple[Place, list[ForeignRule]]]:
+    """For the first of these ``checks`` in each chain that concerns a source: the rules to put before it."""
+    if table.family not in FAMILIES_OF[source.family]:
+        return
+    first: dict[str, Place] = {}
+    for place in places:
+        if _results(table.rules(place.chain)[place.position], source) != {False}:
+            first.setdefault(place.chain, place)
+    for place in first.values():
+        yield place, _stand_ins(table, place, source) if default_deny.is_editable(place.chain) else []
+
+
+def without_exemption(
+    tables: Iterable[ForeignTable], sources: Sequence[Source], version: int
+) -> Iterator[str]:
+    """The names of the reverse-path rules that still see these sources' packets of an IP version."""
+    for table in tables:
+        places = [place for base in table.base_chains for place in checks(table, base)]
+        for source in (source for source in sources if source.subnet.version == version):
+            yield from (
+                table.rule_name(place) for place, rules in exemptions(table, places, source) if not rules
+            )
+
+
+def _results(rule: ForeignRule, source: Source) -> set[bool | None]:
+    """Whether a rule matches with a valid reverse path, and with an invalid one."""
+    return {rule.matches(source.packet(passes)) for passes in (True, False)}
+
+
+def _stand_ins(table: ForeignTable, check: Place, source: Source) -> list[ForeignRule]:
+    """The rules that replace the rest of a chain, from ``check`` on, for a source; empty if none can.
+
+    Later drops for a whole destination are repeated. Docker 28.0 and 28.1 keep other interfaces from some
+    ports of an address (`! -i docker0`; ``filterDirectAccess`` in moby's bridge driver): such a drop is
+    repeated for all ports.
+    """
+    rest, packet = table.rules(check.chain)[check.position :], source.packet(passes=True)
+    drops_all = any(
+        _results(rule, source) == {True, False} and rule.verdict is not Verdict.LOG for rule in rest
+    )
+    scope = [Condition(Field.INCOMING, (source.link,))]
+    if table.family == "inet":
+        scope.append(Condition(Field.FAMILY, (source.family,)))
+    rules, verdict = [], Verdict.RETURN
+    for rule in rest:
+        matches = rule.matches(packet)
+        if matches and rule.verdict in _PASSING:
+            verdict = rule.verdict
+            break
+        if matches is False or rule.verdict in (*_PASSING, Verdict.LOG):
+            continue
+        destination = _destination(rule, source.subnet.version)
+        if destination is None or rule.verdict is not Verdict.DROP or not drops_all:
+            return []
+        is_exact = rule.matches({**packet, Field.DESTINATION: destination.values[0]})
+        if not (is_exact or any(each.field is Field.INCOMING and each.negated for each in rule.conditions)):
+            return []
+        rules.append(
+            ForeignRule((*scope, destination), Verdict.DROP, comment=f"{COMMENT_PREFIX}a later drop")
+        )
+    from_subnet = Condition(Field.SOURCE, (addresses(source.subnet),))
+    return [
+        *rules,
+        ForeignRule((*scope, from_subnet), verdict, comment=f"{COMMENT_PREFIX}valid reverse path"),
+    ]
+
+
+def _destination(rule: ForeignRule, version: int) -> Condition | None:
+    """A condition with one subnet that contains all destinations of a rule."""
+    for condition in rule.conditions:
+        match condition:
+            case Condition(Field.DESTINATION, (range() as span,), False):
+                subnet = subnet_of(span)
+                if subnet.version == version and addresses(subnet) == span:
+                    return condition
+    return None

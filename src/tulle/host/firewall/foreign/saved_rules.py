@@ -1,0 +1,61 @@
+"""Warns about saved firewall files in which iptables 1.8.7 has dropped the condition from the accept rules of
+tulle 0.11 and earlier. Loaded at boot, such a rule accepts everything.
+
+iptables-save 1.8.7 omits native nftables matches of marks
+(https://github.com/kubernetes/kubernetes/issues/112477). The rules' comments end with the mark that they
+should match.
+"""
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from tulle.host.firewall.foreign.foreign_rules import Field, ForeignTable
+from tulle.problems import Code, Problem
+
+_ETC = Path("/etc")
+_FILES = "iptables/*.v[46]", "iptables/*.rules", "ip*tables*.rules", "sysconfig/ip*tables", "nftables.conf"
+_COMMENT = re.compile(r"tulle: .* \(0x[0-9a-f]+\)")
+
+
+class SavedRules:
+    """Searches the usual files for such rules, and notices them in the kernel. All methods but ``problems``
+    block.
+    """
+
+    def __init__(self) -> None:
+        self.files: list[Path] = []
+        self._has_unknown_file = False
+
+    def search(self) -> None:
+        """Read the usual files."""
+        self.files = sorted(file for pattern in _FILES for file in _ETC.glob(pattern) if _is_damaged(file))
+
+    def notice(self, tables: Iterable[ForeignTable]) -> None:
+        """Look for such rules in the kernel's tables. They show that a damaged file was loaded, even if it is
+        not one of the usual files. Call this before tulle's rules there are repaired.
+        """
+        rules = (rule for table in tables for chain in table.chains.values() for rule in chain)
+        marked = (rule for rule in rules if _COMMENT.fullmatch(rule.comment))
+        if any(all(condition.field is not Field.MARK for condition in rule.conditions) for rule in marked):
+            self.search()
+            self._has_unknown_file = not self.files
+
+    def problems(self) -> list[Problem]:
+        damage = "has accept rules of tulle without their conditions, which can open every port at boot"
+        found = [
+            Problem(Code.SAVED_FIREWALL_OPEN, f"{file} {damage}", f"run `sed -i '/tulle: .*(0x/d' {file}`")
+            for file in self.files
+        ]
+        if self._has_unknown_file:
+            remedy = "delete the lines that `grep -r 'tulle: .*(0x' /etc` finds, and restart the daemon"
+            found.append(Problem(Code.SAVED_FIREWALL_OPEN, f"a saved firewall {damage}", remedy))
+        return found
+
+
+def _is_damaged(file: Path) -> bool:
+    try:
+        lines = file.read_text(errors="replace").splitlines()
+    except OSError:  # ``notice`` still reports it when it is loaded
+        return False
+    return any(_COMMENT.search(line) and "mark " not in line and not line.startswith("#") for line in lines)

@@ -1,0 +1,71 @@
+"""Decodes the binary iptables matches (``-m tcp``, ``-m mark``, ...) that iptables-nft stores inside nftables
+rules, so that tulle can evaluate other firewalls. The layouts are from linux/netfilter/xt_*.h.
+"""
+
+import struct
+from collections.abc import Iterator
+
+from tulle.host.firewall.foreign.foreign_rules import UNKNOWN, Condition, Field, Mark, reverse_path
+
+SYN = 0x02
+_ALL_PORTS = 0, 0xFFFF
+_TCP, _UDP, _MARK = struct.Struct("=4H4B"), struct.Struct("=4HB"), struct.Struct("=IIB")
+_INVERTS_PORT, _INVERTS_FLAGS = 2, 4
+_MULTIPORT = struct.Struct("=BB15H15sB")
+_DESTINATION_PORTS = 1
+_CONNTRACK = struct.Struct("=146x3H")
+_ONLY_STATE, _STATE_ALIAS = 1, 1 << 13
+_STATES = {1: "invalid", 2: "established", 4: "related", 8: "new", 256: "untracked"}
+_NAT_STATES = 64 | 128
+_RPFILTER_LOOSE, _RPFILTER_MARK, _RPFILTER_INVERT = 1, 2, 8
+
+
+def conditions(name: str, revision: int, info: bytes) -> Iterator[Condition]:
+    """The conditions of the match with this name and data; ``UNKNOWN`` for what is not understood."""
+    if name == "tcp":
+        *ports, option, mask, flags, inverted = _TCP.unpack_from(info)
+        yield from _ports(ports, inverted)
+        if mask:
+            yield tcp_flags(SYN & mask == flags, bool(inverted & _INVERTS_FLAGS))
+        if option:
+            yield UNKNOWN
+    elif name == "udp":
+        *ports, inverted = _UDP.unpack_from(info)
+        yield from _ports(ports, inverted)
+    elif (name, revision) == ("mark", 1):
+        value, mask, inverted = _MARK.unpack_from(info)
+        yield Condition(Field.MARK, (Mark(value, mask),), bool(inverted))
+    elif (name, revision) == ("multiport", 1):
+        yield _multiport(info)
+    elif (name, revision) == ("conntrack", 3):
+        compared, inverted, bits = _CONNTRACK.unpack_from(info)
+        states = tuple(state for bit, state in _STATES.items() if bit & bits)
+        is_known = compared & ~_STATE_ALIAS == _ONLY_STATE and not bits & _NAT_STATES
+        yield Condition(Field.STATE, states, bool(inverted)) if is_known else UNKNOWN
+    elif name == "rpfilter" and not info[0] & _RPFILTER_LOOSE:
+        yield reverse_path(is_valid=not info[0] & _RPFILTER_INVERT, uses_mark=bool(info[0] & _RPFILTER_MARK))
+    else:
+        yield UNKNOWN
+
+
+def tcp_flags(matches_syn: bool, negated: bool) -> Condition:
+    """The condition for a test of TCP flags. Only a connection's first packet, the SYN, is ever evaluated.
+
+    ``matches_syn``: the test, before its negation, is true for a SYN. The result says "is a SYN" if the whole
+    test matches a SYN, and "is no SYN" otherwise.
+    """
+    return Condition(Field.TCP_FLAGS, ("syn",), matches_syn == negated)
+
+
+def _ports(bounds: list[int], inverted: int) -> Iterator[Condition]:
+    source, (first, last) = tuple(bounds[:2]), bounds[2:]
+    if source != _ALL_PORTS:
+        yield UNKNOWN
+    if (first, last) != _ALL_PORTS:
+        yield Condition(Field.PORT, (range(first, last + 1),), bool(inverted & _INVERTS_PORT))
+
+
+def _multiport(info: bytes) -> Condition:
+    direction, count, *ports, begins_range, inverted = _MULTIPORT.unpack_from(info)
+    spans = tuple(range(ports[index], ports[index + begins_range[index]] + 1) for index in range(count))
+    return Condition(Field.PORT, spans, bool(inverted)) if direction == _DESTINATION_PORTS else UNKNOWN

@@ -1,0 +1,240 @@
+"""Sends connections to the InternalIPs of some Kubernetes nodes through the pod network.
+
+The InternalIP of a node at another site is private or behind a firewall, so the underlay does not reach it.
+
+The table ``ip tulle-nodes`` marks each new connection to such an address, after kube-proxy's DNAT. A routing
+rule sends marked packets to that node's address on the pod network, and they are masqueraded, so the replies
+take the same path. Inbound connections and existing TCP connections keep the underlay. All of this works
+while no daemon runs.
+
+A UDP server on 0.0.0.0 replies from the source address of its route to the client. So a second routing table
+gives UDP packets to other nodes the InternalIP as their source.
+
+Functions block, and raise OSError.
+"""
+
+import errno
+import socket
+from collections.abc import Iterable, Iterator, Mapping, Set
+from dataclasses import replace
+from ipaddress import IPv4Address
+from typing import ClassVar, NamedTuple
+
+import msgspec
+
+from tulle.host.firewall import marks
+from tulle.host.netlink import conntrack, interfaces, sysctl
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
+    ACCEPT,
+    DROP,
+    IS_FIRST,
+    MASQUERADE,
+    TCP_UDP,
+    TRANSLATED,
+    any_of,
+    field,
+    match,
+    meta,
+)
+from tulle.host.nftables.owned_table import OwnedTable
+from tulle.host.reconcile.objects import KernelObject, Sysctl
+from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, RoutingRules, Rule
+
+TABLE = "tulle-nodes"
+_ROUTING_TABLE, _REPLY_TABLE = 6787, 6788
+_RULES = RoutingRules((Rule(_ROUTING_TABLE, marks.OF_HOST, marks.MASK),), _ROUTING_TABLE)
+_REPLY_RULES = RoutingRules((Rule(_REPLY_TABLE, incoming="lo", protocol=socket.IPPROTO_UDP),), _REPLY_TABLE)
+_DISCARD, _SSH = 9, 22
+_MANAGEMENT_PORTS = _SSH, 1194, 2379, 2380, 9345, 41641, 51820
+"""SSH, OpenVPN, etcd, RKE2's supervisor, Tailscale and WireGuard must work while the overlay does not."""
+_BLOCKED = errno.EPERM, errno.EINVAL, errno.EACCES, errno.EHOSTUNREACH, errno.ENETUNREACH
+"""By a firewall; by a route of the type blackhole, prohibit or unreachable; for lack of a route."""
+_CHAINS = (
+    nft.Chain("select"),
+    nft.Chain("forwarded", "prerouting", "filter", -99),
+    nft.Chain("arriving", "input", "filter", -99),
+    nft.Chain("local", "output", "route", -99),
+    nft.Chain("source", "postrouting", "nat", 99),
+    nft.Chain("leaving", "postrouting", "filter", 300),
+)
+_ONLINK, _UNICAST = 4, 1
+_HAS_MAC_ADDRESS = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
+"""The states of a neighbour: reachable, stale, delay, probe and permanent."""
+
+
+class NodeRoutes(msgspec.Struct, frozen=True):
+    """A routing table. ``next_hops``: the address on the pod network for each destination. A
+    ``KernelObject``."""
+
+    table: int
+    bridge: str
+    next_hops: Mapping[IPv4Address, IPv4Address]
+    source: IPv4Address | None = None
+    kind: ClassVar[str] = "route"
+
+    def __str__(self) -> str:
+        return f"the routes to other nodes in table {self.table}"
+
+    def difference(self, rtnl: Rtnl) -> str:
+        return "" if _read(rtnl, self.table) == self._wanted() else "were changed"
+
+    def restore(self, rtnl: Rtnl) -> None:
+        existing, link = _read(rtnl, self.table), ("RTA_OIF", interfaces.index_of(self.bridge) or 0)
+        obsolete = existing.keys() - self.next_hops.keys()
+        requests = [_route(netlink.DELROUTE, self.table, address) for address in obsolete]
+        for address, (next_hop, source) in self._wanted().items() - existing.items():
+            route = _route(netlink.NEWROUTE, self.table, address)
+            attributes = [*route.attributes, ("RTA_GATEWAY", str(next_hop)), link]
+            if source:
+                attributes.append(("RTA_PREFSRC", source))
+            requests.append(replace(route, flags=netlink.CREATE | netlink.REPLACE, attributes=attributes))
+        rtnl.send(requests)
+
+    def _wanted(self) -> dict[IPv4Address, tuple[IPv4Address, str]]:
+        return {address: (next_hop, str(self.source or "")) for address, next_hop in self.next_hops.items()}
+
+
+class Selection(NamedTuple):
+    """Which other nodes this node reaches through the pod network, with the table and routes that do it.
+
+    ``next_hops`` has the routed InternalIPs; the underlay reaches the ``public`` ones too. ``nodes``: the
+    addresses of all other nodes on the pod network. Connections from or to the ``underlay_ports`` never take
+    the pod network. ``internal_ip`` is this node's.
+    """
+
+    bridge: str
+    next_hops: Mapping[IPv4Address, IPv4Address]
+    public: Set[IPv4Address]
+    nodes: Set[IPv4Address]
+    underlay_ports: Set[int]
+    internal_ip: IPv4Address | None
+
+    def kernel_objects(self) -> list[KernelObject]:
+        """With the sysctl, replies pass strict reverse-path filtering."""
+        routes = NodeRoutes(_ROUTING_TABLE, self.bridge, self.next_hops)
+        replies = NodeRoutes(_REPLY_TABLE, self.bridge, {node: node for node in self.nodes}, self.internal_ip)
+        return [Sysctl(_source_check(self.bridge), "1"), routes, _RULES, replies, _REPLY_RULES]
+
+    def without_public(self) -> "Selection":
+        private = {address: self.next_hops[address] for address in self.next_hops.keys() - self.public}
+        return self._replace(next_hops=private, public=set())
+
+    def table(self) -> list[nft.Command]:
+        members = {"routed": self.next_hops.keys(), "public": self.public, "nodes": self.nodes}
+        sets = [nft.Set(name, "ipv4_addr", list(map(str, sorted(members[name])))) for name in members]
+        return nft.whole_table(TABLE, _CHAINS, self._rules(), sets, family="ip")
+
+    def forget_misrouted_flows(self) -> None:
+        """Delete the UDP conntrack entries with an outdated path, which they keep while the client sends."""
+
+        def is_misrouted(entry: conntrack.ConntrackEntry) -> bool:
+            if {entry.source.port, entry.translated.port} & self.underlay_ports:
+                return False
+            if entry.translated.address in self.public and entry.translated.port in _MANAGEMENT_PORTS:
+                return False
+            is_marked = entry.mark & marks.MASK == marks.OF_HOST
+            return is_marked != (entry.translated.address in self.next_hops)
+
+        conntrack.forget_udp(is_misrouted)
+
+    def _rules(self) -> Iterator[nft.Rule]:
+        is_routed, bridge = marks.has(marks.CONNECTION, marks.OF_HOST), self.bridge
+        to_node = match(field("ip", "daddr"), "@routed")
+        for chain in ("forwarded", "local"):
+            yield chain, "new connections", [IS_FIRST, to_node, {"jump": {"target": "select"}}]
+            yield chain, "routed connections", [is_routed, marks.give(marks.PACKET, marks.OF_HOST)]
+        ports = any_of(sorted(self.underlay_ports))
+        for end in ("sport", "dport"):
+            yield "select", "tunnels and the API server", [TCP_UDP, match(field("th", end), ports), ACCEPT]
+        managing = [TCP_UDP, match(field("th", "dport"), any_of(_MANAGEMENT_PORTS))]
+        yield "select", "management", [match(field("ip", "daddr"), "@public"), *managing, ACCEPT]
+        yield "select", "sessions that conntrack has lost", [match(field("tcp", "sport"), _SSH), ACCEPT]
+        yield "select", "through the pod network", [marks.give(marks.CONNECTION, marks.OF_HOST)]
+        yield "source", "replies take the pod network", [is_routed, MASQUERADE]
+        # kube-proxy takes another node's address for a pod's, and so may leave it to a backend on any node.
+        from_node = [match(meta("iifname"), bridge), TRANSLATED, match(field("ip", "saddr"), "@nodes")]
+        yield "source", "replies of backends pass this node", [*from_node, MASQUERADE]
+        is_test = [match(field("udp", "dport"), _DISCARD), match(field("udp", "length"), 8)]
+        yield "arriving", "tests of other nodes", [*is_test, match(field("ip", "saddr"), "@nodes"), DROP]
+        in_clear = [*marks.SENT_BY_HOST, match(meta("oifname"), bridge, "!=")]
+        yield "leaving", "the route is gone", [*in_clear, DROP]
+        yield "leaving", "no mark for tunnels", [is_routed, marks.give(marks.PACKET, 0)]
+
+
+def existing_next_hops() -> dict[IPv4Address, IPv4Address]:
+    with Rtnl() as rtnl:
+        return {address: next_hop for address, (next_hop, _) in _read(rtnl, _ROUTING_TABLE).items()}
+
+
+def blocked(routed: Iterable[IPv4Address]) -> list[IPv4Address]:
+    """The addresses to which the kernel refuses to send an empty datagram.
+
+    The first route lookup precedes the mark, and output chains still see the interface of that route.
+    """
+    found = []
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        for address in sorted(routed):
+            try:
+                sender.sendto(b"", socket.MSG_DONTWAIT, (str(address), _DISCARD))
+            except OSError as error:
+                if error.errno not in _BLOCKED:
+                    raise
+                found.append(address)
+    return found
+
+
+def lan_of(address: IPv4Address) -> int | None:
+    """The index of the interface that reaches the address without a router."""
+    with Rtnl() as rtnl:
+        route = rtnl.get(netlink.find_route(address))
+    if route is None or route.get_attr("RTA_GATEWAY"):
+        return None
+    return int(route.get_attr("RTA_OIF"))
+
+
+def link_of_neighbour(address: IPv4Address) -> str:
+    """The interface on which a machine has answered ARP for the address, or "". Sends no packet."""
+    if (index := lan_of(address)) is None:
+        return ""
+    with Rtnl() as rtnl:
+        neighbour = rtnl.get(netlink.find_neighbour(index, address))
+    if neighbour is None or not neighbour["state"] & _HAS_MAC_ADDRESS:
+        return ""
+    return interfaces.name_of(index) or ""
+
+
+def remove(bridge: str) -> None:
+    """Remove all of this, if it exists."""
+    if nft.exists(TABLE, "ip") and sysctl.read(_source_check(bridge)) is not None:
+        sysctl.write({_source_check(bridge): "0"})
+    OwnedTable(TABLE, "ip").remove()
+    with Rtnl() as rtnl:
+        for rules, table in ((_RULES, _ROUTING_TABLE), (_REPLY_RULES, _REPLY_TABLE)):
+            rules.remove(rtnl)
+            NodeRoutes(table, bridge, {}).restore(rtnl)
+
+
+def _source_check(bridge: str) -> str:
+    return f"ipv4/conf/{bridge}/src_valid_mark"
+
+
+def _read(rtnl: Rtnl, table: int) -> dict[IPv4Address, tuple[IPv4Address, str]]:
+    """The next hop and the source address for each destination."""
+    return {
+        IPv4Address(route.get_attr("RTA_DST")): (
+            IPv4Address(route.get_attr("RTA_GATEWAY")),
+            route.get_attr("RTA_PREFSRC") or "",
+        )
+        for route in rtnl.dump(netlink.list_routes(table))
+        if route["dst_len"] == 32 and route.get_attr("RTA_GATEWAY")
+    }
+
+
+def _route(kind: int, table: int, address: IPv4Address) -> Request:
+    """The next hop is on-link, because the bridge may not have its own address yet."""
+    fields = {"family": socket.AF_INET, "dst_len": 32, "proto": KERNEL_PROTOCOL, "type": _UNICAST}
+    attributes = [("RTA_DST", str(address)), ("RTA_TABLE", table)]
+    return Request(kind, 0, fields | {"flags": _ONLINK if kind == netlink.NEWROUTE else 0}, attributes)

@@ -1,0 +1,158 @@
+"""Records in the table ``inet tulle-pods`` what network policies drop.
+
+Only packets that are about to be dropped pass these rules. The kernel counts them in bounded sets, and
+the daemon reads the sets only on request, so a flood causes it no work. Each pod may add new flows only at a
+limited rate: a port scan against one pod does not displace the flows of the others.
+
+Flows are told apart by source, destination, protocol and destination port.
+"""
+
+import struct
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from ipaddress import ip_address
+from itertools import product
+from typing import NamedTuple
+
+from tulle.host.firewall.pods import POLICY_TABLE
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables import nfnetlink, nft
+from tulle.host.nftables.encoder import IPV4, IPV6, PORT, nested, number, stateful, text
+from tulle.host.nftables.expressions import RETURN, Expression, any_of, field, match, meta
+from tulle.host.nftables.nfnetlink import NEWSET, NEWSETELEM, Message, NftSocket
+from tulle.resources.kubernetes import Direction
+from tulle.resources.network_policy.ruleset import DIRECTIONS, Address
+
+RETENTION = 600
+"""Seconds for which the kernel keeps a flow after its last packet."""
+MAX_FLOWS = 2048
+"""For each set."""
+NEW_FLOWS_PER_MINUTE, NEW_FLOWS_BURST = 20, 100
+"""For each pod and direction."""
+PROTOCOLS = {4: "ip", 6: "ip6"}
+SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
+"""The field with the address of the isolated pod."""
+WITH_COUNTERS = nested(17, stateful({"counter": None}))
+"""The attribute of a set that counts the lookups of each member."""
+
+_INET = nfnetlink.FAMILIES["inet"]
+_ADDRESS_TYPES = {4: IPV4, 6: IPV6}
+_PROTOCOL_TYPE = 12
+_TIMEOUT_AND_DYNAMIC = 0x30
+_EXPIRATION, _EXPRESSION = 5, 7
+"""Attributes of a member."""
+
+
+class DeniedFlow(NamedTuple):
+    """``port`` is 0 for a protocol without ports. ``age``: the seconds since its last packet."""
+
+    direction: Direction
+    source: Address
+    destination: Address
+    protocol: int
+    port: int
+    packets: int
+    age: float
+
+
+def name_for(direction: Direction) -> str:
+    """The chain that records packets. With an IP version, the set that counts them for each isolated pod."""
+    return f"denied-{direction}"
+
+
+def recording(table: str = POLICY_TABLE) -> list[Message]:
+    """The requests that create the chains, and the sets of flows."""
+    sets, rules = [], list[nft.Rule]()
+    for direction, (version, protocol) in product(DIRECTIONS, PROTOCOLS.items()):
+        chain, address = name_for(direction), _ADDRESS_TYPES[version]
+        rates = f"denied-rates-{direction}-v{version}"
+        sets.append(_dynamic_set(table, rates, [address.number], address.length))
+        limit = {"limit": {"rate": NEW_FLOWS_PER_MINUTE, "per": "minute", "burst": NEW_FLOWS_BURST}}
+        is_within_rate = _update(rates, field(protocol, SUBJECT[direction]), limit)
+        for has_port in (True, False):
+            flows = _flow_set(direction, version, has_port)
+            fields = [field(protocol, "saddr"), field(protocol, "daddr"), meta("l4proto")]
+            types = [address.number, address.number, _PROTOCOL_TYPE]
+            if has_port:
+                fields.append(field("th", "dport"))
+                types.append(PORT.number)
+            sets.append(_dynamic_set(table, flows, types, 2 * address.length + 4 * (len(types) - 2)))
+            key = {"concat": fields}
+            applies = match(meta("l4proto"), any_of(["tcp", "udp", "sctp"]), "==" if has_port else "!=")
+            # The lookup of a known flow counts the packet, and so does the update that renews its timeout.
+            count = _update(flows, key, {"counter": None})
+            rules.append((chain, "known flow", [applies, match(key, f"@{flows}"), count, RETURN]))
+            rules.append((chain, "new flow", [applies, is_within_rate, count, RETURN]))
+    chains = [nft.Chain(name_for(direction)) for direction in DIRECTIONS]
+    return [*sets, *nft.encode(nft.contents(table, chains, rules))]
+
+
+def read_flows() -> list[DeniedFlow]:
+    """The dropped flows that the kernel has recorded. Blocking. Raises OSError."""
+    flows = []
+    with NftSocket() as kernel:
+        for direction, version, has_port in product(DIRECTIONS, PROTOCOLS, (True, False)):
+            size = _ADDRESS_TYPES[version].length
+            layout = struct.Struct(f"!{size}s{size}sB3xH2x")
+            for key, count, expiration in _members(kernel, _flow_set(direction, version, has_port)):
+                source, destination, protocol, port = layout.unpack(key.ljust(layout.size, b"\0"))
+                packets = (count + 1) // 2  # all but the first are counted twice
+                ends = ip_address(source), ip_address(destination)
+                flows.append(DeniedFlow(direction, *ends, protocol, port, packets, RETENTION - expiration))
+    return flows
+
+
+def copy_flows(kernel: NftSocket) -> list[Message]:
+    """The requests that add the current flows to new sets, with their counters and expiration. Blocking."""
+    requests: list[Message] = []
+    for direction, version, has_port in product(DIRECTIONS, PROTOCOLS, (True, False)):
+        name = _flow_set(direction, version, has_port)
+        members = [
+            nfnetlink.element(key)
+            + attribute(_EXPIRATION, int(expiration * 1000).to_bytes(8))
+            + nested(_EXPRESSION, text(1, "counter") + nested(2, attribute(2, count.to_bytes(8))))
+            for key, count, expiration in _members(kernel, name)
+            if expiration >= 1  # Linux's ``nft_set_elem_init`` would take 0 for the whole timeout
+        ]
+        requests += nfnetlink.change_elements(
+            NEWSETELEM, _INET, nfnetlink.named_set(POLICY_TABLE, name), members
+        )
+    return requests
+
+
+def read_counts(kernel: NftSocket) -> Counter[tuple[Direction, int]]:
+    """All dropped packets of each isolated pod, by its IPv4 address. Blocking. Raises OSError."""
+    counts = Counter[tuple[Direction, int]]()
+    for direction, version in product(DIRECTIONS, PROTOCOLS):
+        for key, count, _ in _members(kernel, f"{name_for(direction)}-v{version}"):
+            counts[direction, int.from_bytes(key[-4:])] += count
+    return counts
+
+
+def _flow_set(direction: Direction, version: int, has_port: bool) -> str:
+    return f"denied-{'ports' if has_port else 'protocols'}-{direction}-v{version}"
+
+
+def _update(name: str, key: Expression, statement: Expression) -> Expression:
+    return {"set": {"op": "update", "set": f"@{name}", "elem": key, "stmt": [statement]}}
+
+
+def _dynamic_set(table: str, name: str, types: list[int], length: int) -> Message:
+    key_type = 0
+    for part in types:  # nft describes a concatenation by six bits for each type
+        key_type = key_type << 6 | part
+    description = number(3, _TIMEOUT_AND_DYNAMIC) + number(4, key_type) + number(5, length)
+    limits = nested(9, number(1, MAX_FLOWS)) + attribute(11, (RETENTION * 1000).to_bytes(8))
+    return Message(
+        NEWSET, _INET, nfnetlink.named_set(table, name) + description + limits + number(nfnetlink.SET_ID, 0)
+    )
+
+
+def _members(kernel: NftSocket, name: str) -> Iterator[tuple[bytes, int, float]]:
+    """The key of each member, its packet counter, and the seconds until it expires."""
+    for member in kernel.members(_INET, POLICY_TABLE, name):
+        fields = dict(attributes(member))
+        counter = dict(attributes(fields.get(_EXPRESSION, b""))).get(2, b"")
+        packets = int.from_bytes(dict(attributes(counter)).get(2, b""))
+        yield nfnetlink.key_of(member), packets, int.from_bytes(fields.get(_EXPIRATION, b"")) / 1000

@@ -1,0 +1,134 @@
+"""Reads and removes the iptables chains of other software on a Kubernetes node, and reads from kube-proxy's
+rules which clients it does not masquerade.
+
+iptables keeps them in nftables or in its legacy tables, and a node can have both. All functions block, and
+raise OSError.
+"""
+
+import errno
+import re
+import shlex
+from collections.abc import Iterable, Iterator
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import NamedTuple
+
+from tulle.host.firewall.foreign import legacy_iptables
+from tulle.host.firewall.foreign.foreign_rules import Field, subnet_of
+from tulle.host.firewall.foreign.nft_conditions import Decoder
+from tulle.host.firewall.foreign.nft_rules import Rule, parse_rule
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables import nfnetlink
+from tulle.host.nftables.encoder import text
+from tulle.host.nftables.nfnetlink import DELCHAIN, DELRULE, FAMILIES, GETRULE, Message, NftSocket
+
+_VERSIONS = {"ip": 4, "ip6": 6}
+_MARKING_CHAINS = {"nat": "KUBE-MARK-MASQ", "kube-proxy": "mark-for-masquerade"}
+"""By table: kube-proxy jumps there to masquerade a connection, in its modes iptables and nftables."""
+_LEGACY_MARKING = re.compile(r"^-A KUBE-\S+ (?:! -s (\S+) )?.*-j KUBE-MARK-MASQ$", re.MULTILINE)
+
+
+class IptablesChain(NamedTuple):
+    """A chain of other software. ``parent`` is the chain that jumps to it."""
+
+    table: str
+    name: str
+    parent: str
+
+
+def existing(chains: Iterable[IptablesChain]) -> set[IptablesChain]:
+    """The chains that have rules, for any IP version."""
+    chains, found = list(chains), set()
+    with NftSocket() as kernel:
+        for family, version in _VERSIONS.items():
+            listed = {table: _legacy(version, table, "-S") for table in {chain.table for chain in chains}}
+            for chain in chains:
+                is_legacy = f"\n-A {chain.name} " in listed[chain.table]
+                if is_legacy or _rules(kernel, family, chain.table, chain.name):
+                    found.add(chain)
+    return found
+
+
+def remove(chain: IptablesChain) -> None:
+    """Remove a chain and the jumps to it, wherever it exists."""
+    for family, version in _VERSIONS.items():
+        _remove_from_nftables(family, chain)
+        rules = [shlex.split(line) for line in _legacy(version, chain.table, "-S").splitlines()]
+        if ["-N", chain.name] in rules:
+            jumps = [["-D", *rule[1:]] for rule in rules if rule[-2:] == ["-j", chain.name]]
+            for command in (*jumps, ["-F", chain.name], ["-X", chain.name]):
+                _legacy(version, chain.table, *command)
+
+
+def _remove_from_nftables(family: str, chain: IptablesChain) -> None:
+    with NftSocket() as kernel:
+        if not _rules(kernel, family, chain.table, chain.name):
+            return
+        requests = [
+            (DELRULE, _place(chain.table, chain.parent) + attribute(nfnetlink.RULE_HANDLE, rule.handle))
+            for rule in _rules(kernel, family, chain.table, chain.parent)
+            if rule.target == chain.name
+        ]
+        requests.append((DELRULE, _place(chain.table, chain.name)))
+        requests.append(
+            (DELCHAIN, text(nfnetlink.TABLE, chain.table) + text(nfnetlink.CHAIN_NAME, chain.name))
+        )
+        kernel.change([Message(kind, FAMILIES[family], body, 0) for kind, body in requests])
+
+
+def kube_proxy_ranges() -> tuple[IPv4Network | IPv6Network, ...] | None:
+    """The ranges whose clients kube-proxy does not masquerade; None if it has no rules on this node."""
+    ranges, has_rules = [], False
+    for family in _VERSIONS:
+        for exempt in _exempt_sources(family):
+            has_rules = True
+            if exempt is not None:
+                ranges.append(exempt)
+                break  # each Service repeats it
+    return tuple(ranges) if has_rules else None
+
+
+def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
+    """For each rule with which kube-proxy masquerades: the sources that it spares, if any.
+
+    Its nftables mode has lost the chain ``mark-for-masquerade`` in
+    https://github.com/kubernetes/kubernetes/pull/135800.
+    """
+    version = _VERSIONS[family]
+    for table, marking in _MARKING_CHAINS.items():
+        with NftSocket() as kernel:
+            messages = kernel.dump(GETRULE, FAMILIES[family], text(nfnetlink.TABLE, table))
+        for message in messages:
+            if marking.encode() in message.body and (rule := _parsed(message)).target == marking:
+                yield _negated_source(family, table, rule)
+    with NftSocket() as kernel:  # since 1.36, the mode nftables sets the mark in this chain
+        services = _rules(kernel, family, "kube-proxy", "services")
+    yield from (_negated_source(family, "kube-proxy", rule) for rule in services)
+    for source in _LEGACY_MARKING.findall(_legacy(version, "nat", "-S")):
+        yield ip_network(source, strict=False) if source else None
+
+
+def _negated_source(family: str, table: str, rule: Rule) -> IPv4Network | IPv6Network | None:
+    with NftSocket() as kernel:
+        decoded, *_ = Decoder(kernel, FAMILIES[family], table).decode(rule)
+    spans = (each.values for each in decoded.conditions if each.field is Field.SOURCE and each.negated)
+    return next((subnet_of(span) for values in spans for span in values if isinstance(span, range)), None)
+
+
+def _place(table: str, chain: str) -> bytes:
+    return text(nfnetlink.TABLE, table) + text(nfnetlink.RULE_CHAIN, chain)
+
+
+def _parsed(message: Message) -> Rule:
+    return parse_rule(dict(attributes(message.body)))
+
+
+def _rules(kernel: NftSocket, family: str, table: str, chain: str) -> list[Rule]:
+    return list(map(_parsed, kernel.dump(GETRULE, FAMILIES[family], _place(table, chain))))
+
+
+def _legacy(version: int, table: str, *arguments: str) -> str:
+    try:
+        return legacy_iptables.run_on_table(version, table, *arguments)
+    except legacy_iptables.IptablesRefused as error:
+        raise OSError(errno.EIO, str(error)) from error

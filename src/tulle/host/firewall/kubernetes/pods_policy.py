@@ -1,0 +1,477 @@
+"""Writes the network policies of a Kubernetes node to nftables, where they hold without the daemon.
+
+The table ``inet tulle-pods`` checks new connections after kube-proxy has replaced the address of a Service.
+What the node itself sends passes no chain, as Kubernetes requires. Each policy has a chain that jumps, by
+port, to a chain with the peers of a rule. Multicast and broadcast stay on the bridge, so the table ``bridge
+tulle-pods`` keeps them from isolated pods. On a kernel without that family, the forward hook drops them for
+all pods instead; it sees them with ``br_netfilter``.
+
+Each change is one transaction with only the differences. Without isolated pods there are no base chains,
+and the table stays only for the denied flows that it has recorded.
+
+A packet of an isolated pod passes: base chain, ``Ingress`` or ``Egress``, 16 *buckets* with the jumps to the
+policies, a policy's chain, and the peers' chain. If none accepts it, it is counted and dropped.
+"""
+
+import errno
+import logging
+import struct
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Set
+from typing import Any, NamedTuple
+
+from tulle.host.firewall.kubernetes import pods_denied
+from tulle.host.firewall.kubernetes.pods_denied import PROTOCOLS, SUBJECT
+from tulle.host.firewall.pods import POLICY_FAMILIES, POLICY_TABLE, remove_policy_tables
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.host.nftables import nfnetlink, nft
+from tulle.host.nftables.encoder import IPV4, IPV6, LINK_NAME, number, text
+from tulle.host.nftables.expressions import (
+    ACCEPT,
+    DROP,
+    Expression,
+    bits,
+    connection,
+    field,
+    match,
+    meta,
+    transport,
+)
+from tulle.host.nftables.nfnetlink import (
+    DELCHAIN,
+    DELRULE,
+    DELSETELEM,
+    NEWSET,
+    NEWSETELEM,
+    Message,
+    NftSocket,
+)
+from tulle.networks.ipv6 import PREFIX
+from tulle.resources.kubernetes import Direction
+from tulle.resources.network_policy.ruleset import (
+    DIRECTIONS,
+    AddressRange,
+    AllowRule,
+    CompiledPolicy,
+    NamedPort,
+    PortRange,
+    Ruleset,
+)
+
+log = logging.getLogger(__name__)
+
+_DELSET = 11
+_PROBE_TABLE = "tulle-probe"
+_INET = nfnetlink.FAMILIES["inet"]
+_PLACE = text(nfnetlink.TABLE, POLICY_TABLE)
+_PEER: Mapping[Direction, str] = {"Egress": "daddr", "Ingress": "saddr"}
+_ESTABLISHED_OR_RELATED = 2 | 4
+_GROUP_BIT = "01:00:00:00:00:00"
+_IS_ICMPV6 = match(meta("l4proto"), "ipv6-icmp")
+_LINK_CONTROL = (
+    [_IS_ICMPV6, match(transport(0, 8), {"range": [130, 136]})],  # MLD and neighbour discovery
+    [_IS_ICMPV6, match(transport(0, 8), 143)],  # MLDv2
+    [match(meta("l4proto"), "igmp")],
+)
+MAX_FORMER_COUNTS = 256
+"""Counts of denied packets for namespaces without isolated pods here. The latest are kept."""
+_BUCKETS = "0123456789abcdef"
+"""The policies of a direction are spread over these chains, because removing a policy rewrites its chain."""
+_NOT_ROUTED = match(field("ip6", "hoplimit"), 255)
+"""With br_netfilter, the forward hook also sees bridged frames."""
+_LEAVES_NODE = match(meta("oif"), 0, "!=")
+"""A packet in the input hook has no output interface, whichever address of the node it was sent to."""
+_HOOKS: tuple[tuple[nft.Chain, Direction], ...] = (
+    (nft.Chain("from_pods", "forward", "filter", 10), "Egress"),
+    (nft.Chain("to_pods", "forward", "filter", 11), "Ingress"),
+    (nft.Chain("to_node", "input", "filter", 10), "Egress"),
+)
+"""Separate base chains, because a packet that one accepts must still pass the next."""
+_BRIDGE_HOOKS: tuple[tuple[nft.Chain, Direction, str], ...] = (
+    (nft.Chain("from_pods", "prerouting", "filter", -200), "Egress", "iifname"),
+    (nft.Chain("to_pods", "postrouting", "filter", 0), "Ingress", "oifname"),
+)
+
+
+class _Key(NamedTuple):
+    """The keys of a set in the kernel: ``prefix``, then a member as a number of ``size`` bytes, then padding.
+    With ``size`` 0, members are names."""
+
+    type: int
+    length: int
+    size: int = 0
+    prefix: bytes = b""
+
+    def elements(self, members: Iterable[Any]) -> list[bytes]:
+        head = nfnetlink.element(bytes(self.length))[: -self.length] + self.prefix
+        if not self.size:
+            return [head + LINK_NAME.encode(name, self.length) for name in members]
+        padding = bytes(self.length - len(self.prefix) - self.size)
+        return [head + member.to_bytes(self.size) + padding for member in members]
+
+
+_IPV6_PREFIX = PREFIX.network_address.packed[:12]
+_AND_PORT = 13
+"""nft describes a concatenation by six bits for each type."""
+_POD_KEYS = {4: _Key(IPV4.number, 4, 4), 6: _Key(IPV6.number, 16, 4, _IPV6_PREFIX)}
+_PORT_KEYS = {
+    4: _Key(IPV4.number << 6 | _AND_PORT, 8, 6),
+    6: _Key(IPV6.number << 6 | _AND_PORT, 20, 6, _IPV6_PREFIX),
+}
+_VETH_KEY = _Key(LINK_NAME.number, LINK_NAME.length)
+
+
+class _Set(NamedTuple):
+    family: int
+    key: _Key
+    members: Set[Any]
+    has_counters: bool = False
+
+
+class _Chains(NamedTuple):
+    """The chains of a policy, the number of their rules, and the requests that add the policy to its
+    ``bucket``. In ``names``, a chain comes before those to which it jumps."""
+
+    names: tuple[str, ...]
+    rule_count: int
+    bucket: str
+    dispatch: list[Message]
+
+
+class KernelSupport(NamedTuple):
+    """The optional parts of nftables: the family ``bridge``, and the rate limits for ``pods_denied``."""
+
+    bridge: bool = True
+    recording: bool = True
+
+
+def probe_kernel() -> KernelSupport:
+    """Blocking. Raises OSError."""
+    hook = _BRIDGE_HOOKS[0][0]
+    on_bridge = nft.contents(_PROBE_TABLE, [hook], [(hook.name, "", [ACCEPT])], family="bridge")
+    return KernelSupport(
+        _accepts("bridge", nft.encode(on_bridge)), _accepts("inet", pods_denied.recording(_PROBE_TABLE))
+    )
+
+
+def _accepts(family: str, content: list[Message]) -> bool:
+    add, delete = nft.encode(nft.table(verb, _PROBE_TABLE, family) for verb in ("add", "delete"))
+    try:
+        nft.send([add, delete, add, *content])
+    except OSError as error:
+        if error.errno not in (errno.EOPNOTSUPP, errno.ENOENT, errno.EAFNOSUPPORT):
+            raise
+        return False
+    nft.send([delete])
+    return True
+
+
+class PolicyTables:
+    """All methods block and raise OSError. Only one thread may call them at a time."""
+
+    def __init__(self, bridge: str, support: KernelSupport) -> None:
+        self._support, self._skeleton = support, _skeleton(bridge, support)
+        self._families = POLICY_FAMILIES if support.bridge else ("inet",)
+        self._counts = Counter[tuple[Direction, int]]()
+        """The kernel's counters at the last reading."""
+        self.denied: dict[tuple[str, Direction], int] = {}
+        """The last result of ``denied_packets``. It is only replaced, so any thread may read it."""
+        # It stays open: closing waits until the kernel has freed what the last transaction removed.
+        self._kernel = NftSocket()
+        self._written: Ruleset | None = None
+        """None: the content of the kernel is not known."""
+        self._chains: dict[str, _Chains] = {}
+        self._intact_at = b""
+        self._keeps_flows = False
+
+    def __str__(self) -> str:
+        return f"the nftables table {POLICY_TABLE}"
+
+    def close(self) -> None:
+        """The tables stay."""
+        self._kernel.close()
+
+    def write(self, wanted: Ruleset, from_scratch: bool = False) -> None:
+        if self._written is not None and (
+            from_scratch
+            or self._written.namespaces != wanted.namespaces
+            or self._written.isolated != wanted.isolated
+        ):
+            self.denied_packets()  # before counters are removed
+        before, self._written = None if from_scratch else self._written, None
+        if not _isolates(wanted):
+            if before is None or _isolates(before) or self._has_outlived_its_flows():
+                self._keep_only_flows()
+            self._chains = {}
+        elif before is None or not _isolates(before):
+            self._replace(wanted)
+        else:
+            try:
+                self._kernel.change(self._changes(before, wanted))
+            except OSError as error:
+                log.warning("%s could not be updated (%s); replacing it", self, error.strerror)
+                self._replace(wanted)
+        self._written = wanted
+        for direction, pod in list(self._counts):
+            if pod not in wanted.isolated[direction]:
+                del self._counts[direction, pod]
+
+    def denied_packets(self) -> dict[tuple[str, Direction], int]:
+        """The packets dropped since the daemon's start, by the namespace of the isolated pod.
+
+        Counts outlast the namespace's pods, because a Job may end between two scrapes.
+        """
+        if self._written is None:
+            return self.denied
+        counts, namespaces = pods_denied.read_counts(self._kernel), self._written.namespaces
+        denied = Counter(self.denied)
+        for (direction, pod), count in counts.items():
+            if pod in namespaces:
+                denied[namespaces[pod], direction] += max(0, count - self._counts[direction, pod])
+        present = set(namespaces.values())
+        former = [key for key, count in denied.items() if count and key[0] not in present]
+        current = [key for key in denied if key[0] in present]
+        self.denied = {key: denied[key] for key in (*former[-MAX_FORMER_COUNTS:], *current)}
+        self._counts = counts
+        return self.denied
+
+    def difference(self) -> str:
+        """What another process has done to the tables, as a clause; "" if nothing.
+
+        Only the rules are counted: kube-proxy changes its tables all the time, and the sets can be large.
+        """
+        if self._written is None or not _isolates(self._written):
+            return ""
+        generation = self._kernel.generation()
+        if generation == self._intact_at:
+            return ""
+        expected = sum(message.kind == nfnetlink.NEWRULE for message in self._skeleton)
+        expected += sum(chains.rule_count + len(chains.dispatch) for chains in self._chains.values())
+        found = sum(
+            len(self._kernel.dump(nfnetlink.GETRULE, nfnetlink.FAMILIES[family], _PLACE))
+            for family in self._families
+        )
+        if found != expected:
+            return "had other rules" if found else "was removed"
+        self._intact_at = generation
+        return ""
+
+    def _flows(self) -> list[Message]:
+        try:
+            return pods_denied.copy_flows(self._kernel) if self._support.recording else []
+        except OSError as error:
+            log.warning("the denied connections cannot be read: %s", error)
+            return []
+
+    def _restore_flows(self, flows: list[Message]) -> None:
+        """In a transaction of their own, so that policies never depend on them."""
+        try:
+            self._kernel.change(flows)
+        except OSError as error:
+            log.warning("the earlier denied connections are lost: %s", error)
+
+    def _has_outlived_its_flows(self) -> bool:
+        return self._keeps_flows and not self._flows()
+
+    def _keep_only_flows(self) -> None:
+        flows = self._flows()
+        if flows:
+            tables = [command for family in self._families for command in nft.removal(POLICY_TABLE, family)]
+            tables.append(nft.table("add", POLICY_TABLE))
+            self._kernel.change([*nft.encode(tables), *pods_denied.recording()])
+            self._restore_flows(flows)
+        else:
+            remove_policy_tables()
+        self._keeps_flows = bool(flows)
+
+    def _replace(self, wanted: Ruleset) -> None:
+        self._chains, self._counts = {}, Counter()
+        tables = [
+            command
+            for family in self._families
+            for command in nft.whole_table(POLICY_TABLE, (), (), family=family)
+        ]
+        buckets = [f"{direction}-{digit}" for direction in DIRECTIONS for digit in _BUCKETS]
+        chains = nft.contents(POLICY_TABLE, map(nft.Chain, [*DIRECTIONS, *buckets]), ())
+        flows = self._flows()
+        self._kernel.change([*nft.encode([*tables, *chains]), *self._changes(None, wanted), *self._skeleton])
+        self._restore_flows(flows)
+
+    def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
+        """Objects are added before the rules that use them, and removed after these."""
+        old_sets, new_sets = _sets(before, wanted) if before is not None else {}, _sets(wanted, before)
+        old_policies = before.policies if before is not None else {}
+        messages = [
+            message
+            for name, new in new_sets.items()
+            if new.family == _INET or self._support.bridge
+            for message in _set_changes(name, old_sets.get(name), new)
+        ]
+        added, removed = wanted.policies.keys() - old_policies, old_policies.keys() - wanted.policies
+        for name in added:
+            self._chains[name], creation = _chains_of(name, wanted.policies[name])
+            messages += creation
+        obsolete = [self._chains.pop(name) for name in removed]
+        rewritten = {chains.bucket for chains in obsolete}
+        messages += map(_flush, rewritten)
+        for name, chains in self._chains.items():
+            if name in added or chains.bucket in rewritten:
+                messages += chains.dispatch
+        for chain in (chain for chains in obsolete for chain in chains.names):
+            messages += [
+                _flush(chain),
+                Message(DELCHAIN, _INET, _PLACE + text(nfnetlink.CHAIN_NAME, chain), 0),
+            ]
+        for name in old_sets.keys() - new_sets:
+            messages.append(
+                Message(_DELSET, old_sets[name].family, nfnetlink.named_set(POLICY_TABLE, name), 0)
+            )
+        return messages
+
+
+def _isolates(ruleset: Ruleset) -> bool:
+    return any(ruleset.isolated.values())
+
+
+def _sets(ruleset: Ruleset, other: Ruleset | None) -> dict[str, _Set]:
+    """The sets in the kernel, without those that the ``other`` ruleset shares."""
+    shared = {**other.pod_sets, **other.port_sets} if other is not None else {}
+    isolated = {f"isolated-{direction}": pods for direction, pods in ruleset.isolated.items()}
+    kinds = (ruleset.pod_sets, _POD_KEYS), (isolated, _POD_KEYS), (ruleset.port_sets, _PORT_KEYS)
+    found = {
+        f"{name}-v{version}": _Set(_INET, key, members)
+        for sets, keys in kinds
+        for name, members in sets.items()
+        if shared.get(name) is not members
+        for version, key in keys.items()
+    }
+    for direction, pods in ruleset.isolated.items():
+        for version, key in _POD_KEYS.items():
+            found[f"{pods_denied.name_for(direction)}-v{version}"] = _Set(_INET, key, pods, has_counters=True)
+    for direction, veths in ruleset.isolated_veths.items():
+        found[f"isolated-{direction}"] = _Set(nfnetlink.FAMILIES["bridge"], _VETH_KEY, veths)
+    return found
+
+
+def _set_changes(name: str, old: _Set | None, new: _Set) -> Iterator[Message]:
+    the_set = nfnetlink.named_set(POLICY_TABLE, name)
+    if old is None:
+        description = number(4, new.key.type) + number(5, new.key.length) + number(nfnetlink.SET_ID, 0)
+        if new.key is _VETH_KEY:  # lets `nft list` show the names
+            description += attribute(13, struct.pack("=BBI", 0, 4, 1))
+        if new.has_counters:
+            description += pods_denied.WITH_COUNTERS
+        yield Message(NEWSET, new.family, the_set + description)
+    former = old.members if old is not None else frozenset()
+    for verb, members in ((DELSETELEM, former - new.members), (NEWSETELEM, new.members - former)):
+        if members:
+            yield from nfnetlink.change_elements(verb, new.family, the_set, new.key.elements(members))
+
+
+def _flush(chain: str) -> Message:
+    return Message(DELRULE, _INET, _PLACE + text(nfnetlink.RULE_CHAIN, chain), 0)
+
+
+def _jump(chain: str) -> Expression:
+    return {"jump": {"target": chain}}
+
+
+def _in_set(end: str, name: str) -> list[Expression]:
+    """A condition for each IP version."""
+    return [match(field(protocol, end), f"@{name}-v{version}") for version, protocol in PROTOCOLS.items()]
+
+
+def _skeleton(bridge: str, support: KernelSupport) -> list[Message]:
+    """The base chains and the jumps to the buckets, which never change."""
+    rules: list[nft.Rule] = [
+        (direction, "", [_jump(f"{direction}-{digit}")]) for direction in DIRECTIONS for digit in _BUCKETS
+    ]
+    for chain, direction in _HOOKS:
+        rules.append(
+            (chain.name, "", [match(bits(connection("state"), _ESTABLISHED_OR_RELATED), 0, "!="), ACCEPT])
+        )
+        if chain.hook == "input":
+            rules += [(chain.name, "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
+        else:
+            rules.append(
+                (chain.name, "bridged neighbour discovery", [*_LINK_CONTROL[0], _NOT_ROUTED, ACCEPT])
+            )
+        for isolated in _in_set(SUBJECT[direction], f"isolated-{direction}"):
+            rules.append((chain.name, "", [isolated, _jump(direction)]))
+    for direction in DIRECTIONS:
+        denied = pods_denied.name_for(direction)
+        rules += [
+            (direction, "count for the pod", [lookup]) for lookup in _in_set(SUBJECT[direction], denied)
+        ]
+        if support.recording:
+            rules.append((direction, "", [_jump(denied)]))
+        rules.append((direction, "no policy allows it", [{"counter": None}, DROP]))
+    unicast = nft.contents(POLICY_TABLE, (chain for chain, _ in _HOOKS), rules)
+    recording = pods_denied.recording() if support.recording else []
+    return [*recording, *nft.encode([*unicast, *_multicast(bridge, support)])]
+
+
+def _multicast(bridge: str, support: KernelSupport) -> list[nft.Command]:
+    chains = [nft.Chain("multicast")]
+    rules: list[nft.Rule] = [("multicast", "", [match(meta("protocol"), "arp"), ACCEPT])]
+    rules += [("multicast", "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
+    rules.append(("multicast", "isolated pods have no multicast", [{"counter": None}, DROP]))
+    is_group = match({"&": [field("ether", "daddr"), _GROUP_BIT]}, _GROUP_BIT)
+    if not support.bridge:  # the forward hook does not know the veths
+        chains.append(nft.Chain("bridged", "forward", "filter", 9))
+        rules.append(("bridged", "", [is_group, match(meta("iifname"), bridge), _jump("multicast")]))
+        return nft.contents(POLICY_TABLE, chains, rules)
+    for chain, direction, veth in _BRIDGE_HOOKS:
+        chains.append(chain)
+        rules.append(
+            (chain.name, "", [is_group, match(meta(veth), f"@isolated-{direction}"), _jump("multicast")])
+        )
+    return nft.contents(POLICY_TABLE, chains, rules, family="bridge")
+
+
+def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message]]:
+    """Also the requests that create them."""
+    names, rules = [name], []
+    for position, rule in enumerate(policy.rules):
+        peers_chain = name
+        if rule.ports:
+            peers_chain = f"{name}-{position}"
+            names.append(peers_chain)
+            alternatives = (conditions for port in rule.ports for conditions in _port_conditions(port))
+            rules += [(name, "", [*conditions, _jump(peers_chain)]) for conditions in alternatives]
+        peers = _peer_conditions(rule, policy.direction)
+        rules += [(peers_chain, "", [*conditions, ACCEPT]) for conditions in peers]
+    subjects = _in_set(SUBJECT[policy.direction], policy.subjects)
+    bucket = f"{policy.direction}-{name[-1]}"  # names end with a digest
+    dispatch: list[nft.Rule] = [(bucket, policy.key, [subject, _jump(name)]) for subject in subjects]
+    chains = _Chains(tuple(names), len(rules), bucket, nft.encode(nft.contents(POLICY_TABLE, (), dispatch)))
+    return chains, nft.encode(nft.contents(POLICY_TABLE, map(nft.Chain, names), rules))
+
+
+def _peer_conditions(rule: AllowRule, direction: Direction) -> Iterator[list[Expression]]:
+    """The conditions of each nftables rule that matches some peers."""
+    for peer in rule.peers:
+        if not isinstance(peer, AddressRange):
+            yield from ([in_set] for in_set in _in_set(_PEER[direction], peer))
+            continue
+        version = peer.first.version
+        end = field(PROTOCOLS[version], _PEER[direction])
+        conditions = [match(end, {"range": [str(peer.first), str(peer.last)]})]
+        if rule.excludes_own_node:
+            conditions.append(_LEAVES_NODE)
+        if rule.excluded_nodes:
+            conditions.append(match(end, f"@{rule.excluded_nodes}-v{version}", "!="))
+        yield conditions
+
+
+def _port_conditions(port: PortRange | NamedPort) -> list[list[Expression]]:
+    protocol, destination_port = match(meta("l4proto"), port.protocol), field("th", "dport")
+    if isinstance(port, PortRange):
+        return [[protocol, match(destination_port, {"range": [port.first, port.last]})]]
+    return [
+        [
+            protocol,
+            match({"concat": [field(name, "daddr"), destination_port]}, f"@{port.destinations}-v{version}"),
+        ]
+        for version, name in PROTOCOLS.items()
+    ]

@@ -1,0 +1,265 @@
+"""Writes an nftables table that tulle owns, and notices when another process changes it."""
+
+import asyncio
+import threading
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
+from weakref import WeakSet
+
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.host.netlink.notifications import attributes
+from tulle.host.nftables import nfnetlink, nft
+from tulle.host.nftables.nfnetlink import (
+    DELRULE,
+    DELSETELEM,
+    ECHO,
+    NEWRULE,
+    NEWSET,
+    NEWSETELEM,
+    Attributes,
+    Definition,
+    Message,
+    NftSocket,
+)
+from tulle.host.reconcile.reconciler import Difference
+
+Addresses = Collection[IPv4Address | IPv6Address]
+_RULE_PLACE = nfnetlink.TABLE, nfnetlink.RULE_CHAIN, nfnetlink.RULE_HANDLE
+_owners: WeakSet["OwnedTable"] = WeakSet()
+_owners_lock = threading.Lock()
+
+
+class TableName(NamedTuple):
+    family: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"the nftables table {self.family} {self.name}"
+
+
+def tables_in_use() -> set[TableName]:
+    """The tables that this process maintains. Blocks while a table is written."""
+    with _owners_lock:
+        owners = list(_owners)
+    return {owner.full_name for owner in owners if owner.is_in_use()}
+
+
+class _Listing:
+    """A table as the kernel lists it. ``frame``: the table itself, and the chains that have rules."""
+
+    def __init__(self, rules: Iterable[Attributes]) -> None:
+        self.frame: list[Definition] = []
+        self.chains: dict[bytes, dict[bytes, Attributes]] = {}
+        """The rules of each chain in their order, by their handles."""
+        self.by_comment: dict[str, list[Attributes]] = {}
+        self.add(rules)
+
+    def add(self, rules: Iterable[Attributes]) -> None:
+        for rule in rules:
+            self.chains.setdefault(rule[nfnetlink.RULE_CHAIN], {})[rule[nfnetlink.RULE_HANDLE]] = rule
+            self.by_comment.setdefault(nfnetlink.comment_of(rule), []).append(rule)
+
+    def remove(self, comments: Iterable[str]) -> None:
+        for comment in comments:
+            for rule in self.by_comment.pop(comment, ()):
+                chain = self.chains[rule[nfnetlink.RULE_CHAIN]]
+                del chain[rule[nfnetlink.RULE_HANDLE]]
+                if not chain:
+                    del self.chains[rule[nfnetlink.RULE_CHAIN]]
+
+    def count(self) -> int:
+        return sum(map(len, self.chains.values()))
+
+    def definitions(self) -> tuple[list[Definition], dict[bytes, list[Definition]]]:
+        """Without the handles, which change when somebody saves and loads the ruleset."""
+        return self.frame, {
+            chain: [nfnetlink.definition(NEWRULE, rule) for rule in rules.values()]
+            for chain, rules in self.chains.items()
+        }
+
+
+class OwnedTable:
+    """All methods but ``differences`` block, and raise OSError.
+
+    The kernel lists rules in a different form than it received them. So ``write`` notes only their number and
+    the members of sets. The first listing with that number of rules becomes the reference (``_listing``) for
+    later comparisons, and ``change_rules`` updates it from the kernel's echoes. A comparison is skipped while
+    the kernel's *generation*, which counts the transactions on all tables, has not changed.
+    """
+
+    def __init__(self, name: str, family: str = "inet", dynamic_sets: Collection[str] = ()) -> None:
+        """The members of ``dynamic_sets`` are not compared, because the table's own rules add them."""
+        self._dynamic_sets = dynamic_sets
+        self._name, self._family, self._number = name, family, nfnetlink.FAMILIES[family]
+        self._lock = threading.Lock()
+        self._rules = 0
+        """How many the table should have. With none, it is not compared."""
+        self._members: dict[str, set[tuple[int, bool]]] = {}
+        self._listing: _Listing | None = None
+        self._compared = b""
+        """The generation of the kernel's tables at the last comparison without a difference."""
+        self.full_name = TableName(family, name)
+        with _owners_lock:
+            _owners.add(self)
+
+    def __str__(self) -> str:
+        return str(self.full_name)
+
+    def is_in_use(self) -> bool:
+        with self._lock:
+            return self._rules > 0
+
+    def write(self, commands: Sequence[nft.Command]) -> None:
+        """Replace the table (``nft.whole_table``) in one transaction. Without commands, remove it."""
+        if not commands:
+            self.remove()
+            return
+        messages = nft.encode(commands)
+        with self._lock, NftSocket() as kernel:
+            if not self._rules:  # a table that cannot be created is missing, too
+                self._expect(messages)
+            kernel.change(messages)
+            self._expect(messages)
+            self._compare(kernel)
+
+    def expect(self, commands: Sequence[nft.Command]) -> None:
+        """Continue with a table that was written with these commands, for example by a previous daemon."""
+        with self._lock:
+            self._expect(nft.encode(commands))
+
+    def remove(self) -> None:
+        """Remove the table, if there is one."""
+        with self._lock:
+            if nft.exists(self._name, self._family):
+                nft.apply_here(nft.removal(self._name, self._family))
+            self._expect(())
+
+    def members(self, name: str) -> list[bytes]:
+        """What a set has in the kernel."""
+        with NftSocket() as kernel:
+            return kernel.members(self._number, self._name, name)
+
+    def counters(self) -> dict[str, int]:
+        """The packets that each named counter has seen since the table was written."""
+        with NftSocket() as kernel:
+            return kernel.counters(self._number, self._name)
+
+    def comments(self) -> Counter[str]:
+        """How many rules in the kernel have each comment."""
+        with NftSocket() as kernel:
+            return Counter(map(nfnetlink.comment_of, kernel.rules(self._number, self._name)))
+
+    def adopt(self) -> Counter[str]:
+        """Take the table as it is in the kernel for ``change_rules``. Returns its ``comments``."""
+        with self._lock, NftSocket() as kernel:
+            self._expect(())
+            self._compared, self._listing = kernel.generation(), self._read(kernel)
+            self._rules = self._listing.count()
+            return Counter({comment: len(rules) for comment, rules in self._listing.by_comment.items()})
+
+    def change_addresses(self, sets: Mapping[int, str], added: Addresses, removed: Addresses) -> None:
+        """Change the sets of addresses, whose names are given by IP version."""
+        messages: list[Message] = []
+        for verb, addresses in ((DELSETELEM, removed), (NEWSETELEM, added)):
+            for version, name in sets.items():
+                some = (
+                    nfnetlink.element(address.packed) for address in addresses if address.version == version
+                )
+                the_set = nfnetlink.named_set(self._name, name)
+                messages += nfnetlink.change_elements(verb, self._number, the_set, some)
+        with self._lock, NftSocket() as kernel:
+            compared = self._compared
+            self._expect_members(messages)
+            kernel.change(messages)
+            if messages:
+                self._skip_comparison(kernel, compared)
+
+    def change_rules(self, comments: Collection[str], rules: Iterable[nft.Rule]) -> bool:
+        """Remove the rules with these comments, and append others. Returns False instead if the table is not
+        as it was written, or the change is too large. The table is read only if some table has changed since
+        the last comparison."""
+        with self._lock, NftSocket() as kernel:
+            if not self._rules or self._compare(kernel) or (listing := self._listing) is None:
+                return False
+            removals = [
+                Message(DELRULE, self._number, b"".join(attribute(key, rule[key]) for key in _RULE_PLACE), 0)
+                for comment in comments
+                for rule in listing.by_comment.get(comment, ())
+            ]
+            additions = [
+                message._replace(flags=message.flags | ECHO) if message.kind == NEWRULE else message
+                for message in nft.encode(nft.contents(self._name, (), rules, family=self._family))
+            ]
+            if not removals and not additions:
+                return True
+            new_rules = sum(message.kind == NEWRULE for message in additions)
+            if not kernel.reserve_echoes(new_rules):
+                return False
+            compared, self._compared = self._compared, b""
+            added = kernel.change([*removals, *additions])
+            self._rules += new_rules - len(removals)
+            listing.remove(comments)
+            listing.add(added)
+            listing.frame = kernel.frame(self._number, self._name, listing.chains)
+            if listing.count() == self._rules:  # else the kernel had no memory for an echo
+                self._skip_comparison(kernel, compared)
+            return True
+
+    def difference(self) -> str:
+        """What is wrong with the table, as a clause after its name; "" if nothing is."""
+        with self._lock, NftSocket() as kernel:
+            return self._compare(kernel) if self._rules else ""
+
+    async def differences(self, complete: bool, restore: Callable[[], Awaitable[None]]) -> list[Difference]:
+        """What the reconciler must repair with ``restore``. Only a ``complete`` check reads the table: the
+        kernel announces each change.
+        """
+        wrong = await asyncio.to_thread(self.difference) if complete and self._rules else ""
+        return [Difference("firewall", str(self), wrong, restore)] if wrong else []
+
+    def _expect(self, messages: Sequence[Message]) -> None:
+        self._rules = sum(message.kind == NEWRULE for message in messages)
+        self._listing, self._members = None, {}
+        self._expect_members(messages)
+
+    def _expect_members(self, messages: Iterable[Message]) -> None:
+        self._compared = b""
+        for message in (
+            candidate for candidate in messages if candidate.kind in (NEWSET, NEWSETELEM, DELSETELEM)
+        ):
+            name = nfnetlink.text_of(dict(attributes(message.body))[nfnetlink.SET_NAME])
+            if name != nft.NO_NAME and name not in self._dynamic_sets:  # nobody can change unnamed sets
+                members = self._members.setdefault(name, set())
+                change = members.difference_update if message.kind == DELSETELEM else members.update
+                change(map(nft.limit_of, nfnetlink.members_in(message) if message.kind != NEWSET else ()))
+
+    def _read(self, kernel: NftSocket) -> _Listing:
+        listing = _Listing(kernel.rules(self._number, self._name))
+        listing.frame = kernel.frame(self._number, self._name, listing.chains)
+        return listing
+
+    def _skip_comparison(self, kernel: NftSocket, compared: bytes) -> None:
+        """The table need not be read if our transaction is the only one since it was ``compared``."""
+        generation = kernel.generation()
+        if compared and int.from_bytes(generation) == int.from_bytes(compared) + 1:
+            self._compared = generation
+
+    def _compare(self, kernel: NftSocket) -> str:
+        generation = kernel.generation()
+        if generation == self._compared:
+            return ""
+        listing = self._read(kernel)
+        if not listing.frame:
+            return "was removed"
+        if listing.count() != self._rules or (
+            self._listing is not None and listing.definitions() != self._listing.definitions()
+        ):
+            return "had other rules"
+        self._listing = listing
+        for name, members in self._members.items():
+            if set(map(nft.limit_of, kernel.members(self._number, self._name, name))) != members:
+                return f"had other elements in the set {name}"
+        self._compared = generation
+        return ""
