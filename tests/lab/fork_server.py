@@ -31,7 +31,7 @@ class _BecomeDaemon(BaseException):
 def _import_tulle() -> None:
     gc.disable()
     os.environ["SSL_CERT_FILE"] = os.devnull  # as the daemon does before it imports aiohttp
-    commands = pkgutil.iter_modules(importlib.import_module("tulle.cli").__path__, "tulle.cli.")
+    commands = pkgutil.walk_packages(importlib.import_module("tulle.cli").__path__, "tulle.cli.")
     for name in (f"{_DAEMON}.main", f"{_DAEMON}.startup", *(module.name for module in commands)):
         importlib.import_module(name)
     gc.freeze()

@@ -1,11 +1,16 @@
 """The ``tulle`` command line, which also runs as ``weave``.
 
-Most commands are thin clients of the daemon's HTTP API (``session``). A few change the host directly: they
-start the daemon (``daemon_process``), or manage the service (``service``, ``service_settings``).
-``new_host`` combines these for ``init`` and ``join``, and undoes them after a failure.
-``command_tree`` is the table of all commands, and ``main`` is the entry point.
+``commands`` has the clients of the daemon's HTTP API, ``setup`` the commands that start or configure a host,
+and ``service`` what these do with systemd. The modules here serve all of them:
 
-Commands must start quickly, so a command's module is imported only when it runs. The docstrings of click
-commands are the help texts, from which ``reference`` and ``manual`` generate documentation. Released
-spellings of commands and flags must keep working.
+- Dispatch: ``main`` is the entry point of the ``command_line``, with a fast path for ``plain_status``.
+  ``command_tree`` is the table of all commands, from which ``click_commands`` loads one.
+- Input and output: ``session``, ``progress``, ``interruptions``, ``completion``, ``other_words``,
+  ``durations``, ``password_file``.
+- The daemon's ``flags``, and its ``daemon_process``.
+- Weave Net's spellings: ``program_name``, ``weave_commands``, ``weave_flags``.
+- ``reference`` and ``manual`` generate documentation from the help texts, which are the commands' docstrings.
+
+Commands must start quickly, so a command's module is imported only when it runs. Released spellings of
+commands and flags must keep working.
 """

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import click
 
-from tulle.cli.commands import Cli
+from tulle.cli.click_commands import Cli
 from tulle.cli.program_name import Personality
 from tulle.cli.session import JOIN_TOKEN, discard
 from tulle.errors import StorageError, UserError, shortage

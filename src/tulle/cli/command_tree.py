@@ -50,44 +50,55 @@ def _listing(place: str, text: str, help_text: str = "") -> Entry:
 
 
 _HOST = {
-    "ls": Entry("listings:list_hosts", "List the hosts of the cluster.", "--json"),
-    "add": Entry("hosts:add", "Install tulle on more hosts over SSH, and admit them.", "root@192.0.2.7"),
-    "invite": Entry(
-        "invite:invite", "Print the command that joins a new host.", "--hours 24", fixed={"starter": "join"}
+    "ls": Entry("commands.listings:list_hosts", "List the hosts of the cluster.", "--json"),
+    "add": Entry(
+        "commands.hosts:add", "Install tulle on more hosts over SSH, and admit them.", "root@192.0.2.7"
     ),
-    "upgrade": Entry("hosts:upgrade", "Install another version, host by host.", "tulle.deb root@192.0.2.7"),
-    "rm": Entry("peers:rmpeer", "Free the addresses of a host that no longer exists.", "--force h3"),
-    "revoke": Entry("members:revoke", "Expel a host from the cluster.", "h3"),
-    "connect": Entry("peers:connect", "Connect to more hosts.", "192.0.2.7"),
-    "forget": Entry("peers:forget", "Stop connecting to hosts.", "192.0.2.7"),
+    "invite": Entry(
+        "commands.invite:invite",
+        "Print the command that joins a new host.",
+        "--hours 24",
+        fixed={"starter": "join"},
+    ),
+    "upgrade": Entry(
+        "commands.hosts:upgrade", "Install another version, host by host.", "tulle.deb root@192.0.2.7"
+    ),
+    "rm": Entry("commands.peers:rmpeer", "Free the addresses of a host that no longer exists.", "--force h3"),
+    "revoke": Entry("commands.members:revoke", "Expel a host from the cluster.", "h3"),
+    "connect": Entry("commands.peers:connect", "Connect to more hosts.", "192.0.2.7"),
+    "forget": Entry("commands.peers:forget", "Stop connecting to hosts.", "192.0.2.7"),
 }
 _TOKEN = {
-    "ls": Entry("tokens:list_tokens", "List the join tokens that can still be used.", "--json"),
-    "rm": Entry("tokens:remove", "Cancel a join token.", "3f9a1c07be52"),
+    "ls": Entry("commands.tokens:list_tokens", "List the join tokens that can still be used.", "--json"),
+    "rm": Entry("commands.tokens:remove", "Cancel a join token.", "3f9a1c07be52"),
 }
 _CLUSTER = {
-    "encrypt": Entry("lock:lock", "Encrypt a running, unauthenticated cluster.", "--yes"),
-    "rotate": Entry("members:rotate", "Change the password of all hosts.", "--password-file new-password"),
-    "owner-key": Entry("members:owner_key", "Create the key that outranks all hosts."),
-    "leave": Entry("lifecycle:leave", "Leave the cluster, and delete this host's state.", "", _BOTH),
+    "encrypt": Entry("commands.lock:lock", "Encrypt a running, unauthenticated cluster.", "--yes"),
+    "rotate": Entry(
+        "commands.members:rotate", "Change the password of all hosts.", "--password-file new-password"
+    ),
+    "owner-key": Entry("commands.members:owner_key", "Create the key that outranks all hosts."),
+    "leave": Entry("commands.lifecycle:leave", "Leave the cluster, and delete this host's state.", "", _BOTH),
 }
 _NETWORK = {
-    "ls": Entry("networks:list_networks", "List all networks.", "--json"),
-    "create": Entry("networks:create", "Create a network on all hosts.", "--default-deny shop"),
-    "inspect": Entry("networks:inspect", "Print a network and its containers on this host.", "shop"),
-    "rm": Entry("networks:remove", "Remove networks from all hosts.", "shop"),
-    "connect": Entry("networks:connect", "Connect a container to a network.", "shop netns:web"),
-    "disconnect": Entry("networks:disconnect", "Disconnect a container from a network.", "shop netns:web"),
+    "ls": Entry("commands.networks:list_networks", "List all networks.", "--json"),
+    "create": Entry("commands.networks:create", "Create a network on all hosts.", "--default-deny shop"),
+    "inspect": Entry("commands.networks:inspect", "Print a network and its containers on this host.", "shop"),
+    "rm": Entry("commands.networks:remove", "Remove networks from all hosts.", "shop"),
+    "connect": Entry("commands.networks:connect", "Connect a container to a network.", "shop netns:web"),
+    "disconnect": Entry(
+        "commands.networks:disconnect", "Disconnect a container from a network.", "shop netns:web"
+    ),
 }
 _CONTAINER = {
-    "ls": Entry("listings:list_containers", "List the connected containers.", "--all-hosts"),
-    "attach": Entry("containers:attach", "Connect a running container.", "web"),
-    "detach": Entry("containers:detach", "Disconnect a container.", "web"),
+    "ls": Entry("commands.listings:list_containers", "List the connected containers.", "--all-hosts"),
+    "attach": Entry("commands.containers:attach", "Connect a running container.", "web"),
+    "detach": Entry("commands.containers:detach", "Disconnect a container.", "web"),
 }
 _PORT = {
-    "ls": _listing("publishing:publish", "List the published ports and their backends."),
+    "ls": _listing("commands.publishing:publish", "List the published ports and their backends."),
     "add": Entry(
-        "publishing:publish",
+        "commands.publishing:publish",
         "Publish a port on all hosts.",
         "127.0.0.1:8080:80 web",
         fixed={"remove": False},
@@ -98,7 +109,7 @@ _PORT = {
         " address, the port is open to everybody, even with `ufw deny PORT`.",
     ),
     "rm": Entry(
-        "publishing:publish",
+        "commands.publishing:publish",
         "Stop publishing a port.",
         "127.0.0.1:8080",
         fixed={"remove": True},
@@ -109,7 +120,7 @@ _PORT = {
 }
 _POLICY = {
     "ls": Entry(
-        "allow:allow",
+        "commands.allow:allow",
         "List the allow rules on all hosts, and what they refused.",
         "db",
         only=("container", "namespace", "as_json"),
@@ -118,7 +129,7 @@ _POLICY = {
         " on all nodes. CONTAINER is then NAMESPACE/POD.",
     ),
     "add": Entry(
-        "allow:allow",
+        "commands.allow:allow",
         "Allow connections to a container, and deny all others.",
         "db web:5432",
         only=("container", "rules", "as_json"),
@@ -128,7 +139,7 @@ _POLICY = {
         f"\n\n{RULE_HELP}",
     ),
     "rm": Entry(
-        "allow:allow",
+        "commands.allow:allow",
         "Remove allow rules from a container.",
         "db web:5432",
         fixed={"remove": True},
@@ -138,7 +149,7 @@ _POLICY = {
         f"\n\n{RULE_HELP}",
     ),
     "reset": Entry(
-        "allow:allow",
+        "commands.allow:allow",
         "Restore the allow rules of a container's label.",
         "db",
         fixed={"reset": True},
@@ -148,9 +159,9 @@ _POLICY = {
     ),
 }
 _GATEWAY = {
-    "ls": _listing("gateway:gateway", "List the egress gateways and the host in use."),
+    "ls": _listing("commands.gateway:gateway", "List the egress gateways and the host in use."),
     "add": Entry(
-        "gateway:gateway",
+        "commands.gateway:gateway",
         "Route an external subnet through gateway hosts.",
         "192.168.8.0/24 h3 h4",
         fixed={"remove": False},
@@ -158,46 +169,64 @@ _GATEWAY = {
         help="Route container traffic to an external SUBNET through the first HOST that works. The other"
         " hosts are for failover.",
     ),
-    "rm": Entry("gateway:remove", "Remove the gateways of a subnet.", "192.168.8.0/24"),
+    "rm": Entry("commands.gateway:remove", "Remove the gateways of a subnet.", "192.168.8.0/24"),
 }
 _CLIENT = {
-    "ls": Entry("clients:list_clients", "List the VPN clients.", "--json"),
-    "add": Entry("clients:add", "Add a VPN client and print its WireGuard configuration.", "anna"),
-    "rm": Entry("clients:remove", "Revoke a VPN client.", "anna"),
+    "ls": Entry("commands.clients:list_clients", "List the VPN clients.", "--json"),
+    "add": Entry("commands.clients:add", "Add a VPN client and print its WireGuard configuration.", "anna"),
+    "rm": Entry("commands.clients:remove", "Revoke a VPN client.", "anna"),
 }
 _DNS = {
-    "ls": Entry("listings:list_dns_records", "List the DNS records of all hosts.", "--json"),
-    "add": Entry("names:dns_add", "Add a DNS name.", "-h printer 192.0.2.80"),
-    "rm": Entry("names:dns_remove", "Remove DNS names.", "-h printer 192.0.2.80"),
-    "lookup": Entry("names:dns_lookup", "Print the addresses of a DNS name.", "db"),
+    "ls": Entry("commands.listings:list_dns_records", "List the DNS records of all hosts.", "--json"),
+    "add": Entry("commands.names:dns_add", "Add a DNS name.", "-h printer 192.0.2.80"),
+    "rm": Entry("commands.names:dns_remove", "Remove DNS names.", "-h printer 192.0.2.80"),
+    "lookup": Entry("commands.names:dns_lookup", "Print the addresses of a DNS name.", "db"),
 }
 _DAEMON = {
     "run": Entry(
-        "launch:launch", "Start the daemon without a service.", "--password-file password 192.0.2.7", _BOTH
+        "setup.launch:launch",
+        "Start the daemon without a service.",
+        "--password-file password 192.0.2.7",
+        _BOTH,
     ),
-    "stop": Entry("lifecycle:stop", "Stop the daemon, and with it DNS and userspace tunnels.", "", _BOTH),
-    "wait": Entry("peers:prime", "Wait until addresses can be allocated."),
-    "expose": Entry("containers:expose", "Give this host an address on the container network.", "-h h1"),
-    "hide": Entry("containers:hide", "Remove that address again."),
+    "stop": Entry(
+        "commands.lifecycle:stop", "Stop the daemon, and with it DNS and userspace tunnels.", "", _BOTH
+    ),
+    "wait": Entry("commands.peers:prime", "Wait until addresses can be allocated."),
+    "expose": Entry(
+        "commands.containers:expose", "Give this host an address on the container network.", "-h h1"
+    ),
+    "hide": Entry("commands.containers:hide", "Remove that address again."),
 }
 _PROXY = {
-    "env": Entry("docker_env:env", "Print the shell command that selects the proxy.", "--restore"),
-    "flag": Entry("docker_env:config", "Print the option that selects the proxy for one Docker command."),
-    "dns-args": Entry("names:dns_args", "Print the DNS options for `docker run`.", "--name web"),
-    "tls-args": Entry("docker_env:docker_tls_args", "Print the TLS options of the Docker engine.", "", ()),
+    "env": Entry("commands.docker_env:env", "Print the shell command that selects the proxy.", "--restore"),
+    "flag": Entry(
+        "commands.docker_env:config", "Print the option that selects the proxy for one Docker command."
+    ),
+    "dns-args": Entry("commands.names:dns_args", "Print the DNS options for `docker run`.", "--name web"),
+    "tls-args": Entry(
+        "commands.docker_env:docker_tls_args", "Print the TLS options of the Docker engine.", "", ()
+    ),
 }
 
 SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
     "Get started": {
         "init": Entry(
-            "init:init", "Start an encrypted cluster on this host.", "--container-ipv6 on-request", _BOTH
+            "setup.init:init",
+            "Start an encrypted cluster on this host.",
+            "--container-ipv6 on-request",
+            _BOTH,
         ),
-        "join": Entry("joining:join", "Join a cluster.", "--invitation TOKEN 192.0.2.1", _BOTH),
-        "status": Entry("status:status", "Show a summary, and problems with their remedies.", "connections"),
-        "trace": Entry("trace:trace", "Test whether A reaches B, and show what blocks it.", "web db:5432"),
-        "map": Entry("map:show_map", "Show the cluster in the browser."),
-        "top": Entry("top:top", "Show the current traffic between containers.", "--once"),
-        "logs": Entry("logs:logs", "Print the log of the daemon.", "--follow", _BOTH),
+        "join": Entry("setup.joining:join", "Join a cluster.", "--invitation TOKEN 192.0.2.1", _BOTH),
+        "status": Entry(
+            "commands.status:status", "Show a summary, and problems with their remedies.", "connections"
+        ),
+        "trace": Entry(
+            "commands.trace:trace", "Test whether A reaches B, and show what blocks it.", "web db:5432"
+        ),
+        "map": Entry("commands.map:show_map", "Show the cluster in the browser."),
+        "top": Entry("commands.top:top", "Show the current traffic between containers.", "--once"),
+        "logs": Entry("commands.logs:logs", "Print the log of the daemon.", "--follow", _BOTH),
     },
     "Manage": {
         "host": Noun("List, add, upgrade and remove hosts.", _HOST),
@@ -217,28 +246,37 @@ SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
         "dns": Noun("List, add and look up DNS names.", _DNS),
     },
     "This host": {
-        "up": Entry("service_commands:up", "Start the service, now and at boot.", "", _BOTH),
+        "up": Entry("setup.service_commands:up", "Start the service, now and at boot.", "", _BOTH),
         "down": Entry(
-            "service_commands:down", "Stop the service, and with it DNS and userspace tunnels.", "", _BOTH
+            "setup.service_commands:down",
+            "Stop the service, and with it DNS and userspace tunnels.",
+            "",
+            _BOTH,
         ),
         "set": Entry(
-            "set_options:set_options",
+            "setup.set_options:set_options",
             "Change or show the service's options.",
             "--metrics-addr 127.0.0.1:6782",
             _BOTH,
         ),
-        "drain": Entry("drain:drain", "Move new connections away from a host, for maintenance.", "h2"),
-        "backup": Entry("backup:backup", "Copy this host's state to a file.", "tulle-backup.db", _BOTH),
+        "drain": Entry(
+            "commands.drain:drain", "Move new connections away from a host, for maintenance.", "h2"
+        ),
+        "backup": Entry(
+            "commands.backup:backup", "Copy this host's state to a file.", "tulle-backup.db", _BOTH
+        ),
         "daemon": Noun("Run and stop the daemon without systemd.", _DAEMON),
         "proxy": Noun("Use the Docker API proxy.", _PROXY),
     },
     "Other": {
-        "report": Entry("status:report", "Print the complete state as JSON.", "-f '{{.Router.Name}}'"),
-        "ps": Entry("status:ps", "List the containers on this host, for scripts.", "web"),
-        "simulate": Entry("simulate:simulate", "Simulate clusters with failures.", "--list", ()),
-        "version": Entry("status:version", "Print the versions of all hosts.", "--json"),
+        "report": Entry(
+            "commands.status:report", "Print the complete state as JSON.", "-f '{{.Router.Name}}'"
+        ),
+        "ps": Entry("commands.status:ps", "List the containers on this host, for scripts.", "web"),
+        "simulate": Entry("commands.simulate:simulate", "Simulate clusters with failures.", "--list", ()),
+        "version": Entry("commands.status:version", "Print the versions of all hosts.", "--json"),
         "completion": Entry("completion:completion", "Print the script for shell completion.", "bash", ()),
-        "help": Entry("help_command:help_command", "Explain a command.", "port add", ()),
+        "help": Entry("commands.help_command:help_command", "Explain a command.", "port add", ()),
     },
 }
 
@@ -275,18 +313,27 @@ ALIASES = {
 
 SUPERSEDED = {
     "enable": Entry(
-        "service_commands:enable", "Install and start the service, with peers and options.", "--cni", _BOTH
+        "setup.service_commands:enable",
+        "Install and start the service, with peers and options.",
+        "--cni",
+        _BOTH,
     ),
-    "invite": Entry("invite:invite", "Print the command that joins a new host.", "--hours 24"),
-    "publish": Entry("publishing:publish", "Publish a port on all hosts.", "443 web:8080"),
-    "gateway": Entry("gateway:gateway", "Route an external subnet through hosts.", "192.168.8.0/24 h3"),
-    "allow": Entry("allow:allow", "Allow connections to a container.", "db web:5432"),
+    "invite": Entry("commands.invite:invite", "Print the command that joins a new host.", "--hours 24"),
+    "publish": Entry("commands.publishing:publish", "Publish a port on all hosts.", "443 web:8080"),
+    "gateway": Entry(
+        "commands.gateway:gateway", "Route an external subnet through hosts.", "192.168.8.0/24 h3"
+    ),
+    "allow": Entry("commands.allow:allow", "Allow connections to a container.", "db web:5432"),
 }
 """Released commands with a grammar of their own."""
 
 FOR_SYSTEMD = {
-    "drain-at-shutdown": Entry("drain:drain_at_shutdown", "Drain this host if the machine shuts down."),
-    "docker-responder": Entry("docker_responder:docker_responder", "Answer Docker while no daemon runs."),
+    "drain-at-shutdown": Entry(
+        "commands.drain:drain_at_shutdown", "Drain this host if the machine shuts down."
+    ),
+    "docker-responder": Entry(
+        "commands.docker_responder:docker_responder", "Answer Docker while no daemon runs."
+    ),
 }
 """Started by systemd units only."""
 

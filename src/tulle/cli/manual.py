@@ -7,8 +7,8 @@ import click
 
 from tulle import __version__
 from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli.click_commands import Cli
 from tulle.cli.command_tree import ALIASES, SUPERSEDED, listed_commands
-from tulle.cli.commands import Cli
 from tulle.cli.program_name import TULLE
 from tulle.cli.reference import context_of
 from tulle.cli.session import DEFAULT_STATE_DIR

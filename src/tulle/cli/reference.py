@@ -11,10 +11,10 @@ from collections.abc import Iterator
 import click
 
 from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli.click_commands import Cli
 from tulle.cli.command_line import CANNOT, INTERRUPTED, MISUSED
 from tulle.cli.command_tree import ALIASES, SECTIONS, SUPERSEDED, Entry, Noun
-from tulle.cli.commands import Cli
-from tulle.cli.containers import WORDS_HELP
+from tulle.cli.commands.containers import WORDS_HELP
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.session import DEFAULT_STATE_DIR

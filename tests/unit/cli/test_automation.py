@@ -5,11 +5,11 @@ from pathlib import Path
 import click
 import pytest
 
+from tulle.cli.click_commands import Cli
 from tulle.cli.command_tree import listed_commands
-from tulle.cli.commands import Cli
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
-from tulle.cli.settings_file import read_settings
+from tulle.cli.service.settings_file import read_settings
 from tulle.config.options import FlagError, is_same, parse_options
 from tulle.daemon.status.options import unapplied_options
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tulle.cli.clients import configuration, qr_code
+from tulle.cli.commands.clients import configuration, qr_code
 
 HALVES = {"█": "11", "▀": "10", "▄": "01", "\xa0": "00"}
 """The upper and the lower half of each character; 1 is black."""

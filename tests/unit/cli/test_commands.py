@@ -15,9 +15,9 @@ from report.reports import with_problems
 
 from cli.conftest import Run
 from tulle import __version__
-from tulle.cli import lock
 from tulle.cli.command_tree import ALIASES, COMMANDS, LISTED, listed_commands
-from tulle.cli.health_check import health_check
+from tulle.cli.commands import lock
+from tulle.cli.commands.health_check import health_check
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import REMOVED
 from tulle.core.requests import (

@@ -7,7 +7,7 @@ import pytest
 
 from cli.conftest import Run
 from tulle.api.client import Client, Refused
-from tulle.cli.docker_env import client_address, restore_engine, select_proxy
+from tulle.cli.commands.docker_env import client_address, restore_engine, select_proxy
 from tulle.cli.program_name import WEAVE
 from tulle.runtimes.docker import engine_settings
 

@@ -13,7 +13,7 @@ from api.fake_daemon import FakeDaemon
 
 from cli.conftest import Run
 from tulle.api.client import Client
-from tulle.cli.settings_file import KNOWN
+from tulle.cli.service.settings_file import KNOWN
 from tulle.core.requests import MoveReport
 from tulle.deploy.adding import Cluster
 

@@ -9,8 +9,9 @@ import pytest
 from cli.conftest import Run
 from tulle.api.single_instance import RunningDaemon, already_running
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli import daemon_process, systemctl
+from tulle.cli import daemon_process
 from tulle.cli.program_name import TULLE, WEAVE, Personality
+from tulle.cli.service import systemctl
 from tulle.config.options import LaunchOptions, parse_options
 from tulle.host.state.safeguards import departure_file
 
@@ -25,14 +26,14 @@ def launch(tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Launc
     monkeypatch.setattr(
         daemon_process, "start_daemon", lambda flags, *_: started.append(parse_options(flags))
     )
-    monkeypatch.setattr("tulle.cli.forgotten_peers.connect_forgotten", lambda *_: None)
+    monkeypatch.setattr("tulle.cli.service.forgotten_peers.connect_forgotten", lambda *_: None)
     monkeypatch.setattr(systemctl, "SYSTEMD", tmp_path)
     (tmp_path / "systemctl").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(
         systemctl, "properties", lambda *_: {"Environment": f"TULLE_STATE_DIR={tmp_path}/state"}
     )
-    for module in ("launch", "launch_settings", "service_settings"):
+    for module in ("setup.launch", "setup.launch_settings", "service.service_settings"):
         monkeypatch.setattr(f"tulle.cli.{module}.SETTINGS", tmp_path / "settings")
     monkeypatch.setattr("os.geteuid", lambda: 0)
 

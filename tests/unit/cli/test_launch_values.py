@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from cli.conftest import Run
 from tulle.api.listen import TcpAddress
-from tulle.cli import launch, launch_password
 from tulle.cli.command_line import MISUSED
 from tulle.cli.flags import FLAGS
+from tulle.cli.setup import launch, launch_password
 from tulle.config.options import LISTS, PARSERS, SWITCHES, FlagError, LaunchOptions, parse_options
 
 pytestmark = [  # Python accepts these regular expressions, and announces that it may change their meaning

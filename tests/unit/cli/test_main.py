@@ -132,7 +132,7 @@ def test_an_interrupt_ends_quietly(
     def interrupted(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("tulle.cli.commands.Cli.main", interrupted)
+    monkeypatch.setattr("tulle.cli.click_commands.Cli.main", interrupted)
     monkeypatch.setattr(sys, "argv", ["tulle", "prime"])
     with pytest.raises(SystemExit) as caught:
         main()
@@ -146,7 +146,7 @@ def test_an_internal_error_is_one_line_with_a_hint_for_details(
     def broken(*_: object, **__: object) -> None:
         raise ZeroDivisionError("by\nzero")
 
-    monkeypatch.setattr("tulle.cli.commands.Cli.main", broken)
+    monkeypatch.setattr("tulle.cli.click_commands.Cli.main", broken)
     monkeypatch.setattr(sys, "argv", ["weave", "status"])
     with pytest.raises(SystemExit) as caught:
         main()

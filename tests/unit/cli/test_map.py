@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tulle.cli.map import open_browser, ssh_command
+from tulle.cli.commands.map import open_browser, ssh_command
 
 NOBODY = 65534
 

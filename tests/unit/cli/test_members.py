@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from tulle.api.client import Client
-from tulle.cli import lock
 from tulle.cli.command_line import run
-from tulle.cli.members import _parse_time, _tell
+from tulle.cli.commands import lock
+from tulle.cli.commands.members import _parse_time, _tell
 from tulle.cli.program_name import TULLE
 from tulle.errors import UserError
 from tulle.host_keys.owner_key import parse_owner_key

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
-from tulle.cli.publishing import publish
+from tulle.cli.commands.publishing import publish
 from tulle.cli.session import Session
 from tulle.resources.published_ports import Port
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import click
 import pytest
 
+from tulle.cli.click_commands import Cli
 from tulle.cli.command_tree import COMMANDS, RELEASED, SYNONYMS, listed_commands
-from tulle.cli.commands import Cli
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
 from tulle.cli.reference import context_of, reference

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from tulle.api.client import Refused
-from tulle.cli import lifecycle
+from tulle.cli.commands import lifecycle
 from tulle.cli.session import Session
 from tulle.host.state.safeguards import departure_file
 

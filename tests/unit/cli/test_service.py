@@ -11,11 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from cli.conftest import Run
-from tulle.cli import service, service_commands, service_settings, systemctl
 from tulle.cli.command_line import run
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
-from tulle.cli.settings_file import read_settings
+from tulle.cli.service import service, service_settings, systemctl
+from tulle.cli.service.settings_file import read_settings
+from tulle.cli.setup import service_commands
 from tulle.errors import UserError
 from tulle.features.membership.joining import trusted_subnets_record
 from tulle.host import kernel_features
@@ -421,8 +422,8 @@ def test_join_replaces_stored_credentials_only_if_it_is_admitted(
     systemd.write_text('TULLE_PASSWORD="former"\n')
     file = systemd.with_name("new-password")
     file.write_text("swordfish\n")
-    monkeypatch.setattr("tulle.cli.new_host.DEFAULT_STATE_DIR", service.DEFAULT_STATE_DIR)
-    monkeypatch.setattr("tulle.cli.new_host.wait_for_admission", lambda _: reason)
+    monkeypatch.setattr("tulle.cli.setup.new_host.DEFAULT_STATE_DIR", service.DEFAULT_STATE_DIR)
+    monkeypatch.setattr("tulle.cli.setup.new_host.wait_for_admission", lambda _: reason)
     monkeypatch.setattr(service, "shut_down", lambda _: 0)
     assert run(TULLE, ["join", "--password-file", str(file), "192.0.2.1"]) == (1 if reason else 0)
     assert service_settings.variables() == (
@@ -513,8 +514,8 @@ def test_a_join_token_from_a_windows_file_works(
         systemctl, "restart", lambda: stored.append(service_settings.variables()["TULLE_INVITATION"])
     )
     monkeypatch.setattr(service_commands, "wait_for_admission", lambda _: "")
-    monkeypatch.setattr("tulle.cli.new_host.wait_for_admission", lambda _: "")
-    monkeypatch.setattr("tulle.cli.new_host.DEFAULT_STATE_DIR", str(systemd.with_name("state")))
+    monkeypatch.setattr("tulle.cli.setup.new_host.wait_for_admission", lambda _: "")
+    monkeypatch.setattr("tulle.cli.setup.new_host.DEFAULT_STATE_DIR", str(systemd.with_name("state")))
     token = Invitation(PeerName(1), bytes(32), bytes(16)).token()
     assert run(TULLE, [command, "--invitation", saved.format(token), "192.0.2.1"]) == 0
     assert stored == [token]

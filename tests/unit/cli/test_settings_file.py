@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Run
-from tulle.cli import launch_password
-from tulle.cli.settings_file import read_settings
+from tulle.cli.service.settings_file import read_settings
+from tulle.cli.setup import launch_password
 
 AS_SYSTEMD: list[tuple[bytes, dict[str, str]]] = [
     (b"A=1\nB = 2  \n\n  C=3", {"A": "1", "B": "2", "C": "3"}),

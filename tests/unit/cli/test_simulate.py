@@ -6,7 +6,7 @@ import click
 import pytest
 
 from cli.conftest import Run
-from tulle.cli.simulate import Rate, Share
+from tulle.cli.commands.simulate import Rate, Share
 from tulle.sim.checks import Resolves
 from tulle.sim.operations import Crash
 from tulle.sim.plan import Plan

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from tulle.cli.commands.trace import trace
 from tulle.cli.session import Session
-from tulle.cli.trace import trace
 from tulle.trace.facts import Found
 from tulle.trace.missing import missing
 

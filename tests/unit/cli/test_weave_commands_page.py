@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 import pytest
 
+from tulle.cli.click_commands import Cli
 from tulle.cli.command_tree import RELEASED
-from tulle.cli.commands import Cli
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import IGNORED as IGNORED_COMMANDS
 from tulle.cli.weave_commands import REMOVED

@@ -6,7 +6,11 @@ The daemon cannot tell such a start from a restart with the same peers.
 from collections.abc import Sequence
 
 from tulle.api.client import Client
-from tulle.cli.peers import targets
+
+
+def targets(client: Client) -> list[str]:
+    """The peers to which the daemon was told to connect."""
+    return sorted(client.get_json("report")["Router"]["Targets"])
 
 
 def connect_forgotten(client: Client, peers: Sequence[str]) -> None:

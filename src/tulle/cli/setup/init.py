@@ -12,15 +12,16 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import new_host, not_set_up, service, service_settings
 from tulle.cli.flags import shared_options
 from tulle.cli.interruptions import despite_hangup
 from tulle.cli.password_file import read_new_password, read_password
-from tulle.cli.running_cluster import differing_options, how_to_set, require_same_cluster
-from tulle.cli.service_options import current_options
+from tulle.cli.service import service, service_settings
+from tulle.cli.service.service_options import current_options
+from tulle.cli.service.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost
 from tulle.cli.session import Session, if_needed_option, inform, json_option, note, say_result, text_output
-from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost
-from tulle.cli.uplink_mtu import uplink_note
+from tulle.cli.setup import new_host, not_set_up
+from tulle.cli.setup.running_cluster import differing_options, how_to_set, require_same_cluster
+from tulle.cli.setup.uplink_mtu import uplink_note
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.mtu import DEFAULT_MTU
@@ -65,8 +66,8 @@ def init(
 
 def _encrypt_in_place(session: Session, shared: Mapping[str, str | None], password_file: str | None) -> None:
     """Encrypt the running daemon as ``cluster encrypt`` does, and then set the chosen password, if any."""
-    from tulle.cli.lock import wait_until_encrypted
-    from tulle.cli.set_options import apply_changes
+    from tulle.cli.commands.lock import wait_until_encrypted
+    from tulle.cli.setup.set_options import apply_changes
 
     service.check_options((), None, shared)
     password = None if password_file is None else read_new_password(password_file)

@@ -98,7 +98,7 @@ def simulate(
     of that size instead. The same scenario and seed always give the same result. If a check fails, the
     command prints the shortest failing sequence of events that it found, and the state of every daemon.
     """
-    from tulle.cli import simulation_run
+    from tulle.cli.commands import simulation_run
 
     if only_list:
         simulation_run.list_scenarios()

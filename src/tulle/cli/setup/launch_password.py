@@ -12,8 +12,8 @@ import click
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.password_file import note_mistakes, read_password
 from tulle.cli.program_name import TULLE, Personality
+from tulle.cli.service.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost, read_settings
 from tulle.cli.session import Session, note
-from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost, read_settings
 from tulle.errors import UserError
 
 _OTHER_PASSWORD = re.compile(r"(TULLE|WEAVE)_\w*(?<!BY)PASS", re.IGNORECASE)

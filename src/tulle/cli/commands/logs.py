@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import service, systemctl
+from tulle.cli.service import service, systemctl
 from tulle.cli.session import Session, pass_session
 from tulle.errors import UserError
 

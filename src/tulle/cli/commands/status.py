@@ -9,8 +9,8 @@ import click
 
 from tulle import __version__
 from tulle.api.client import Client, NotRunning, Refused
+from tulle.cli.commands.health_check import health_check
 from tulle.cli.completion import complete_containers
-from tulle.cli.health_check import health_check
 from tulle.cli.plain_status import may_have_pending_options
 from tulle.cli.program_name import WEAVE
 from tulle.cli.session import (
@@ -77,7 +77,7 @@ def status(
 
 
 def _note_pending_options(session: Session) -> None:
-    from tulle.cli.service_settings import pending_options
+    from tulle.cli.service.service_settings import pending_options
 
     try:
         names = ", ".join(f"--{field.replace('_', '-')}" for field in pending_options(session))
@@ -90,7 +90,7 @@ def _note_pending_options(session: Session) -> None:
 
 def _explained(session: Session, error: UserError) -> str:
     """The error's text, or the reason why the service has no daemon."""
-    from tulle.cli.service_failure import why_not_running
+    from tulle.cli.service.service_failure import why_not_running
 
     reason = why_not_running(session) if isinstance(error, NotRunning) else ""
     return reason or str(error)

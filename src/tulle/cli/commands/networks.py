@@ -5,7 +5,7 @@ from typing import Any
 import click
 
 from tulle.api.client import Refused
-from tulle.cli import containers
+from tulle.cli.commands import containers
 from tulle.cli.completion import complete_containers, complete_networks
 from tulle.cli.session import (
     CheckedText,

@@ -8,20 +8,21 @@ from typing import Any
 import click
 
 from tulle.api.client import Client, Refused
-from tulle.cli import new_host, not_set_up, service, service_settings
+from tulle.cli.commands.peers import CONNECT_TIMEOUT, PEER, is_connected_to
 from tulle.cli.flags import shared_options
 from tulle.cli.interruptions import despite_hangup
 from tulle.cli.password_file import note_mistakes, read_password
-from tulle.cli.peers import CONNECT_TIMEOUT, PEER, is_connected_to
-from tulle.cli.readmission import is_refused_by_own_cluster, readmit, require_usable_key
-from tulle.cli.running_cluster import (
+from tulle.cli.service import service, service_settings
+from tulle.cli.session import Session, if_needed_option, inform, json_option, note, say_result, text_output
+from tulle.cli.setup import new_host, not_set_up
+from tulle.cli.setup.readmission import is_refused_by_own_cluster, readmit, require_usable_key
+from tulle.cli.setup.running_cluster import (
     differing_options,
     how_to_set,
     is_in_cluster_of,
     require_same_cluster,
     require_same_role,
 )
-from tulle.cli.session import Session, if_needed_option, inform, json_option, note, say_result, text_output
 from tulle.errors import UserError
 from tulle.host_keys.invitation import bare_token
 
@@ -155,7 +156,7 @@ def _completed(
     shared: dict[str, str | None], peers: tuple[str, ...], password: str | None, invitation: str | None
 ) -> dict[str, str | None]:
     """Ask the cluster for the options that the command line lacks."""
-    from tulle.cli.cluster_options import Credentials, completed
+    from tulle.cli.setup.cluster_options import Credentials, completed
 
     return completed(shared, peers, Credentials(password, invitation), service_settings.variables())
 
@@ -168,7 +169,7 @@ def _check_options(
     invitation: str | None,
 ) -> None:
     """Raise UserError for options that the running daemon does not have, because a move keeps its options."""
-    from tulle.cli.cluster_options import Credentials, if_reachable
+    from tulle.cli.setup.cluster_options import Credentials, if_reachable
 
     if password or invitation:
         shared = {

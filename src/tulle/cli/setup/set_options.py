@@ -10,14 +10,14 @@ from typing import Any
 
 import click
 
-from tulle.cli import service, service_settings, systemctl
 from tulle.cli.flags import FLAGS, launch_options
 from tulle.cli.interruptions import despite_hangup, interruptible
-from tulle.cli.launch import Launch
 from tulle.cli.program_name import Personality
-from tulle.cli.service_options import Value, changed_variables, current_options, normalized
+from tulle.cli.service import service, service_settings, systemctl
+from tulle.cli.service.service_options import Value, changed_variables, current_options, normalized
+from tulle.cli.service.settings_file import KNOWN
 from tulle.cli.session import Session, inform, note, say_json, say_result, say_table
-from tulle.cli.settings_file import KNOWN
+from tulle.cli.setup.launch import Launch
 from tulle.cli.weave_flags import with_current_names
 from tulle.config.lists import split_list
 from tulle.config.shared_options import SHARED
@@ -212,7 +212,7 @@ def apply_changes(session: Session, changes: Mapping[str, Value | None]) -> _Out
 
 def _has_saved_subnets(session: Session) -> bool:
     """Whether ``cluster encrypt`` has stored trusted subnets, which only an empty option overrides."""
-    from tulle.cli.stored_state import stored_records
+    from tulle.cli.service.stored_state import stored_records
     from tulle.features.membership.joining import SETTINGS, TRUSTED
 
     return any((record.kind, record.key) == (SETTINGS, TRUSTED) for record in stored_records(session))

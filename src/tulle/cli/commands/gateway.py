@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
+from tulle.cli.commands.default_network import note_other_networks
 from tulle.cli.completion import complete_networks
-from tulle.cli.default_network import note_other_networks
 from tulle.cli.session import Session, checked, json_option, pass_session, say_json, say_result, say_table
 from tulle.resources.egress import parse_check, parse_outside
 

@@ -20,18 +20,18 @@ import click
 
 from tulle.api.client import in_daemon_pod
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli import service_settings, systemctl
 from tulle.cli.program_name import TULLE
-from tulle.cli.service_options import changed_variables, configured_path, current_options
-from tulle.cli.service_settings import change_settings  # other versions import it from here, over SSH
-from tulle.cli.service_units import replaceable, with_checksum
+from tulle.cli.service import service_settings, systemctl
+from tulle.cli.service.service_options import changed_variables, configured_path, current_options
+from tulle.cli.service.service_settings import change_settings
+from tulle.cli.service.service_units import replaceable, with_checksum
+from tulle.cli.service.settings_file import SETTINGS
+from tulle.cli.service.systemctl import UNIT
 from tulle.cli.session import (
     DEFAULT_STATE_DIR,
     Session,
     note,
 )
-from tulle.cli.settings_file import SETTINGS
-from tulle.cli.systemctl import UNIT
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file
 from tulle.kubernetes_remedies import DAEMON_PODS
@@ -68,7 +68,7 @@ def install(
     """Store these settings, and start or restart the service, now and at boot. Raises UserError."""
     import asyncio
 
-    from tulle.cli.forgotten_peers import connect_forgotten
+    from tulle.cli.service.forgotten_peers import connect_forgotten
     from tulle.host import kernel_features
     from tulle.host.state.unusable_state import refuse_unusable_state
     from tulle.runtimes.installed_files import InstalledFiles

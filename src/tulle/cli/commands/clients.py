@@ -11,8 +11,8 @@ from typing import Any
 
 import click
 
+from tulle.cli.commands.default_network import note_other_networks
 from tulle.cli.completion import complete_networks
-from tulle.cli.default_network import note_other_networks
 from tulle.cli.session import (
     Session,
     json_option,

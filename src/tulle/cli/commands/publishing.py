@@ -12,8 +12,8 @@ import click
 
 from tulle.api.client import Refused
 from tulle.api.validation import parse_port
+from tulle.cli.commands.default_network import note_other_networks
 from tulle.cli.completion import complete_networks
-from tulle.cli.default_network import note_other_networks
 from tulle.cli.session import (
     CheckedText,
     Session,

@@ -14,12 +14,13 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import not_set_up, service, service_settings
-from tulle.cli.admission import wait_for_admission
 from tulle.cli.interruptions import interruptible
-from tulle.cli.service_options import configured_path
+from tulle.cli.service import service, service_settings
+from tulle.cli.service.service_options import configured_path
+from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
-from tulle.cli.settings_file import SETTINGS
+from tulle.cli.setup import not_set_up
+from tulle.cli.setup.admission import wait_for_admission
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.host.state.atomic_files import write_private

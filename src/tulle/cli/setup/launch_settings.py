@@ -13,11 +13,11 @@ from typing import Any
 
 import click
 
-from tulle.cli import service_settings, systemctl
 from tulle.cli.program_name import TULLE
-from tulle.cli.service_options import configured_path, current_options
+from tulle.cli.service import service_settings, systemctl
+from tulle.cli.service.service_options import configured_path, current_options
+from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, note
-from tulle.cli.settings_file import SETTINGS
 
 _ALTERNATIVES = ({"password", "password_file", "invitation"}, {"peers", "resume"})
 """Flags that exclude each other, so one that the user gives replaces the others too."""

@@ -6,12 +6,12 @@ import shlex
 from collections.abc import Mapping
 from pathlib import Path
 
-from tulle.cli import systemctl
-from tulle.cli.service_options import Value, configured_path, current_options
+from tulle.cli.service import systemctl
+from tulle.cli.service.service_options import Value, configured_path, current_options
+from tulle.cli.service.settings_file import SETTINGS, read_settings
 from tulle.cli.session import (
     Session,
 )
-from tulle.cli.settings_file import SETTINGS, read_settings
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file, write_private
 

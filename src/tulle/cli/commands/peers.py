@@ -14,6 +14,7 @@ from tulle.api.validation import check_target
 from tulle.cli.durations import parse_duration
 from tulle.cli.program_name import WEAVE
 from tulle.cli.progress import explain_delay
+from tulle.cli.service.forgotten_peers import targets
 from tulle.cli.session import (
     JOIN_TOKEN,
     CheckedText,
@@ -70,11 +71,6 @@ def _change_targets(client: Client, route: str, query: Mapping[str, Sequence[str
     if as_json:
         after = targets(client)
         say_result(after != before, {"peers": after})
-
-
-def targets(client: Client) -> list[str]:
-    """The peers to which the daemon was told to connect."""
-    return sorted(client.get_json("report")["Router"]["Targets"])
 
 
 def _report_failures(client: Client, peers: Sequence[str]) -> None:

@@ -5,13 +5,13 @@ The service restarts once with the new credentials. The host keeps its key, its 
 
 import time
 
-from tulle.cli import service, service_settings, systemctl
-from tulle.cli.admission import TIMEOUT
-from tulle.cli.forgotten_peers import connect_forgotten
+from tulle.cli.commands.peers import is_connected_to, refusal_by
 from tulle.cli.interruptions import interruptible
-from tulle.cli.peers import is_connected_to, refusal_by
-from tulle.cli.running_cluster import is_any_configured, own_states
+from tulle.cli.service import service, service_settings, systemctl
+from tulle.cli.service.forgotten_peers import connect_forgotten
 from tulle.cli.session import Session
+from tulle.cli.setup.admission import TIMEOUT
+from tulle.cli.setup.running_cluster import is_any_configured, own_states
 from tulle.errors import UserError
 from tulle.host_keys.invitation import parse_invitation
 from tulle.mesh.peername import format_name

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from tulle.cli import service
+from tulle.cli.commands.peers import is_connected_to, refusal_by
 from tulle.cli.password_file import read_password
-from tulle.cli.peers import is_connected_to, refusal_by
+from tulle.cli.service import service
 from tulle.cli.session import Session, option_words
 from tulle.errors import UserError
 from tulle.host_keys.invitation import NEEDS_NEW_HOST, parse_invitation

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from tulle.cli import service
+from tulle.cli.service import service
 from tulle.cli.session import Session, inform, json_option, pass_session, say_result
 from tulle.errors import UserError
 from tulle.host.state.state_backup import write_backup

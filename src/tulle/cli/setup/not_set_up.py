@@ -13,11 +13,11 @@ from collections.abc import Generator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from tulle.cli import service, systemctl
+from tulle.cli.commands.lifecycle import remove_leftovers
 from tulle.cli.daemon_process import wait_until_exited
-from tulle.cli.lifecycle import remove_leftovers
+from tulle.cli.service import service, systemctl
+from tulle.cli.service.stored_state import stored_records
 from tulle.cli.session import Session, note
-from tulle.cli.stored_state import stored_records
 from tulle.errors import StorageError, UserError
 from tulle.host.state.store import STATE_FILE, Store
 

@@ -6,9 +6,9 @@ import click
 
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli import service, service_settings, systemctl
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.interruptions import despite_hangup
+from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.session import (
     DEFAULT_STATE_DIR,
     Session,

@@ -7,11 +7,11 @@ from pathlib import Path
 import click
 
 from tulle import __version__
-from tulle.cli import service, service_settings, systemctl
-from tulle.cli.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.cli.flags import shared_options
-from tulle.cli.peers import targets
-from tulle.cli.service_options import current_options
+from tulle.cli.service import service, service_settings, systemctl
+from tulle.cli.service.forgotten_peers import targets
+from tulle.cli.service.service_options import current_options
+from tulle.cli.service.settings_file import PASSWORD, lost
 from tulle.cli.session import (
     Session,
     inform,
@@ -21,7 +21,7 @@ from tulle.cli.session import (
     say_result,
     text_output,
 )
-from tulle.cli.settings_file import PASSWORD, lost
+from tulle.cli.setup.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 
@@ -116,7 +116,7 @@ def enable(
     """
     service.adopt_settings(session)
     if invitation is not None:
-        from tulle.cli.cluster_options import Credentials, if_reachable, without_defaults
+        from tulle.cli.setup.cluster_options import Credentials, if_reachable, without_defaults
         from tulle.host_keys.invitation import bare_token
 
         invitation = bare_token(invitation)

@@ -3,7 +3,7 @@
 import os
 import time
 
-from tulle.cli import service, systemctl
+from tulle.cli.service import service, systemctl
 from tulle.cli.session import Session
 
 ATTEMPT_TIMEOUT = 5.0

@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli.admission import UNAUTHENTICATED
-from tulle.cli.docker_env import docker_of_this_shell
+from tulle.cli.commands.docker_env import docker_of_this_shell
 from tulle.cli.flags import TOPICS, launch_options
-from tulle.cli.launch_password import add_password, variable_of
-from tulle.cli.launch_settings import inherited_flags, service_variables
 from tulle.cli.program_name import WEAVE, Personality
+from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import Session, inform, note, option_words, say_result, text_output
-from tulle.cli.settings_file import SETTINGS
+from tulle.cli.setup.admission import UNAUTHENTICATED
+from tulle.cli.setup.launch_password import add_password, variable_of
+from tulle.cli.setup.launch_settings import inherited_flags, service_variables
 from tulle.cli.weave_flags import note_unused_variables, unsupported_options, with_current_names
 
 if TYPE_CHECKING:
@@ -192,7 +192,7 @@ def _guarded(personality: Personality) -> Callable[..., None]:
 
 def _require_cluster_options(flags: dict[str, Any], peers: tuple[str, ...], port: int) -> None:
     """Refuse to join without the cluster's options: this command cannot store them for the next start."""
-    from tulle.cli.cluster_options import Credentials, if_reachable, without_defaults
+    from tulle.cli.setup.cluster_options import Credentials, if_reachable, without_defaults
 
     learned = if_reachable({"port": str(port)}, peers, Credentials(None, flags["invitation"]), {})
     if missing := {field: value for field, value in without_defaults(learned).items() if field not in flags}:
@@ -217,7 +217,7 @@ def _starts_unauthenticated(ctx: click.Context, session: Session, flags: dict[st
 def _launch(session: Session, flags: dict[str, Any], log: str, foreground: bool, warn: bool) -> None:
     from tulle.api import single_instance
     from tulle.cli import daemon_process
-    from tulle.cli.forgotten_peers import connect_forgotten
+    from tulle.cli.service.forgotten_peers import connect_forgotten
 
     pid = session.client.pid()
     running = single_instance.find() if pid is None else single_instance.RunningDaemon(pid, session.socket)

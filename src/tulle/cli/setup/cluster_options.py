@@ -17,9 +17,9 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from tulle.cli.admission import TIMEOUT, check_reachability
-from tulle.cli.service_options import current_options
+from tulle.cli.service.service_options import current_options
 from tulle.cli.session import note
+from tulle.cli.setup.admission import TIMEOUT, check_reachability
 from tulle.config.options import DEFAULT_RANGE, LaunchOptions, is_same, parse_options
 from tulle.config.shared_options import LEARNED
 from tulle.errors import BadMessage, UserError
