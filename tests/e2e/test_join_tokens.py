@@ -11,7 +11,7 @@ from lab import Host, Lab, Mode, wait_until
 from lab.families import also_over_ipv6
 from lab.mode import INIT
 from testlib.problem_codes import provoked
-from tulle.host_keys.invitation import Invitation
+from tulle.membership.invitation import Invitation
 from tulle.mesh.peername import PeerName
 from tulle.problems import Code
 

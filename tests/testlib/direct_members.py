@@ -1,7 +1,7 @@
 """Members without gossip, for tests of the handshake."""
 
-from tulle.host_keys.host_key import HostKey, fingerprint
-from tulle.host_keys.invitation import Invitation
+from tulle.membership.host_key import HostKey, fingerprint
+from tulle.membership.invitation import Invitation
 from tulle.mesh.peername import PeerName
 
 

@@ -20,14 +20,14 @@ _DEFAULTS = {field.name: field.default for field in dataclasses.fields(LaunchOpt
 
 LIMITS = {
     "hosts in a cluster": "{datapath.tables:SHORT_IDS}",
-    "ephemeral hosts": "{host_keys.sponsor:MAX_HOSTS}",
+    "ephemeral hosts": "{membership.sponsor:MAX_HOSTS}",
     "connections per host": f"{_DEFAULTS['conn_limit']} (`--conn-limit`)",
     "new connections per host": "{mesh.links.accept_limit:PER_SECOND} per second",
     "direct paths": "{node.nat_traversal.rendezvous:MAX_DIRECT_PATHS}",
     "paths through": "{datapath.relay_tables:MAX_PATHS}; {datapath.relay_tables:MAX_CLIENTS}",
-    "open join tokens": "{host_keys.open_invitations:MAX_NUMBER}",
-    "revocations": "{host_keys.revocations:MAX_EACH} per host,"
-    " {host_keys.revocations:MAX_TOGETHER} per cluster",
+    "open join tokens": "{membership.open_invitations:MAX_NUMBER}",
+    "revocations": "{membership.revocations:MAX_EACH} per host,"
+    " {membership.revocations:MAX_TOGETHER} per cluster",
     "`port add` ports": "{resources.channel:MAX_SETTINGS}",
     "size of an isolated": "/{networks.network:MIN_PREFIX_LENGTH} to /{networks.network:MAX_PREFIX_LENGTH}",
     "networks": "{networks.channel:MAX_NETWORKS}",

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-from host_keys.session_lab import HELLO, ONE, TWO, Members, Wire, acceptor, dialler
+from membership.session_lab import HELLO, ONE, TWO, Members, Wire, acceptor, dialler
 from msgspec import msgpack
 from nacl.bindings import crypto_scalarmult, crypto_secretbox_open
 from nacl.signing import VerifyKey

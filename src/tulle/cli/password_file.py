@@ -4,7 +4,7 @@ import re
 
 from tulle.cli.session import note
 from tulle.errors import UserError
-from tulle.host_keys.weak_password import COMMENT_AS_PASSWORD, is_comment
+from tulle.membership.weak_password import COMMENT_AS_PASSWORD, is_comment
 from tulle.text import decode
 
 MAX_SIZE = 64 * 1024

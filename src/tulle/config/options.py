@@ -27,8 +27,8 @@ from tulle.config.lists import split_list
 from tulle.config.proxy_options import ProxyOptions, hostname_match
 from tulle.config.shared_options import SHARED
 from tulle.errors import UserError
-from tulle.host_keys.invitation import Invitation, parse_invitation
 from tulle.ipam.config import Bootstrap, Consensus
+from tulle.membership.invitation import Invitation, parse_invitation
 from tulle.mesh.peername import PeerName
 from tulle.mtu import DEFAULT_MTU
 from tulle.networks.address_arguments import parse_subnet

@@ -16,8 +16,8 @@ from tulle.core.containers.attachments import Attachments
 from tulle.core.requests import Published
 from tulle.errors import UserError
 from tulle.host.state.store import Record
-from tulle.host_keys import records as member_records
 from tulle.ipam import stored_addresses
+from tulle.membership import records as member_records
 from tulle.mesh.peername import UNKNOWN_PEER
 from tulle.names import snapshot, stored_names
 from tulle.networks import needs, stored_networks

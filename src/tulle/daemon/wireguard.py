@@ -8,7 +8,7 @@ from tulle.core.kernel import NO_EBPF, NO_WIREGUARD, WireguardUse
 from tulle.host.netlink import interfaces
 from tulle.host.netlink.own_interfaces import device_name
 from tulle.host.wireguard.device import NO_MODULE, is_available
-from tulle.host_keys.host_key import HostKey
+from tulle.membership.host_key import HostKey
 from tulle.node.wireguard_keys import private_key
 
 

@@ -22,8 +22,8 @@ from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
 from tulle.datapath.transport import DirectPathDown, DirectPathUp, TransportStatus
 from tulle.datapath.wireguard import WireguardTransport, is_inside
-from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.candidates import LocalAddresses

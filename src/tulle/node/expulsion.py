@@ -8,9 +8,9 @@ connected.
 
 from collections.abc import Callable
 
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.members import View
 from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel
+from tulle.membership.members import View
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import LinkUp
 from tulle.mesh.peername import PeerName

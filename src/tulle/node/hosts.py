@@ -10,8 +10,8 @@ from enum import StrEnum
 import msgspec
 
 from tulle.errors import UserError
-from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
-from tulle.host_keys.host_key import fingerprint
+from tulle.membership.ephemeral_hosts import GRANTS_LEASES
+from tulle.membership.host_key import fingerprint
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import parse_address, parse_ip_address
 from tulle.mesh.peername import PeerName, called, format_name, label

@@ -24,8 +24,8 @@ from random import Random
 from tulle import hkdf
 from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.errors import BadMessage
-from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.links.key_renewal import renewal_time
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.topology import MAX_PEERS

@@ -25,8 +25,8 @@ from tulle.datapath.transport import (
 )
 from tulle.errors import StorageError
 from tulle.events import Log, Save
-from tulle.host_keys.member_events import FormerMembers, PasswordChanged
 from tulle.instant import Instant
+from tulle.membership.member_events import FormerMembers, PasswordChanged
 from tulle.mesh.inbound import Content
 from tulle.mesh.mesh_events import (
     AddressBookChanged,

@@ -7,8 +7,8 @@ import msgspec
 from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.datapath.wireguard import WireguardTransport
-from tulle.host_keys.channel import MembersChannel
 from tulle.ipam.allocator import Allocator
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.mesh import Mesh
 from tulle.names.nameserver import Nameserver
 from tulle.networks.channel import NetworkChannel

@@ -10,8 +10,8 @@ handled.
 
 from collections.abc import Mapping, Set
 
-from tulle.host_keys.ephemeral_hosts import EphemeralHost
 from tulle.instant import Instant
+from tulle.membership.ephemeral_hosts import EphemeralHost
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.networks.channel import NetworkChannel

@@ -10,7 +10,7 @@ from collections import Counter
 from tulle import remedies
 from tulle.datapath.wireguard import inside_address
 from tulle.hkdf import expand
-from tulle.host_keys.channel import MembersChannel
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.agreement import public_key
 

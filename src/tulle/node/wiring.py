@@ -9,11 +9,11 @@ from tulle.datapath.relay_tables import RelayTables
 from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.datapath.wireguard import WireguardTransport
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.session import host_key_sessions
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.config import IpamConfig, Observer
 from tulle.ipam.stored_addresses import RecordTuple
+from tulle.membership.channel import MembersChannel
+from tulle.membership.handshake.session import host_key_sessions
 from tulle.mesh.mesh import Mesh, MeshConfig
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 from tulle.names.nameserver import Nameserver

@@ -9,7 +9,7 @@ from ipaddress import IPv4Interface
 import msgspec
 
 from tulle.errors import UserError
-from tulle.host_keys.host_key import HostKey, verify
+from tulle.membership.host_key import HostKey, verify
 from tulle.networks.address_arguments import parse_interface
 from tulle.networks.container_reference import CLIENT
 

@@ -21,12 +21,12 @@ from tulle.datapath.tables import ShortId, Tables
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.datapath.wireguard import inside_address
 from tulle.events import Log, Save
-from tulle.host_keys.channel import MembersChannel, ThisHost
-from tulle.host_keys.host_key import HostKey
-from tulle.host_keys.invitation import Invitation
 from tulle.instant import Instant
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.host_key import HostKey
+from tulle.membership.invitation import Invitation
 from tulle.mesh.mesh import MeshConfig
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
 from tulle.mesh.peername import PeerName

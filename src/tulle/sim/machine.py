@@ -14,11 +14,11 @@ from random import Random
 
 from tulle.datapath.tables import Tables
 from tulle.errors import UserError
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.host_key import HostKey
-from tulle.host_keys.invitation import Invitation
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.handover import HandoverResult
+from tulle.membership.channel import MembersChannel
+from tulle.membership.host_key import HostKey
+from tulle.membership.invitation import Invitation
 from tulle.mesh.peername import PeerName
 from tulle.names.hostname import of_container
 from tulle.names.nameserver import Nameserver

@@ -18,8 +18,8 @@ from typing import Any
 import msgspec
 
 from tulle.datapath.wireguard import inside_address
-from tulle.host_keys.host_key import HostKey
 from tulle.instant import Instant
+from tulle.membership.host_key import HostKey
 from tulle.mesh.channel import NO_KEYS, Merged
 from tulle.mesh.links.connection import Link
 from tulle.mesh.mesh_events import Address, LinkId

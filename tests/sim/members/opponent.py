@@ -16,13 +16,14 @@ from random import Random
 
 from tulle.errors import BadMessage, UserError
 from tulle.events import Save
-from tulle.host_keys.channel import MembersChannel, ThisHost
-from tulle.host_keys.host_key import HostKey
-from tulle.host_keys.member_events import FormerMembers
-from tulle.host_keys.members import View
-from tulle.host_keys.password_encryption import Passwords
-from tulle.host_keys.session import HostKeySession
-from tulle.host_keys.statement import (
+from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.handshake.session import HostKeySession
+from tulle.membership.host_key import HostKey
+from tulle.membership.member_events import FormerMembers
+from tulle.membership.members import View
+from tulle.membership.password_encryption import Passwords
+from tulle.membership.statement import (
     ADMISSION,
     HOST,
     INVITATION,
@@ -35,7 +36,7 @@ from tulle.host_keys.statement import (
     encode,
     sign,
 )
-from tulle.host_keys.statement_contents import (
+from tulle.membership.statement_contents import (
     MAX_REMOVALS,
     Admission,
     Host,
@@ -45,7 +46,6 @@ from tulle.host_keys.statement_contents import (
     marks,
     write,
 )
-from tulle.instant import Instant
 from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName, format_name
 

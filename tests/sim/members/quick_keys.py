@@ -7,7 +7,8 @@ from hashlib import blake2b
 
 from nacl.exceptions import BadSignatureError
 
-from tulle.host_keys import handshake, host_key, password_exchange
+from tulle.membership import host_key
+from tulle.membership.handshake import handshake, password_exchange
 from tulle.mesh.wire_protocol.weave import sealing
 
 

@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from tulle.host_keys.channel import ThisHost
-from tulle.host_keys.cluster_conversion import convert, follow, join
-from tulle.host_keys.host_key import HostKey
+from tulle.membership.channel import ThisHost
+from tulle.membership.cluster_conversion import convert, follow, join
+from tulle.membership.host_key import HostKey
 from tulle.sim.machine import Machine
 from tulle.sim.operations import Heal, Partition
 from tulle.sim.settings import Settings

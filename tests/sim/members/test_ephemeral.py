@@ -9,10 +9,10 @@ from stress.histories.ephemeral import LEASE, Fleet
 from stress.histories.ephemeral_histories import ephemeral_history
 from testlib.problem_codes import provoked
 from tulle.features.membership.ephemeral.problems import lease_problems
-from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
 from tulle.ipam.config import network_range
 from tulle.ipam.ephemeral_blocks import MAX_BLOCK
 from tulle.ipam.space import subtract
+from tulle.membership.ephemeral_hosts import GRANTS_LEASES
 from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.peername import format_name
 from tulle.networks.host_advertisements import has_isolated_address, has_shared_address

@@ -13,8 +13,8 @@ from tulle.datapath.sleeve import transport
 from tulle.datapath.sleeve.commands import NativePath
 from tulle.datapath.sleeve.key_derivation import link_path
 from tulle.datapath.transport import Neighbour
-from tulle.host_keys import session
-from tulle.host_keys.session import HostKeySession
+from tulle.membership.handshake import session
+from tulle.membership.handshake.session import HostKeySession
 from tulle.sim.settings import Settings
 from tulle.sim.world import World
 

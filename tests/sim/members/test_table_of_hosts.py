@@ -7,7 +7,7 @@ from node.host_rows import host_row
 
 from stress.histories.ephemeral import Fleet
 from tulle.errors import UserError
-from tulle.host_keys.host_key import fingerprint
+from tulle.membership.host_key import fingerprint
 from tulle.mesh.peername import PeerName, format_name
 from tulle.node.host_states import HostState
 from tulle.node.hosts import Hosts, Role, find_among

@@ -32,8 +32,8 @@ BOUNDED = {
 """What grows with each job: each bound, with the patterns of its counts."""
 
 BOUNDED_PER_HOST = {
-    "the statements of members, and what follows from them (host_keys/statement_store.py)": (
-        "host_keys.*",
+    "the statements of members, and what follows from them (membership/statement_store.py)": (
+        "membership.*",
         "node.host_states.Evidence.removed",
     ),
     "131,072 entries of the ring (ipam/ring.py)": ("ipam.ring.Ring.entries", "ipam.ring.Ring.tokens"),

@@ -7,9 +7,9 @@ from source import Source
 
 from testlib.direct_members import DirectMembers
 from tulle.errors import BadMessage
-from tulle.host_keys.handshake import Decision, Introduction, Refusal
-from tulle.host_keys.host_key import HostKey
-from tulle.host_keys.session import HostKeySession
+from tulle.membership.handshake.handshake import Decision, Introduction, Refusal
+from tulle.membership.handshake.session import HostKeySession
+from tulle.membership.host_key import HostKey
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol import Features
 from tulle.mesh.wire_protocol.weave.message_stream import framed

@@ -9,11 +9,11 @@ from itertools import count
 from random import Random
 
 from tulle.events import Save
-from tulle.host_keys.channel import MembersChannel, ThisHost
-from tulle.host_keys.host_key import HostKey
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.config import Consensus, IpamConfig, Observer
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.host_key import HostKey
 from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName
 from tulle.networks.address_choice import reserve_of

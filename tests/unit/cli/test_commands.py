@@ -28,7 +28,7 @@ from tulle.core.requests import (
     NameRequest,
 )
 from tulle.errors import UserError
-from tulle.host_keys.owner_key import owner_key_text
+from tulle.membership.owner_key import owner_key_text
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXTERNAL, ContainerRef
 from tulle.problems import Code, Problem

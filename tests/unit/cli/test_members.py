@@ -12,7 +12,7 @@ from tulle.cli.commands import lock
 from tulle.cli.commands.members import _parse_time, _tell
 from tulle.cli.program_name import TULLE
 from tulle.errors import UserError
-from tulle.host_keys.owner_key import parse_owner_key
+from tulle.membership.owner_key import parse_owner_key
 
 
 def test_a_time_can_be_typed_as_the_help_writes_it() -> None:

@@ -15,7 +15,7 @@ from tulle.cli.command_line import run
 from tulle.cli.command_tree import COMMANDS, SYNONYMS
 from tulle.cli.other_words import INSTEAD
 from tulle.cli.program_name import TULLE, WEAVE
-from tulle.host_keys.invitation import Invitation
+from tulle.membership.invitation import Invitation
 from tulle.mesh.peername import PeerName
 
 WRONG = [

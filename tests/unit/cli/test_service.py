@@ -22,7 +22,7 @@ from tulle.features.membership.joining import trusted_subnets_record
 from tulle.host import kernel_features
 from tulle.host.state import safeguards
 from tulle.host.state.store import Store
-from tulle.host_keys.invitation import Invitation
+from tulle.membership.invitation import Invitation
 from tulle.mesh.peername import PeerName
 from tulle.runtimes.installed_files import InstalledFiles
 

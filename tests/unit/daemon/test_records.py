@@ -6,13 +6,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from host_keys.members_lab import Lab
+from membership.members_lab import Lab
 
 from tulle.daemon.state.records import KINDS, load_records
 from tulle.features.membership.joining import Destination, departure, return_to_former
 from tulle.features.policy.store import PolicyStore
 from tulle.host.state.store import Record, Store
-from tulle.host_keys.records import STATEMENT, was_encrypted
+from tulle.membership.records import STATEMENT, was_encrypted
 from tulle.mesh.peername import PeerName
 from tulle.resources.policy import NOBODY
 

@@ -32,7 +32,7 @@ from tulle.daemon.state.saved_targets import (
 )
 from tulle.features.membership.joining import Destination, departure, return_to_former
 from tulle.host.state.store import Record, Store
-from tulle.host_keys.records import FOLLOWING
+from tulle.membership.records import FOLLOWING
 from tulle.mesh.peername import PeerName, bridge_mac
 
 

@@ -5,9 +5,9 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from host_keys.members_lab import Lab
 from hypothesis import given
 from hypothesis import strategies as st
+from membership.members_lab import Lab
 
 from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.errors import BadMessage

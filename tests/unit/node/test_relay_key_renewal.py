@@ -4,7 +4,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from host_keys.members_lab import Lab
+from membership.members_lab import Lab
 
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.inbound_sessions import MAX_REMEMBERED

@@ -1,6 +1,6 @@
 """The WireGuard keys that members tell each other."""
 
-from host_keys.members_lab import Lab
+from membership.members_lab import Lab
 
 from tulle.mesh.peername import PeerName
 from tulle.node.wireguard_keys import WireguardKeys, private_key

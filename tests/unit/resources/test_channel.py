@@ -5,8 +5,8 @@ import pytest
 from msgspec.structs import replace
 
 from tulle.errors import UserError
-from tulle.host_keys.host_key import HostKey
 from tulle.instant import Instant
+from tulle.membership.host_key import HostKey
 from tulle.mesh.gossip.packed_message import pack
 from tulle.mesh.peername import PeerName
 from tulle.resources import channel as settings_channel

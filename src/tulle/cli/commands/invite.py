@@ -11,7 +11,7 @@ from tulle.cli.durations import parse_duration
 from tulle.cli.program_name import TULLE
 from tulle.cli.session import Session, checked, json_option, note, pass_session, say, say_result
 from tulle.config.shared_options import not_inherited_note
-from tulle.host_keys.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
+from tulle.membership.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
 from tulle.mesh.peer_addresses import parse_ip_address, parse_target
 
 

@@ -97,7 +97,7 @@ def revoke(
 
 def _read_owner_key(path: str) -> str:
     """A key that was typed from paper may span several lines. Text in later lines is ignored."""
-    from tulle.host_keys.owner_key import LENGTH
+    from tulle.membership.owner_key import LENGTH
 
     key = ""
     for line in read_secret(path).splitlines():
@@ -115,7 +115,7 @@ def owner_key(session: Session, as_json: bool) -> None:
     With it, `host revoke --owner-key` works even against a compromised host that joined before all others.
     Keep it on paper or in a file, but on no host. Create it once per cluster, on the host that joined first.
     """
-    from tulle.host_keys.owner_key import owner_key_text, parse_owner_key
+    from tulle.membership.owner_key import owner_key_text, parse_owner_key
 
     text = owner_key_text(secrets.token_bytes(32))
     public = b64encode(parse_owner_key(text).public).decode()

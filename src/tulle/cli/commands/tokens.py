@@ -18,7 +18,7 @@ from tulle.cli.session import (
     say_result,
     say_table,
 )
-from tulle.host_keys.invitation import parse_invitation, token_id
+from tulle.membership.invitation import parse_invitation, token_id
 
 
 @click.command()

@@ -23,11 +23,11 @@ from tulle.cli.setup.admission import TIMEOUT, check_reachability
 from tulle.config.options import DEFAULT_RANGE, LaunchOptions, is_same, parse_options
 from tulle.config.shared_options import LEARNED
 from tulle.errors import BadMessage, UserError
-from tulle.host_keys.channel import MembersChannel, ThisHost
-from tulle.host_keys.host_key import SEED_SIZE, HostKey
-from tulle.host_keys.invitation import parse_invitation
-from tulle.host_keys.session import HostKeySession
 from tulle.ipam.required_settings import RANGE_FEATURE
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.handshake.session import HostKeySession
+from tulle.membership.host_key import SEED_SIZE, HostKey
+from tulle.membership.invitation import parse_invitation
 from tulle.mesh.links.handshake import OPTIONS, QUERY
 from tulle.mesh.peer_addresses import parse_target
 from tulle.mesh.peername import PeerName

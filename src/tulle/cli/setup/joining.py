@@ -24,7 +24,7 @@ from tulle.cli.setup.running_cluster import (
     require_same_role,
 )
 from tulle.errors import UserError
-from tulle.host_keys.invitation import bare_token
+from tulle.membership.invitation import bare_token
 
 PAUSE = 0.2
 RESTART_TIMEOUT = 60.0

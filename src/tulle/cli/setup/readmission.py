@@ -13,7 +13,7 @@ from tulle.cli.session import Session
 from tulle.cli.setup.admission import TIMEOUT
 from tulle.cli.setup.running_cluster import is_any_configured, own_states
 from tulle.errors import UserError
-from tulle.host_keys.invitation import parse_invitation
+from tulle.membership.invitation import parse_invitation
 from tulle.mesh.peername import format_name
 from tulle.problems import Code
 

@@ -10,7 +10,7 @@ from tulle.cli.password_file import read_password
 from tulle.cli.service import service
 from tulle.cli.session import Session, option_words
 from tulle.errors import UserError
-from tulle.host_keys.invitation import NEEDS_NEW_HOST, parse_invitation
+from tulle.membership.invitation import NEEDS_NEW_HOST, parse_invitation
 from tulle.mesh.peer_addresses import parse_target
 from tulle.problems import Code
 

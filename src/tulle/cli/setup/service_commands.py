@@ -117,7 +117,7 @@ def enable(
     service.adopt_settings(session)
     if invitation is not None:
         from tulle.cli.setup.cluster_options import Credentials, if_reachable, without_defaults
-        from tulle.host_keys.invitation import bare_token
+        from tulle.membership.invitation import bare_token
 
         invitation = bare_token(invitation)
         shared |= without_defaults(

@@ -12,7 +12,7 @@ from tulle.features.membership.joining import destination_of
 from tulle.features.membership.members import FILE as PASSWORD_FILE
 from tulle.host.state import safeguards
 from tulle.host.state.store import Record
-from tulle.host_keys.records import was_encrypted
+from tulle.membership.records import was_encrypted
 from tulle.text import decode
 
 

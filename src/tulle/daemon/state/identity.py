@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 
 from tulle.host.state.store import Record
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.host_key import HostKey
+from tulle.membership.channel import MembersChannel
+from tulle.membership.host_key import HostKey
 from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.node.records import saved_values
 

@@ -15,7 +15,7 @@ from tulle.config.options import LaunchOptions
 from tulle.core.record_kinds import LAUNCH_PEERS, SEEDS, SEEN_PREFERENCE, TARGET_PREFERENCES, TARGETS
 from tulle.errors import UserError
 from tulle.host.state.store import Record
-from tulle.host_keys.records import was_encrypted
+from tulle.membership.records import was_encrypted
 from tulle.mesh.peer_addresses import parse_target
 from tulle.node.records import saved_values
 

@@ -11,12 +11,12 @@ from typing import Any
 from tulle.daemon.status.connections import direct_path_reports, link_report, target_reports
 from tulle.datapath.multicast.record import address_of
 from tulle.host.userspace.path import DataPath
-from tulle.host_keys.admitted_by import Origin
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.host_key import fingerprint
-from tulle.host_keys.members import KnownHost
-from tulle.host_keys.session import VERSION
 from tulle.ipam.allocator import Allocator
+from tulle.membership.admitted_by import Origin
+from tulle.membership.channel import MembersChannel
+from tulle.membership.handshake.session import VERSION
+from tulle.membership.host_key import fingerprint
+from tulle.membership.members import KnownHost
 from tulle.mesh.links.problems import ProblemKind
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.outages import ABSENCE

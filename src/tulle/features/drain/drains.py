@@ -15,7 +15,7 @@ import msgspec
 from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import Kind, UserError
-from tulle.host_keys.ephemeral_hosts import SHUTTING_DOWN
+from tulle.membership.ephemeral_hosts import SHUTTING_DOWN
 from tulle.mesh.peername import PeerName, format_name
 from tulle.node.hosts import Role
 from tulle.node.versions import Capability

@@ -20,7 +20,7 @@ from tulle.errors import UserError
 from tulle.features.gateways.hosts import GatewayHosts, subnet_of
 from tulle.features.gateways.vpn_servers import VpnServer, VpnServers
 from tulle.host.firewall.vpn import dns_address
-from tulle.host_keys.channel import MembersChannel
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.peername import PeerName
 from tulle.networks.container_reference import CLIENT
 from tulle.networks.ipv6 import subnet_with_prefix, with_prefix

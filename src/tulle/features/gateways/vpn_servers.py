@@ -16,7 +16,7 @@ from tulle.core.kernel import Kernel
 from tulle.errors import Kind, UserError
 from tulle.features.gateways.hosts import GatewayHosts
 from tulle.host.netlink.host_addresses import own_addresses
-from tulle.host_keys.channel import MembersChannel
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.peer_addresses import format_address, parse_host_address, parse_target
 from tulle.mesh.peername import PeerName
 from tulle.node.hosts import Role

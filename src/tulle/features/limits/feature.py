@@ -13,8 +13,8 @@ from tulle.features.gateways.egress import MAX_GATEWAYS
 from tulle.features.gateways.vpn import MAX_CLIENTS
 from tulle.features.published_ports.port_status import MAX_PORTS
 from tulle.host.firewall.source_routing import MAX_ADDRESSES
-from tulle.host_keys.open_invitations import MAX_NUMBER as MAX_TOKENS
-from tulle.host_keys.revocations import MAX_TOGETHER
+from tulle.membership.open_invitations import MAX_NUMBER as MAX_TOKENS
+from tulle.membership.revocations import MAX_TOGETHER
 from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.names.nameserver import MAX_ENTRIES
 from tulle.networks.channel import MAX_NETWORKS

@@ -11,7 +11,7 @@ from tulle.core.node.runner import NodeRunner
 from tulle.events import Save
 from tulle.host.concurrency.checks import Check
 from tulle.host.state import safeguards
-from tulle.host_keys.channel import MembersChannel
+from tulle.membership.channel import MembersChannel
 from tulle.node.node_events import NewPassword
 from tulle.problems import Code, Problem
 

@@ -1,9 +1,9 @@
 """Rotates the password, revokes hosts, cancels join tokens, and leaves the cluster.
 
-Each change is a signed statement (``host_keys``). The command waits until it is on disk, and for a moment
+Each change is a signed statement (``membership``). The command waits until it is on disk, and for a moment
 until all reachable hosts have it. The current password is also written to the state directory, for new hosts.
 
-``host_keys.revoking`` computes what else a revocation affects. An ephemeral host is expelled if all its
+``membership.revoking`` computes what else a revocation affects. An ephemeral host is expelled if all its
 sponsors are.
 """
 
@@ -24,14 +24,14 @@ from tulle.features.membership.invitations import Cancelled, JoinToken, expiring
 from tulle.host.concurrency import failures
 from tulle.host.concurrency.waiting import wait_until
 from tulle.host.state.atomic_files import write_private
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.commands import NOT_JOINED
-from tulle.host_keys.host_key import PUBLIC_SIZE, fingerprint
-from tulle.host_keys.invitation import token_id
-from tulle.host_keys.lookup import find_ephemeral, find_host, shown_name
-from tulle.host_keys.owner_key import parse_owner_key
-from tulle.host_keys.password_manager import new_password
-from tulle.host_keys.weak_password import COMMENT_AS_PASSWORD, is_comment
+from tulle.membership.channel import MembersChannel
+from tulle.membership.commands import NOT_JOINED
+from tulle.membership.host_key import PUBLIC_SIZE, fingerprint
+from tulle.membership.invitation import token_id
+from tulle.membership.lookup import find_ephemeral, find_host, shown_name
+from tulle.membership.owner_key import parse_owner_key
+from tulle.membership.password_manager import new_password
+from tulle.membership.weak_password import COMMENT_AS_PASSWORD, is_comment
 from tulle.mesh.peername import PeerName
 from tulle.node.node_events import NewPassword
 from tulle.problems import Code, Problem

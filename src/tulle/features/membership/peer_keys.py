@@ -18,10 +18,10 @@ from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import BadMessage, UserError
 from tulle.events import Save
 from tulle.host.state.store import Record
-from tulle.host_keys.channel import MembersChannel, ThisHost
-from tulle.host_keys.cluster_conversion import follow
-from tulle.host_keys.host_key import PUBLIC_SIZE
-from tulle.host_keys.session import HostKeySession
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.cluster_conversion import follow
+from tulle.membership.handshake.session import HostKeySession
+from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName, format_name, parse_name
 

@@ -13,7 +13,7 @@ from tulle.errors import StorageError
 from tulle.events import Save
 from tulle.host.state.atomic_files import write_private
 from tulle.host.state.store import Record
-from tulle.host_keys.host_key import SEED_SIZE, HostKey
+from tulle.membership.host_key import SEED_SIZE, HostKey
 
 FILE = "host-key"
 

@@ -10,16 +10,16 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 from tulle.events import Log
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES, EphemeralHost
-from tulle.host_keys.members import View
-from tulle.host_keys.records import STATEMENT, statement_record
-from tulle.host_keys.sponsor import MAX_HOSTS
-from tulle.host_keys.statement import Slot
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.ephemeral_blocks import EphemeralPeers
 from tulle.ipam.ring import Ring
+from tulle.membership.channel import MembersChannel
+from tulle.membership.ephemeral_hosts import GRANTS_LEASES, EphemeralHost
+from tulle.membership.members import View
+from tulle.membership.records import STATEMENT, statement_record
+from tulle.membership.sponsor import MAX_HOSTS
+from tulle.membership.statement import Slot
 from tulle.mesh.channel import OnlyUnicasts
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName

@@ -15,11 +15,11 @@ import math
 from collections.abc import Set
 from hashlib import blake2b
 
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
-from tulle.host_keys.statement_contents import Overdue, OverdueHost, marks
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
+from tulle.membership.channel import MembersChannel
+from tulle.membership.ephemeral_hosts import GRANTS_LEASES
+from tulle.membership.statement_contents import Overdue, OverdueHost, marks
 from tulle.mesh.peername import PeerName
 
 LEASES_UNTIL_REMOVAL = 2

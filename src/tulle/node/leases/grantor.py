@@ -6,10 +6,10 @@ host's description of itself, which each renewal repeats.
 
 from collections.abc import Callable
 
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.statement import Slot
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
+from tulle.membership.channel import MembersChannel
+from tulle.membership.statement import Slot
 from tulle.mesh.channel import Outgoing, Unicast
 from tulle.mesh.peername import PeerName
 from tulle.node.leases.expiry import Expiry

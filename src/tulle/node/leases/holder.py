@@ -14,13 +14,13 @@ from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from tulle.events import Log
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES, EphemeralHost, order_of
-from tulle.host_keys.host_key import verify
-from tulle.host_keys.statement import HOST, MAX_VERSION, Statement, sign
-from tulle.host_keys.statement_contents import write
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
+from tulle.membership.channel import MembersChannel
+from tulle.membership.ephemeral_hosts import GRANTS_LEASES, EphemeralHost, order_of
+from tulle.membership.host_key import verify
+from tulle.membership.statement import HOST, MAX_VERSION, Statement, sign
+from tulle.membership.statement_contents import write
 from tulle.mesh.channel import Outgoing, Unicast
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from tulle.host_keys.statement import Statement
+from tulle.membership.statement import Statement
 from tulle.mesh.gossip.packed_message import pack, unpack
 
 GRANT_CONTEXT = b"tulle lease 1"

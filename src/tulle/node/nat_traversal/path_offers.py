@@ -16,7 +16,7 @@ import msgspec
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import BadMessage
-from tulle.host_keys.host_key import SIGNATURE_SIZE
+from tulle.membership.host_key import SIGNATURE_SIZE
 from tulle.mesh.peer_addresses import is_ipv6
 
 IPV4_ONLY, BOTH_FAMILIES, SIGNED = 1, 2, 3

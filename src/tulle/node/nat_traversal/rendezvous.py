@@ -28,8 +28,8 @@ from random import Random
 import msgspec
 
 from tulle.datapath.sleeve.commands import NativePath, UdpAddress
-from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.channel import OnlyUnicasts, Unicast
 from tulle.mesh.load import Load
 from tulle.mesh.peer_addresses import is_ipv6

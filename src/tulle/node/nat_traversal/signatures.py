@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from tulle.host_keys.channel import MembersChannel
-from tulle.host_keys.host_key import verify
+from tulle.membership.channel import MembersChannel
+from tulle.membership.host_key import verify
 from tulle.mesh.peername import PeerName, name_bytes
 from tulle.node.nat_traversal.path_offers import SIGNED, Answer, Offer, encode
 

@@ -9,7 +9,7 @@ from node.host_rows import host_row
 from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import VpnClients
 from tulle.features.gateways.vpn_servers import VpnServers
-from tulle.host_keys.host_key import HostKey
+from tulle.membership.host_key import HostKey
 from tulle.mesh.peername import PeerName
 from tulle.networks.network import Network
 from tulle.node.versions import capabilities_of

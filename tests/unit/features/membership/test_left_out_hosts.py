@@ -7,7 +7,7 @@ import pytest
 from tulle.core.requests import LockTerms
 from tulle.features.membership import locking
 from tulle.features.membership.locking import Locking, Ready
-from tulle.host_keys.host_key import HostKey
+from tulle.membership.host_key import HostKey
 
 
 @pytest.mark.parametrize(("without", "blocked"), [("h3", []), ("h2", ["h1 and h3"])])

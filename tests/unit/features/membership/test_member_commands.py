@@ -5,17 +5,17 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from host_keys.ephemeral_lab import GUEST, guest_with
-from host_keys.members_lab import SECRET, Lab, shake_hands
+from membership.ephemeral_lab import GUEST, guest_with
+from membership.members_lab import SECRET, Lab, shake_hands
 
 from tulle.core.requests import RevokeTerms
 from tulle.errors import Kind, UserError
 from tulle.features.membership.members import Members
-from tulle.host_keys.host_key import HostKey, fingerprint
-from tulle.host_keys.invitation import token_id
-from tulle.host_keys.owner_key import owner_key_text, parse_owner_key
-from tulle.host_keys.statement import ADMISSION, HOST, LEASE, encode, sign
-from tulle.host_keys.statement_contents import Admission, Host, Lease, write
+from tulle.membership.host_key import HostKey, fingerprint
+from tulle.membership.invitation import token_id
+from tulle.membership.owner_key import owner_key_text, parse_owner_key
+from tulle.membership.statement import ADMISSION, HOST, LEASE, encode, sign
+from tulle.membership.statement_contents import Admission, Host, Lease, write
 from tulle.mesh.peername import format_name
 
 

@@ -5,13 +5,13 @@ from ipaddress import IPv4Interface, IPv6Interface
 from random import Random
 
 import pytest
-from host_keys.members_lab import Lab as MembersLab
+from membership.members_lab import Lab as MembersLab
 from msgspec.structs import replace
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import BadMessage
-from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.agreement import public_key

@@ -13,7 +13,7 @@ from tulle.features.membership.ephemeral.problems import lease_problems
 from tulle.features.membership.readdressing import readdressing_of
 from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.waiting import wait_until
-from tulle.host_keys.ephemeral_hosts import SHUTTING_DOWN
+from tulle.membership.ephemeral_hosts import SHUTTING_DOWN
 from tulle.problems import Problem
 from tulle.runtimes.docker.runtime import Docker
 

@@ -7,9 +7,9 @@ from tulle.config.options import LaunchOptions
 from tulle.core.record_kinds import RecordKind, unchanged
 from tulle.errors import NoCredentials, UserError
 from tulle.host.state.store import Record, Store
-from tulle.host_keys.invitation import NEEDS_NEW_HOST, parse_invitation
-from tulle.host_keys.records import STATEMENT
 from tulle.ipam.stored_addresses import RING
+from tulle.membership.invitation import NEEDS_NEW_HOST, parse_invitation
+from tulle.membership.records import STATEMENT
 from tulle.node.records import saved_values
 
 _KIND, _KEY = "daemon", "ephemeral-token"

@@ -1,0 +1,176 @@
+"""The gossip channel for the members of the cluster and its password.
+
+Hosts publish signed statements (``statement``, ``statement_contents``), from which every host computes the
+same members (``members``). Peers that do not know this channel forward it unread.
+
+``MembersChannel`` is the top of three layers, each of which uses only the layers below: ``gatekeeper``
+decides who may connect, ``commands`` changes the members, and this module exchanges the statements.
+"""
+
+import math
+from collections.abc import Collection, Hashable, Iterable
+from random import Random
+
+from tulle.instant import Instant
+from tulle.membership.change_reporter import ChangeReporter
+from tulle.membership.commands import MemberCommands
+from tulle.membership.gatekeeper import ThisHost
+from tulle.membership.member_events import Event
+from tulle.membership.members import View
+from tulle.membership.password_requests import decode as decode_request
+from tulle.membership.seniority_exchange import SeniorityExchange
+from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, Slot, decode
+from tulle.membership.statement_contents import MAX_TEXT, MAX_VALUE, MAX_VALUES, Host, write
+from tulle.mesh.channel import Keys, Merged, Outgoing
+from tulle.mesh.peername import PeerName
+
+__all__ = ["MembersChannel", "ThisHost"]
+
+MIN_INTERVAL, MAX_INTERVAL = 0.2, 60.0
+"""Minimum and maximum seconds between two descriptions of this host. The interval grows while another host
+uses the same key, because each replaces the other's description."""
+
+
+class MembersChannel(MemberCommands):
+    """Gossips this host's replica of the statements, and publishes its description.
+
+    ``records`` were saved by earlier runs.
+    """
+
+    name = "tulle-members"
+
+    def __init__(self, me: ThisHost, rng: Random, records: Iterable[tuple[str, str, bytes]] = ()) -> None:
+        super().__init__(me, rng, list(records))
+        self.outbox: list[Outgoing] = self._store.outbox
+        self._join_times = SeniorityExchange(self._store)
+        self._changes = ChangeReporter(self, self._store, me.name)
+        self._values: dict[str, bytes] = {}
+        self._interval = MIN_INTERVAL
+        self._published_at = -math.inf
+        self._reported: View | None = None
+        """The state whose consequences were last reported."""
+
+    @property
+    def has_events(self) -> bool:
+        """Whether ``collect`` has records that it has not returned yet."""
+        return bool(self._store.events)
+
+    @property
+    def known(self) -> int:
+        """The number of stored statements."""
+        return len(self._store)
+
+    @property
+    def revocation_count(self) -> int:
+        return len(self._store.of(REVOCATION))
+
+    # -- what hosts publish ----------------------------------------------------------------------------------
+
+    def publish(self, purpose: str, value: bytes) -> None:
+        """Publish a signed value of this host, such as a public key; b"" removes it."""
+        values = {key: data for key, data in {**self._values, purpose: value}.items() if data}
+        if len(values) > MAX_VALUES or len(value) > MAX_VALUE or len(purpose) > MAX_TEXT:
+            raise ValueError(f"a host publishes {MAX_VALUES} values of {MAX_VALUE} bytes at most")
+        self._values = values
+
+    def published(self, peer: PeerName, purpose: str) -> bytes | None:
+        """The value that the member with this peer ID has published; None if there is none."""
+        host = self.view.descriptions.get(self.view.keys.get(peer, b""))
+        if (ephemeral := self.view.ephemeral.get(peer)) is not None and not ephemeral.lease.ended:
+            host = ephemeral.description
+        return None if host is None else host.values.get(purpose)
+
+    def leave(self) -> None:
+        """Publish that this host leaves the cluster."""
+        self._left = True
+        if not self.is_ephemeral:
+            self._publish_host()
+            self._remove(self.own.public)
+
+    def description(self) -> Host:
+        """The description of this host. An ephemeral host's description is published by its sponsor."""
+        if self.is_ephemeral:
+            return Host(int(self._me.name), self._me.nickname, gone=self._left, values=self._values)
+        values = dict(sorted({**self._values, **self._store.seniority.values()}.items()))
+        return Host(int(self._me.name), self._me.nickname, self.view.changes, self._left, values)
+
+    def _host_due(self) -> float:
+        """When to publish the description; never if the published description is current."""
+        known = self.is_ephemeral or self.view.descriptions.get(self.own.public) == self.description()
+        return math.inf if known else self._published_at + self._interval
+
+    def _publish_host(self) -> None:
+        self._store.make_statement(HOST, b"", write(self.description()))
+
+    # -- calls of the node -----------------------------------------------------------------------------------
+
+    def known_peers(self, names: Collection[PeerName]) -> None:
+        """Set the collection of all peers in the topology, which is updated in place."""
+        self._passwords.peers = names
+
+    def tick(self, now: Instant) -> None:
+        """Publish what is due."""
+        self._store.now = now
+        if self._store.seniority.begin(now):
+            self._store.changed(sets=True)
+        if now.mono >= self._host_due():
+            if now.mono > self._published_at + 2 * self._interval:
+                self._interval = MIN_INTERVAL
+            self._published_at = now.mono
+            self._publish_host()
+        self._passwords.tick(now)
+        self._invitations.tick(now)
+        self._join_times.tick(now, self._passwords.peers)
+
+    def next_deadline(self) -> float:
+        """When to call ``tick`` next, by the monotonic clock."""
+        others = (self._passwords, self._invitations, self._join_times)
+        return min(self._host_due(), *(part.next_deadline() for part in others))
+
+    def collect(self, now: Instant) -> list[Event]:
+        """The events since the last call."""
+        store = self._store
+        store.now = now
+        if store.view is not self._reported or now.wall >= store.clean_at:
+            store.learn()
+            if self._token is not None:
+                self._token.record_use()
+            store.clean()
+            self._passwords.update(now)
+            self._invitations.update(now)
+            self._changes.report()
+            self._reported = store.view
+        events, store.events = store.events, []
+        return events
+
+    # -- the channel -----------------------------------------------------------------------------------------
+
+    def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
+        return self._store.encode_all()
+
+    def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
+        return self._store.encode_some(keys)
+
+    def fingerprints(self) -> dict[Hashable, bytes]:
+        """See ``mesh.gossip.bucket_sync``. Removals stay, so the state grows with the cluster's age."""
+        return {place: statement.signature for place, statement in self._store.statements.all.items()}
+
+    def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
+        """Store received statements. Raises BadMessage."""
+        received = decode(payload)
+        self._store.now = now
+        fresh = self._store.receive(received)
+        if broadcast:
+            kinds = INVITATION, EPHEMERAL_INVITATION
+            made = {statement.place for statement in received if statement.kind in kinds}
+            self._invitations.just_made |= made & fresh
+        # A description with our key that we did not have: another host may use that key.
+        if Slot(HOST, self.own.public, b"") in fresh:
+            self._interval = min(2 * self._interval, MAX_INTERVAL)
+        return Merged(self._store.known(received), fresh)
+
+    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+        """Handle another member's request or response. Raises BadMessage."""
+        message = decode_request(payload)
+        self._passwords.receive(message, src)
+        self._join_times.receive(message, src)

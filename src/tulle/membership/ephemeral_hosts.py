@@ -1,0 +1,126 @@
+"""Computes the ephemeral hosts from the leases that permanent hosts have signed.
+
+An ephemeral host is never admitted: no host stores its statements or gives it the password, whatever its
+version. It belongs to the cluster only while a sponsor publishes a ``Lease`` for it. Sponsors reuse the slots
+of withdrawn leases, so a removed host leaves no tombstone.
+
+If a sponsor is no longer present, a member *adopts* its leases: it publishes them as its own.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Container, Sequence, Set
+from functools import lru_cache
+
+import msgspec
+
+from tulle.membership.statement import ADOPTION, HOST, LEASE, TOKEN_END, Statement, Statements
+from tulle.membership.statement_contents import CACHE_SIZE, Adoption, Host, Lease, TokenEnd, read
+from tulle.mesh.peername import PeerName, format_name
+
+GRANTS_LEASES = "leases"
+"""The value that a permanent host publishes if it supports ephemeral hosts."""
+SHUTTING_DOWN = "shutting-down"
+"""The value that an ephemeral host publishes to drain itself. A drain in the settings would leave a
+tombstone.
+"""
+
+
+class EphemeralHost(msgspec.Struct, frozen=True):
+    """An ephemeral host, as the statements of its sponsors describe it.
+
+    ``description``: what the host has signed about itself, such as its name and published values. ``lease``
+    merges the leases of all ``sponsors``. ``is_final``: all of them have ended it.
+    """
+
+    lease: Lease
+    description: Host | None
+    sponsors: frozenset[bytes]
+    is_final: bool
+
+    @property
+    def nickname(self) -> str:
+        return self.description.nickname if self.description else format_name(PeerName(self.lease.name))
+
+    @property
+    def has_left(self) -> bool:
+        """Whether it has cut its containers off from other hosts, and asked to be removed."""
+        return self.description is not None and self.description.gone
+
+    @property
+    def is_shutting_down(self) -> bool:
+        return self.description is not None and SHUTTING_DOWN in self.description.values
+
+    @property
+    def is_active(self) -> bool:
+        return not self.lease.ended and not self.has_left
+
+
+def compute_ephemeral_hosts(
+    statements: Statements, members: Set[bytes], present: Set[bytes], permanent: Container[PeerName]
+) -> dict[PeerName, EphemeralHost]:
+    """The ephemeral hosts by peer ID. ``permanent``: the peer IDs of permanent hosts, for which leases are
+    ignored. The leases of a former member stay valid until a member has adopted them.
+    """
+    if not statements.of(LEASE):
+        return {}
+    sponsors = present | awaiting_adoption(statements, present).keys()
+    leases = defaultdict[PeerName, list[tuple[bytes, Lease]]](list)
+    for statement in statements.of(LEASE):
+        lease = read(statement, Lease) if statement.signer in sponsors else None
+        if lease is not None and PeerName(lease.name) not in permanent:
+            leases[PeerName(lease.name)].append((statement.signer, lease))
+    ends = (
+        read(statement, TokenEnd) for statement in statements.of(TOKEN_END) if statement.signer in members
+    )
+    revoked = {end.public for end in ends if end is not None and end.revokes}
+    return {name: _merged(leases[name], members, revoked) for name in sorted(leases)}
+
+
+def awaiting_adoption(statements: Statements, present: Set[bytes]) -> dict[bytes, Adoption]:
+    """The former members whose leases no member has adopted yet, each with the ``Adoption`` to publish.
+
+    That holds the sum of the leases' versions, so a lease that arrives late needs a new adoption.
+    """
+    versions = Counter[bytes]()
+    for statement in statements.of(LEASE):
+        if statement.signer not in present:
+            versions[statement.signer] += statement.version
+    needed = {sponsor: Adoption(total % (1 << 62)) for sponsor, total in versions.items()}
+    adopted = {(statement.slot, read(statement, Adoption)) for statement in statements.of(ADOPTION)}
+    return dict(needed.items() - adopted)
+
+
+@lru_cache(maxsize=CACHE_SIZE)
+def description_of(lease: Lease) -> Host | None:
+    """The description in a lease; None unless the ephemeral host has signed it."""
+    signed = lease.description
+    if signed is None or (signed.kind, signed.signer) != (HOST, lease.key) or not signed.is_genuine():
+        return None
+    host = read(signed, Host)
+    return host if host is not None and host.name == lease.name else None
+
+
+def order_of(description: Statement | None) -> tuple[int, bytes]:
+    """The sort key of a description: later ones are greater, and None is the least."""
+    return (-1, b"") if description is None else description.order
+
+
+def _merged(signed: Sequence[tuple[bytes, Lease]], members: Set[bytes], revoked: Set[bytes]) -> EphemeralHost:
+    """Combine the (sponsor, lease) pairs for one peer ID. ``revoked``: revoked join tokens and host keys.
+
+    The lease also ends if only revoked hosts vouch for the host, or if two hosts have this peer ID.
+    """
+    trusted = [lease for sponsor, lease in signed if sponsor in members]
+    leases = trusted or [lease for _, lease in signed]
+    latest = max(leases, key=lambda lease: (order_of(lease.description), lease.key, lease.token))
+    has_ended = not trusted or any(
+        lease.ended or lease.token in revoked or lease.key in revoked or lease.key != latest.key
+        for lease in leases
+    )
+    seconds = max(lease.seconds for lease in leases)
+    return EphemeralHost(
+        lease=msgspec.structs.replace(latest, ended=has_ended, seconds=seconds),
+        description=description_of(latest),
+        sponsors=frozenset(sponsor for sponsor, _ in signed),
+        is_final=bool(trusted) and all(lease.ended for lease in trusted),
+    )

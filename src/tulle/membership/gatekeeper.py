@@ -1,0 +1,362 @@
+"""Decides which hosts may connect, admits new hosts, and proves that this host is a member.
+
+*Evidence* is the statements with which a host proves its membership in a handshake, before any gossip.
+
+A handshake uses the gatekeeper in this order:
+
+1. The ends exchange their ``evidence`` (``receive_evidence``), so both know the latest admissions.
+2. ``refuses`` rejects revoked keys, and peer IDs that belong to other keys.
+3. If ``is_member`` is false, the peer must prove a join token (``invited_by``) or the password.
+4. ``admit`` then publishes its admission. After later changes, ``may_stay`` tells whether to disconnect it.
+"""
+
+from collections.abc import Collection, Iterable
+from itertools import takewhile
+from random import Random
+
+import msgspec
+
+from tulle import remedies
+from tulle.errors import BadMessage
+from tulle.kubernetes_remedies import RESET_NODE
+from tulle.membership.admission_chain import chain
+from tulle.membership.handshake.handshake import NOT_INVITED
+from tulle.membership.host_key import HostKey, fingerprint
+from tulle.membership.invitation import Invitation
+from tulle.membership.members import View, contents, times_removed
+from tulle.membership.open_invitations import OpenInvitations
+from tulle.membership.own_token import OwnToken
+from tulle.membership.password_manager import PasswordManager
+from tulle.membership.records import stored_revocations
+from tulle.membership.sponsor import Sponsor
+from tulle.membership.statement import ADMISSION, REVOCATION, Statement, decode, encode
+from tulle.membership.statement_contents import Admission, Lease, mark, marks, write
+from tulle.membership.statement_store import StatementStore
+from tulle.mesh.peername import PeerName, format_name
+
+MAX_EVIDENCE, MAX_SIGNED = 24 * 1024, 200
+"""Maximum bytes of revocations in the evidence, and the overhead of a statement besides its body."""
+
+
+class ThisHost(msgspec.Struct, frozen=True):
+    """``password``: the password given at launch; None: the host joined with a join token.
+
+    ``joins``: it was launched to connect to others, which were there before.
+    ``kubernetes``: it is a Kubernetes node, where remedies differ.
+    """
+
+    key: HostKey
+    name: PeerName
+    nickname: str
+    password: bytes | None
+    invitation: Invitation | None = None
+    joins: bool = False
+    kubernetes: bool = False
+
+
+def _old_password(me: ThisHost) -> str:
+    move = "" if me.kubernetes else ". To move this host to another cluster, run `tulle cluster leave` first"
+    return (
+        "the password that this host was launched with is not the current one and is ignored: the host is"
+        " known by its key. To change the password of all hosts, run `tulle cluster rotate --password-file"
+        f" FILE`{move}"
+    )
+
+
+def _readmit(me: ThisHost) -> str:
+    if me.kubernetes:
+        return f"to admit a node again, {RESET_NODE}"
+    return (
+        "to admit it again, run `tulle cluster leave --force` on it, and join it with the current password or"
+        " a join token"
+    )
+
+
+class Gatekeeper:
+    """Implements the handshake's ``Membership``. ``saved``: the records of earlier runs."""
+
+    def __init__(self, me: ThisHost, rng: Random, saved: Collection[tuple[str, str, bytes]]) -> None:
+        self.own = me.key
+        self._me = me
+        self.rng = rng
+        root = me.invitation.key if me.invitation is not None and me.invitation.is_ephemeral else b""
+        self.is_ephemeral = bool(root)
+        self.admissions = 0
+        """How often another host has taken this host for a new one, and accepted its join token."""
+        self._store = StatementStore(me.key, me.joins, rng, saved, root)
+        self.sponsor = Sponsor(self._store)
+        self._passwords = PasswordManager(self._store, me.name, me.password, saved)
+        self._invitations = OpenInvitations(self._store, saved)
+        self._damaged_revocations = set(stored_revocations(saved)) - self._store.statements.all.keys()
+        self._left = False
+        self._token: OwnToken | None = None
+        if (token := me.invitation) is not None:
+            self._token = OwnToken(token, self._store, saved)
+            if token.key not in self.view.sets.known and not self._token.is_creator_forgotten:
+                self.admit(token.inviter, token.key)
+        if me.password is not None and self.view.password is not None and me.password != self.password:
+            self._store.log("info", _old_password(me))
+
+    @property
+    def view(self) -> View:
+        """The current state of all members."""
+        return self._store.view
+
+    @property
+    def password(self) -> bytes:
+        """The current password for new hosts; see ``PasswordManager``."""
+        return self._passwords.password
+
+    @property
+    def given(self) -> bytes | None:
+        """The password with which this host was started."""
+        return self._me.password
+
+    def password_for(self, name: PeerName, key: bytes) -> bytes | None:
+        """The password to prove to a host that does not know this host."""
+        return self._passwords.password_for(self.is_member(name, key))
+
+    @property
+    def changed_password(self) -> bytes | None:
+        """The current password, if it was changed since the hosts were launched; else None."""
+        return self._passwords.changed if self._store.is_member else None
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether this host was not invited, or has heard of the inviting host since.
+
+        Before that, it may know the password of an earlier cluster.
+        """
+        return self._token is None or self._token.has_met_creator
+
+    @property
+    def problem(self) -> str:
+        """Why this host is not a member, and what to do; "" if it is one."""
+        own = self.own.public
+        if self.is_revoked(own):
+            return (
+                f"this host was revoked by {self._revoker(own)}: {_readmit(self._me)}. Until then other hosts"
+                f" refuse it{self._appeal}"
+            )
+        if own in self.view.present or self._left or self.is_ephemeral:
+            return ""
+        return (
+            "the other hosts refuse this one until it is admitted again: start it with the current"
+            f" password, or run `tulle host invite` on another host{self._appeal}"
+        )
+
+    def refuses(self, name: PeerName, key: bytes) -> str:
+        """Why a host with this peer ID and key may not connect; "" if it may."""
+        view = self.view
+        if key in view.sets.revoked:
+            return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {_readmit(self._me)}"
+        self._damaged_revocations = {
+            place for place in self._damaged_revocations if place not in self._store.statements.all
+        }
+        if any(place.slot == key for place in self._damaged_revocations):
+            return (
+                f"{self._store.label(key)} was revoked, according to a damaged record: {_readmit(self._me)}"
+            )
+        if (ephemeral := view.ephemeral.get(name)) is not None and view.key_of(name) != key:
+            if ephemeral.lease.ended:
+                return f"the ephemeral host {ephemeral.nickname} is being removed, or was revoked"
+            return f"the peer ID {format_name(name)} belongs to an ephemeral host with another key"
+        host = view.descriptions.get(key)
+        if host is not None and host.name != name and host.name in self._passwords.peers:
+            return (
+                f"{self._store.label(key)} is connected and has the same key, so one of the two is a copy of"
+                f" the other: {remedies.COPIED_KEY}"
+            )
+        known, rank = view.keys.get(name, key), self._store.seniority.rank
+        if known == key or rank(key) < rank(known):
+            return ""
+        reset = RESET_NODE if self._me.kubernetes else "run `tulle cluster leave` on the copy"
+        return (
+            f"the name {format_name(name)} belongs to a host with the key {fingerprint(known)}, and this one"
+            f" has {fingerprint(key)}. If it is a copy of that host, {reset}."
+            " If it is the same host and has lost its key, run `tulle host forget --key"
+            f" {format_name(name)}` on another host, and start this host with the current password"
+        )
+
+    def is_revoked(self, key: bytes) -> bool:
+        """Whether the host with this key was revoked, as far as is known here."""
+        return key in self.view.sets.revoked
+
+    def is_member(self, name: PeerName, key: bytes) -> bool:
+        """Whether this key was admitted, so that no password is needed."""
+        if name in self.view.ephemeral:
+            return self.view.key_of(name) == key
+        return key in self.view.present and self.view.keys.get(name, key) == key
+
+    def may_stay(self, name: PeerName, key: bytes) -> bool:
+        """Whether a connection may stay open, if its handshake has proved this key for this peer ID."""
+        view = self.view
+        if key in view.sets.revoked:
+            return False
+        if self.is_member(name, key) or key in view.present:
+            return True
+        if not self.is_ephemeral and self.own.public not in view.present:
+            return True  # this host's admissions are void, and only gossip can tell it that it is back
+        is_leaving = key in view.descriptions and view.descriptions[key].gone
+        return is_leaving and key in view.sets.members  # it still hands over its addresses
+
+    def has_key(self, name: PeerName) -> bool:
+        """Whether this peer ID belongs to a key. Then hosts without a key may not use it."""
+        return name in self.view.keys or name in self.view.ephemeral
+
+    def peer_ids_of(self, keys: Collection[bytes]) -> set[PeerName]:
+        """The peer IDs that these hosts announce, and those under which they were admitted."""
+        admissions = contents(self._store.statements, ADMISSION, Admission)
+        admitted = {PeerName(admission.name) for signed, admission in admissions if signed.slot in keys}
+        return admitted | {host.name for key, host in self.view.hosts.items() if key in keys}
+
+    @property
+    def invitation(self) -> Invitation | None:
+        """The join token of this host, until it was admitted with it and knows the password.
+
+        An ephemeral host keeps it, to join again after it was removed.
+        """
+        invitation = self._me.invitation
+        if self.is_ephemeral:
+            return None if self._left else invitation
+        if self.is_revoked(self.own.public):  # others would report the used token instead of the revocation
+            return None
+        if self._token is None or (self.changed_password and self._token.is_used):
+            return None
+        return invitation
+
+    def invited_by(self, invitation: bytes, key: bytes) -> bytes:
+        """The host key of the member that created the join token with this public key.
+
+        b"" if it is unknown, has expired, was cancelled, or was used up by a host with another key.
+        """
+        return b"" if self.is_ephemeral else self._invitations.terms(invitation, key)[0]
+
+    def was_admitted(self) -> None:
+        """A member did not know this host, and has accepted its join token."""
+        self.admissions += 1
+
+    def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
+        """Admit a host that has proved the password or this join token. Raises BadMessage."""
+        inviter, lease = self._invitations.terms(invitation, key) if invitation else (b"", 0)
+        if self.is_ephemeral:
+            raise BadMessage("an ephemeral host admits nobody; connect to a permanent host")
+        if invitation and not inviter:  # it has ended during the handshake
+            raise BadMessage(NOT_INVITED)
+        if not lease:
+            self._admit_permanent(name, key, invitation, inviter)
+        elif reason := self.problem or self.refuses(name, key) or self.sponsor.refusal(name, key):
+            raise BadMessage(reason)
+        else:
+            self.sponsor.publish(Lease(int(name), key, lease, invitation, inviter))
+        if inviter:
+            self._invitations.end(invitation, used_by=key)
+
+    def _admit_permanent(self, name: PeerName, key: bytes, invitation: bytes, inviter: bytes) -> None:
+        store, sets = self._store, self.view.sets
+        removed = times_removed(store.statements, sets.members, key)
+        wall = int(store.now.wall)
+        # An admission lists the revocations that its signer knew. Otherwise they make it void.
+        if self.own.public in self.view.present:
+            after, knew = marks(sets.revoked), sets.knew
+            share = b"" if self.is_revoked(key) else self._passwords.share_for(key)
+        else:
+            # This host may accept an old password, so the admission must stay void if it is a member again.
+            after = knew = share = b""
+        admission = Admission(int(name), after, invitation, knew, wall, removed, inviter, share)
+        store.make_statement(ADMISSION, key, write(admission), version=wall)
+
+    def evidence(self, key: bytes) -> bytes:
+        """The chain of admissions from the host with this key to this host, and the revocations that fit.
+        b"" for unknown and revoked hosts.
+        """
+        leases = (host.lease for host in self.view.ephemeral.values() if not host.lease.ended)
+        root = next((lease.inviter for lease in leases if lease.key == key), key)
+        if root not in self.view.sets.known or self.is_revoked(key):
+            return b""
+        proof = chain(self._store.of(ADMISSION), root, self.own.public)
+        room = MAX_EVIDENCE
+        for revocation in self._store.of(REVOCATION):
+            room -= len(revocation.body) + MAX_SIGNED
+            if room >= 0 and revocation.slot in self.view.sets.revoked:
+                proof.append(revocation)
+        return encode(proof)[0] if proof else b""
+
+    def receive_evidence(self, statements: bytes, sender: bytes) -> None:
+        """Store the ``evidence`` of the host with the key ``sender``; may be empty. Raises BadMessage.
+
+        The sender is not authenticated yet, so only admissions by members are accepted. Revocations are
+        accepted only if they make the sender a member again, by revoking the host that had revoked it. If
+        they would also expel this host, it accepts them only if it was launched to rejoin that cluster.
+
+        Anybody can send evidence, so the first forged statement ends the work, and is not logged.
+        """
+        received = decode(statements) if statements else []
+        for statement in self._news(received, ADMISSION):
+            if statement.signer in self.view.present:
+                if not statement.is_genuine():
+                    return
+                self._store.receive([statement])
+        if sender not in self.view.present:
+            revocations = self._revocations_by_known_keys(received)
+            members = self._store.members_with(revocations)
+            if revocations and sender in members and (self.own.public in members or self._asks_to_join):
+                self._store.receive(revocations)
+
+    def revocation(self, key: bytes) -> bytes:
+        """The revocation of the host with this key, for that host itself; b"" if there is none."""
+        by = self.view.sets.revoked.get(key)
+        matching = [
+            statement
+            for statement in self._store.of(REVOCATION)
+            if (statement.signer, statement.slot) == (by, key)
+        ]
+        return encode(matching)[0] if matching else b""
+
+    def receive_refusal(self, revocation: bytes) -> None:
+        """Store the ``revocation`` of this host; may be empty. Raises BadMessage."""
+        received = decode(revocation) if revocation else []
+        own = (statement for statement in received if statement.slot == self.own.public)
+        if revocations := self._revocations_by_known_keys(own):
+            self._store.receive(revocations)
+
+    def _revocations_by_known_keys(self, received: Iterable[Statement]) -> list[Statement]:
+        """The new revocations between known keys, up to the first forged one.
+
+        The store would keep the others until their signer is admitted, so any sender could fill it.
+        """
+        known = {self._store.seniority.owner, self.own.public, *self.view.sets.known}
+        news = self._news(received, REVOCATION)
+        relevant = (statement for statement in news if {statement.signer, statement.slot} <= known)
+        return list(takewhile(Statement.is_genuine, relevant))
+
+    def _news(self, received: Iterable[Statement], kind: int) -> list[Statement]:
+        """The statements of this kind that the store lacks, at most one for each slot."""
+        by_place = {statement.place: statement for statement in received if statement.kind == kind}
+        return list(filter(self._store.statements.is_newer, by_place.values()))
+
+    @property
+    def _asks_to_join(self) -> bool:
+        """Whether this host was launched with a join token, or with a password that differs from the stored
+        password."""
+        return self.invitation is not None or self._me.password not in (None, self.password)
+
+    def _revoker(self, key: bytes) -> str:
+        return self._store.label(self.view.sets.revoked[key])
+
+    @property
+    def _appeal(self) -> str:
+        """Advice for the operator if this host was revoked only by hosts that joined later; "" otherwise."""
+        own, rank = self.own.public, self._store.seniority.rank
+        by = [
+            revocation.by
+            for revocation, counted in self.view.sets.in_force.items()
+            if mark(own) not in counted
+        ]
+        first = min(by, key=rank, default=own)
+        if rank(first) <= rank(own):
+            return ""
+        return (
+            f". If {self._store.label(first)} was wrong to expel it, run `tulle host revoke` on this host"
+            " for that one, which joined later, then `tulle host connect` to another host"
+        )

@@ -1,0 +1,302 @@
+"""The handshake in which two hosts of an encrypted cluster authenticate each other by their host keys.
+
+The messages are encrypted after a key exchange (X25519). Each end sends its host key, and signs all earlier
+messages, including the protocol versions that both offered. So no man in the middle can change a message or
+impersonate an end.
+
+    dialling end                        accepting end
+    Introduction                  ->
+                                  <-    Introduction
+    Decision                      ->
+                                  <-    Decision, if the dialling end requests a password exchange
+
+If an end has ever admitted the other end, it also sends evidence: statements that prove its own membership.
+The other end may not have received them yet, or may have received a revocation by a revoked host. If then
+both know each other as members, the handshake is complete. Otherwise both must prove that they know the
+password. An invited host proves its join token instead, and authenticates the cluster with evidence that
+begins with the host that invited it.
+"""
+
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+import msgspec
+from nacl.bindings import crypto_scalarmult
+from nacl.exceptions import CryptoError
+
+from tulle import hkdf, remedies
+from tulle.errors import BadMessage
+from tulle.membership.handshake.handshake_interface import Membership
+from tulle.membership.host_key import verify
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName, name_bytes
+from tulle.mesh.wire_protocol.weave.message_stream import framed
+from tulle.mesh.wire_protocol.weave.sealing import Opener, Sealer
+
+if TYPE_CHECKING:
+    from tulle.membership.handshake.password_exchange import PasswordExchange
+
+COPIED = f"the host there has the same key as this one, so one is a copy of the other: {remedies.COPIED_KEY}"
+NOT_INVITED = (
+    "the join token is not known here, was cancelled, has expired or was used by another host: run"
+    " `tulle host invite` on a host of the cluster again"
+)
+NO_PASSWORD = "this host does not know the password of the cluster yet: connect to another host first"
+
+MAX_REASON = 500
+"""Maximum number of characters that are shown of the other end's reason."""
+
+_PURPOSE = b"tulle handshake 3"
+_INVITED = _PURPOSE + b" invited"
+_PATHS = _PURPOSE + b" paths"
+_MALFORMED = "the handshake is malformed"
+
+
+class Introduction(msgspec.Struct, tag=1, omit_defaults=True):
+    """Peer ID and host key of the sender. ``knows``: it knows the receiver as a member.
+
+    ``invited`` is a signature that proves the ``invitation``. ``path_secret``: the sender derives path keys
+    from a separate secret, which it can forget; version 0.3.3 does not. ``admits``: the sender knows the
+    receiver only by its join token.
+    """
+
+    name: bytes
+    key: bytes
+    signature: bytes
+    knows: bool = False
+    evidence: bytes = b""
+    invitation: bytes = b""
+    invited: bytes = b""
+    path_secret: bool = False
+    admits: bool = False
+
+
+class Decision(msgspec.Struct, tag=2, omit_defaults=True):
+    """``exchange``: the sender's message of the password exchange; b"" if none is necessary."""
+
+    knows: bool = False
+    evidence: bytes = b""
+    exchange: bytes = b""
+    admits: bool = False
+
+
+class Refusal(msgspec.Struct, tag=3, omit_defaults=True):
+    """The sender rejects the connection. ``evidence``: the revocation of the receiver, if there is one."""
+
+    reason: str
+    evidence: bytes = b""
+
+
+_ANY = msgspec.msgpack.Decoder(Introduction | Decision | Refusal)
+
+
+class Refused(BadMessage):
+    """The other host is rejected, and receives the reason."""
+
+
+class Handshake:
+    """The state machine of one end of the handshake. ``private_key`` is used only for this connection.
+
+    ``hellos`` are the first bytes of the dialling and of the accepting end, with their public keys.
+    """
+
+    def __init__(
+        self,
+        outbound: bool,
+        name: PeerName,
+        members: Membership,
+        private_key: bytes,
+        remote_public: bytes,
+        hellos: tuple[bytes, bytes],
+    ) -> None:
+        self._outbound = outbound
+        self._name = name
+        self._members = members
+        self._private_key = private_key
+        self._transcript = sha256(_PURPOSE + hellos[0] + hellos[1])
+        try:
+            self._shared = crypto_scalarmult(private_key, remote_public)
+        except CryptoError:
+            raise BadMessage("the peer sent a public key that offers no security") from None
+        key = hkdf.extract(self._transcript.digest(), self._shared)
+        self._sealer = Sealer(key, from_dialler=outbound)
+        self._opener = Opener(key, from_dialler=not outbound)
+        self._context = b""
+        """A hash of all messages up to both introductions."""
+        self._exchange: PasswordExchange | None = None
+        self._inviter = b""
+        """The host key of the member that has invited the other end; b"": it is not invited."""
+        self.invitation = b""
+        """The join token that the other end has proved."""
+        self.peer: tuple[PeerName, bytes] | None = None
+        """Peer ID and host key of the other end, after its introduction."""
+        self.key: bytes | None = None
+        """The secret of this connection, after the handshake. After a password exchange, the other end has it
+        only if it knows the password."""
+        self.by_key = False
+        """Whether the handshake is over, and needed no password."""
+        self.path_secret = b""
+        """The secret of the paths between both hosts. It does not follow from ``key``, unless the other end
+        has one secret for both."""
+        self._separate = False
+        self.is_admitted = False
+        """Whether the other end knows this host only by its join token."""
+
+    def start(self) -> bytes:
+        """The first message of the dialling end."""
+        return self._send(self._introduction()) if self._outbound else b""
+
+    def receive(self, sealed: bytes) -> bytes:
+        """Process a message, and return the reply. Raises BadMessage or Refused."""
+        body = self._opener.open(sealed)
+        try:
+            message = _ANY.decode(body)
+        except (msgspec.MsgspecError, ValueError, RecursionError):
+            raise BadMessage(_MALFORMED) from None
+        self.is_admitted |= not isinstance(message, Refusal) and message.admits
+        match message:
+            case Introduction() if self.peer is None:
+                self._check_introduction(message)
+                self._transcript.update(body)
+                answer = b"" if self._outbound else self._send(self._introduction())
+                self._context = self._transcript.digest()
+                return self._answer_introduction(message) if self._outbound else answer
+            case Decision() if self.peer is not None:
+                self._transcript.update(body)
+                self._members.receive_evidence(message.evidence, self.peer[1])
+                self._check_peer(*self.peer)
+                return self._complete(message) if self._outbound else self._answer_decision(message)
+            case Refusal(reason, evidence):
+                self._members.receive_refusal(evidence)
+                shown = reason[:MAX_REASON] if reason.isprintable() else "it gives no reason"
+                raise BadMessage(f"refused by the peer: {shown}")
+        raise BadMessage(_MALFORMED)
+
+    def refuse(self, reason: str) -> bytes:
+        """The message with the reason, to send before the connection is closed."""
+        evidence = self._members.revocation(self.peer[1]) if self.peer is not None else b""
+        return self._send(Refusal(reason, evidence))
+
+    # -- introductions -----------------------------------------------------------------------------------
+
+    def _introduction(self) -> Introduction:
+        transcript, own, invitation = self._transcript.digest(), self._members.own, self._members.invitation
+        introduction = Introduction(
+            name=name_bytes(self._name),
+            key=own.public,
+            signature=own.sign(_role(self._outbound), transcript),
+            knows=self._knows(),
+            evidence=self._evidence(),
+            path_secret=True,
+        )
+        if invitation is not None:
+            introduction.invitation = invitation.proof.public
+            introduction.invited = invitation.proof.sign(_INVITED, transcript + own.public)
+        return introduction
+
+    def _check_introduction(self, message: Introduction) -> None:
+        name = PeerName(int.from_bytes(message.name, "big"))
+        if len(message.name) != len(name_bytes(self._name)) or name == UNKNOWN_PEER:
+            raise BadMessage(_MALFORMED)
+        if not verify(message.key, _role(not self._outbound), self._transcript.digest(), message.signature):
+            raise BadMessage("the peer has no valid signature for its host key, or its messages were changed")
+        self.peer = name, message.key
+        self._separate = message.path_secret
+        self._members.receive_evidence(message.evidence, message.key)
+        if self._outbound or not self._members.is_revoked(message.key):  # else it can show its evidence first
+            self._check_peer(name, message.key)
+        if message.invitation and not self._knows():
+            self._check_invitation(message)
+
+    def _check_peer(self, name: PeerName, key: bytes) -> None:
+        if name != self._name:
+            reason = COPIED if key == self._members.own.public else self._members.refuses(name, key)
+            if reason:
+                raise Refused(reason)
+
+    def _check_invitation(self, message: Introduction) -> None:
+        if not verify(message.invitation, _INVITED, self._transcript.digest() + message.key, message.invited):
+            raise BadMessage(_MALFORMED)
+        self._inviter = self._members.invited_by(message.invitation, message.key)
+        if not self._inviter:
+            raise Refused(NOT_INVITED)
+        self.invitation = message.invitation
+
+    def _knows(self) -> bool:
+        """Whether the other end is a member, was invited by a member, or is this host itself."""
+        if self.peer is None:
+            return False
+        is_self = self.peer == (self._name, self._members.own.public)
+        return is_self or bool(self._inviter) or self._members.is_member(*self.peer)
+
+    def _evidence(self) -> bytes:
+        """Evidence is sent even to a former member, which may have heard only from a revoked host."""
+        return b"" if self.peer is None else self._members.evidence(self._inviter or self.peer[1])
+
+    # -- decisions ---------------------------------------------------------------------------------------
+
+    def _answer_introduction(self, theirs: Introduction) -> bytes:
+        """The dialling end's reply to the introduction."""
+        if theirs.knows and self._knows():
+            return self._finish(Decision(knows=True))
+        self._exchange = self._begin_exchange()
+        return self._send(Decision(self._knows(), self._evidence(), self._exchange.message))
+
+    def _answer_decision(self, theirs: Decision) -> bytes:
+        """The accepting end's reply to the dialling end's decision."""
+        if not theirs.exchange:
+            return self._finish_known()
+        if theirs.knows and self._knows():
+            return self._finish(Decision(knows=True))
+        exchange = self._begin_exchange()
+        return self._finish(Decision(exchange=exchange.message), exchange.finish(theirs.exchange))
+
+    def _complete(self, theirs: Decision) -> bytes:
+        """Complete the handshake at the dialling end."""
+        if not theirs.exchange:
+            return self._finish_known()
+        if self._exchange is None:
+            raise BadMessage(_MALFORMED)
+        return self._finish(None, self._exchange.finish(theirs.exchange))
+
+    def _begin_exchange(self) -> "PasswordExchange":
+        # Imported here because it takes 50 ms, and is only necessary for hosts that are not members.
+        from tulle.membership.handshake.password_exchange import PasswordExchange
+
+        assert self.peer is not None
+        password = self._members.password_for(*self.peer)
+        if password is None:
+            raise Refused(NO_PASSWORD)
+        return PasswordExchange(self._outbound, password, self._context, self._private_key)
+
+    # -- closing -----------------------------------------------------------------------------------------
+
+    def _send(self, message: Introduction | Decision | Refusal) -> bytes:
+        if not isinstance(message, Refusal):
+            message.admits = bool(self._inviter)
+        body = msgspec.msgpack.encode(message)
+        self._transcript.update(body)
+        return framed(self._sealer.seal(body))
+
+    def _finish_known(self) -> bytes:
+        """Complete the handshake without a password exchange, if this end needs none either."""
+        if not self._knows():
+            raise BadMessage(_MALFORMED)
+        return self._finish(None)
+
+    def _finish(self, last: Decision | None, proven: bytes = b"") -> bytes:
+        """Compute the secrets, and forget their inputs.
+
+        ``proven``: the result of the password exchange.
+        """
+        answer = self._send(last) if last is not None else b""
+        common = hkdf.extract(self._transcript.digest(), self._shared + proven)
+        self.key = hkdf.expand(common, _PURPOSE)
+        self.by_key = not proven
+        self.path_secret = hkdf.expand(common, _PATHS) if self._separate else self.key
+        self._private_key = self._shared = b""
+        self._exchange = None
+        return answer
+
+
+def _role(outbound: bool) -> bytes:
+    return _PURPOSE + (b" dialler" if outbound else b" acceptor")

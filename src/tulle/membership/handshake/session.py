@@ -1,0 +1,242 @@
+"""The protocol of one connection of a host with a key, without I/O.
+
+Both ends send "weave", the lowest and highest supported version, and a public key. Weave Net and older
+versions of tulle read this as version 2. If the other end supports only version 2, ``WeaveSession`` is used.
+Otherwise the hosts authenticate each other (``Handshake``). The messages after that are the same in both
+versions.
+
+In version 2, each end sends a message that is encrypted with the password, and this allows an attacker to
+test guesses. Weave Net and older versions send it immediately. This end first waits for the message of the
+other end, so it sends nothing to hosts that do not know the password.
+"""
+
+from collections.abc import Callable, Mapping
+
+from tulle.errors import BadMessage
+from tulle.membership.handshake.handshake import Handshake, Refused
+from tulle.membership.handshake.handshake_interface import Membership
+from tulle.mesh.links.handshake import QUERY
+from tulle.mesh.peername import PeerName, format_name, parse_name
+from tulle.mesh.wire_protocol import CloseReason, Features, Message, RenewableKeys
+from tulle.mesh.wire_protocol.weave import session as weave
+from tulle.mesh.wire_protocol.weave.message_stream import (
+    LENGTH_SIZE,
+    MAX_FEATURES,
+    OTHER_PASSWORD,
+    MessageStream,
+)
+from tulle.mesh.wire_protocol.weave.sealing import KEY_SIZE, public_key
+
+VERSION = 3
+
+NEEDS_PASSWORD = (
+    "the peer is Weave Net or an older version of tulle, which knows hosts by the password alone: launch this"
+    " host with the password, too"
+)
+
+DIFFERENT_PASSWORD = (
+    "the peer uses another password. To move a host to the other's cluster, or to admit it again, run `tulle"
+    " host invite` in that cluster, and run the `tulle join` command that it prints on the host"
+)
+
+_HELLO = weave.PREFIX + bytes((weave.VERSION, VERSION, 1))
+_HIGHEST, _FLAG = len(weave.PREFIX) + 1, len(weave.PREFIX) + 2
+_HELLO_SIZE = len(_HELLO) + KEY_SIZE
+
+
+def host_key_sessions(members: Membership) -> Callable[..., "HostKeySession"]:
+    """The function that creates the sessions of a ``Mesh`` with a password."""
+
+    def make(
+        outbound: bool, features: Mapping[str, str], password: bytes | None, private_key: bytes
+    ) -> HostKeySession:
+        return HostKeySession(outbound, features, members, private_key)
+
+    return make
+
+
+class HostKeySession:
+    """One end of a connection of a host with a key: negotiates the version, runs the handshake, and then
+    converts between bytes and messages.
+
+    It implements ``tulle.mesh.wire_protocol.Session``. ``private_key``: 32 random bytes for this connection.
+
+    ``name``: the peer ID for the handshake, if the features have none. A ``QUERY`` only reads the other end's
+    features. Versions up to 0.7 do not know it, but without a name they send their features too, and admit
+    nobody.
+    """
+
+    dialect = "weave"
+
+    def __init__(
+        self,
+        outbound: bool,
+        features: Mapping[str, str],
+        members: Membership,
+        private_key: bytes,
+        name: PeerName | None = None,
+    ) -> None:
+        self._outbound = outbound
+        self._features = features
+        self._name = name or parse_name(features["Name"])
+        self._members = members
+        self._private_key = private_key
+        self._hello = _HELLO + public_key(private_key)
+        self._received = bytearray()
+        self._to_send = b""
+        self._handshake: Handshake | None = None
+        self._rest: weave.WeaveSession | MessageStream | None = None
+        """Processes all bytes from an old peer, or the bytes after the handshake from any other peer."""
+
+    @property
+    def session_key(self) -> bytes | None:
+        """See ``Session``. The other end has proved that it has the secret."""
+        if isinstance(self._rest, weave.WeaveSession):
+            return self._rest.session_key
+        shown = self._handshake is not None and self._rest is not None and self._rest.has_features
+        return self._handshake.path_secret if shown and self._handshake is not None else None
+
+    def forget_session_key(self) -> None:
+        if self._handshake is not None:
+            self._handshake.key = self._handshake.path_secret = b""
+
+    @property
+    def renewable_keys(self) -> RenewableKeys | None:
+        return self._rest if isinstance(self._rest, MessageStream) else None
+
+    @property
+    def peer_key(self) -> bytes | None:
+        peer = self._handshake.peer if self._handshake is not None else None
+        return peer[1] if peer is not None and self.session_key is not None else None
+
+    @property
+    def is_known(self) -> bool:
+        """Whether both ends know each other by their host keys, so that no password was needed."""
+        return self._handshake is not None and self._handshake.by_key
+
+    def start(self) -> bytes:
+        return self._hello
+
+    def receive(self, data: bytes) -> list[Features | Message]:
+        """See ``Session``. An invalid message also discards earlier ones in the same data."""
+        if self._rest is not None:
+            return self._receive_messages(data)
+        self._received += data
+        if self._handshake is None:
+            self._read_hello()
+        if self._handshake is not None:
+            self._shake_hands(self._handshake)
+        return self._receive_messages(bytes(self._received)) if self._rest is not None else []
+
+    def data_to_send(self) -> bytes:
+        data, self._to_send = self._to_send, b""
+        return data + self._rest.data_to_send() if self._rest is not None else data
+
+    def likely_reason(self) -> str:
+        if isinstance(self._rest, weave.WeaveSession):
+            return self._rest.likely_reason()
+        return ""
+
+    def encode(self, message: Message) -> bytes:
+        """Encode a message. Raises ValueError if it is too long."""
+        if self._rest is None:
+            raise RuntimeError("the handshake is not over yet")
+        return self._rest.encode(message)
+
+    # -- the handshake -----------------------------------------------------------------------------------
+
+    def _read_hello(self) -> None:
+        """Choose the version as soon as enough bytes were received."""
+        start = bytes(self._received[:_HELLO_SIZE])
+        # Another protocol, an older version, or a peer whose flag says that it has no password.
+        if not weave.PREFIX.startswith(start[: len(weave.PREFIX)]) or (
+            len(start) > _HIGHEST and (start[_HIGHEST] < VERSION or start[_FLAG : _FLAG + 1] not in b"\x01")
+        ):
+            self._use_version_2()
+        elif len(start) == _HELLO_SIZE:
+            del self._received[:_HELLO_SIZE]
+            hellos = (self._hello, start) if self._outbound else (start, self._hello)
+            remote_key = start[-KEY_SIZE:]
+            self._handshake = Handshake(
+                self._outbound, self._name, self._members, self._private_key, remote_key, hellos
+            )
+            self._to_send += self._handshake.start()
+
+    def _use_version_2(self) -> None:
+        """Use version 2. If the other end is not a peer at all, that session raises the error."""
+        password = self._members.password
+        if password is None:
+            raise BadMessage(NEEDS_PASSWORD)
+        self._rest = weave.WeaveSession(
+            self._outbound, self._features, password, self._private_key, waits=True
+        )
+
+    def _shake_hands(self, handshake: Handshake) -> None:
+        while handshake.key is None and len(self._received) >= LENGTH_SIZE:
+            size = int.from_bytes(self._received[:LENGTH_SIZE], "big")
+            if size > MAX_FEATURES:
+                raise BadMessage(f"the peer sends a message of {size} bytes; {MAX_FEATURES} are allowed")
+            if len(self._received) < LENGTH_SIZE + size:
+                return
+            body = bytes(self._received[LENGTH_SIZE : LENGTH_SIZE + size])
+            del self._received[: LENGTH_SIZE + size]
+            try:
+                self._to_send += handshake.receive(body)
+            except Refused as refusal:
+                self._to_send += handshake.refuse(str(refusal))
+                raise
+        if handshake.key is not None:
+            self._private_key = b""
+            self._rest = MessageStream(
+                self._outbound, self._features, handshake.key, waits=not self._outbound
+            )
+
+    # -- after it ----------------------------------------------------------------------------------------
+
+    def _receive_messages(self, data: bytes) -> list[Features | Message]:
+        assert self._rest is not None
+        self._received.clear()
+        try:
+            heard = self._rest.receive(data)
+        except BadMessage as error:
+            if self._handshake is not None and str(error) == OTHER_PASSWORD:
+                raise BadMessage(DIFFERENT_PASSWORD) from None
+            raise
+        if heard and isinstance(heard[0], Features) and not self._is_query(heard[0]):
+            self._check_name(heard[0].values.get("Name", ""))
+        return heard
+
+    def _is_query(self, features: Features) -> bool:
+        """The mesh closes such a connection, so its peer needs no check."""
+        return QUERY in features.values and not self._outbound
+
+    def _check_name(self, text: str) -> None:
+        """Check the name in the features, and admit the host if it is not a member yet."""
+        if self._handshake is None:
+            self._check_old_peer(text)
+            return
+        assert self._handshake.peer is not None
+        name, key = self._handshake.peer
+        if text != format_name(name):
+            raise BadMessage("the peer has two names")
+        if name != self._name and not self._members.is_member(name, key):
+            if self._handshake.by_key and not self._handshake.invitation:
+                raise BadMessage("the peer was removed from the cluster during the handshake")
+            self._members.admit(name, key, self._handshake.invitation)
+        if self._handshake.is_admitted:
+            self._members.was_admitted()
+
+    def _check_old_peer(self, text: str) -> None:
+        """Reject a peer with the old version if its peer ID belongs to a host with a key."""
+        try:
+            name = parse_name(text)
+        except ValueError:
+            return  # an invalid name is rejected later
+        if self._members.has_key(name):
+            reason = (
+                f"{format_name(name)} is a host with a key, and a peer of this name shows none: if it went"
+                f" back to an older version, run `tulle host forget --key {format_name(name)}` elsewhere"
+            )
+            assert self._rest is not None
+            self._to_send += self._rest.data_to_send() + self._rest.encode(CloseReason(reason))
+            raise BadMessage(reason)

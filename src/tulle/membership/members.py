@@ -1,0 +1,298 @@
+"""Computes the members of the cluster, their names and the password from all statements.
+
+Members are the hosts that members have admitted, except hosts that were revoked or removed since. All hosts
+compute the same result from the same statements, in whatever order these arrive. ``revocations`` decides
+which revocations are valid.
+
+A revocation lists the hosts that stay trusted, by their marks. Any other host is excluded, unless it is
+admitted again by a host that knew of the revocation.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence, Set
+from hashlib import blake2b
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from tulle.membership.ephemeral_hosts import EphemeralHost, compute_ephemeral_hosts
+from tulle.membership.revocations import (
+    Admitted,
+    Revoked,
+    confirmed_revocations,
+    considered,
+    revocation_ids,
+    valid_revocations,
+)
+from tulle.membership.seniority import Seniority
+from tulle.membership.statement import ADMISSION, HOST, PASSWORD, REMOVAL, REVOCATION, Statement, Statements
+from tulle.membership.statement_contents import (
+    Admission,
+    Host,
+    Marks,
+    Password,
+    Removal,
+    Revocation,
+    known_revocations,
+    mark,
+    marks,
+    read,
+    split,
+)
+from tulle.mesh.peername import PeerName
+
+_DIGEST = 8
+T = TypeVar("T", bound=msgspec.Struct)
+
+
+class MemberSets(NamedTuple):
+    """The hosts' keys, sorted into members and revoked hosts.
+
+    ``known``: all hosts that were ever admitted. ``members``: without revoked and excluded hosts.
+
+    ``revoked``: each revoked host and its revoker. ``overruled``: the same for members whose revocation is
+    void. ``in_force``: the valid revocations, with the marks of the hosts that are trusted after each.
+    ``confirmed``: void revocations whose targets stay revoked, because the host that voided them knew of
+    them and upheld them.
+    """
+
+    known: frozenset[bytes]
+    members: frozenset[bytes]
+    revoked: Mapping[bytes, bytes]
+    overruled: Mapping[bytes, bytes]
+    in_force: Mapping[Revoked, Marks]
+    confirmed: frozenset[Revoked]
+
+    @property
+    def knew(self) -> bytes:
+        """The ``knew`` field for a statement that is made in this state.
+
+        It includes the confirmed revocations: these are valid for a member that has been off, or in a
+        dispute between revokers.
+        """
+        return revocation_ids(self.standing)
+
+    @property
+    def standing(self) -> frozenset[Revoked]:
+        """The revocations whose targets are revoked."""
+        return self.confirmed.union(self.in_force)
+
+    def includes(self, knew: Set[bytes]) -> bool:
+        """Whether all revocations that the author of a statement knew are in effect here."""
+        return knew <= {*(revocation.id for revocation in self.standing), *map(mark, self.revoked)}
+
+    def is_informed(self, knew: Set[bytes]) -> bool:
+        """Whether the author of a statement knew of all valid revocations."""
+        return all(revocation.id in knew or mark(revocation.key) in knew for revocation in self.in_force)
+
+
+class KnownHost(msgspec.Struct, frozen=True):
+    """The peer ID and host name of a host, from its own description, or else from its admission or
+    revocation."""
+
+    name: PeerName
+    nickname: str
+
+
+class View(msgspec.Struct, frozen=True):
+    """The cluster's membership at one moment, as computed from all statements. Hosts are identified by their
+    keys.
+
+    ``hosts`` are all known hosts, ``descriptions`` has their own descriptions. ``present`` are the members
+    that have not left or been removed, ``keys`` has the key of the member with each peer ID. ``password`` is
+    the current one with its generation; None if it was never changed, or if revoked hosts know every
+    published password. ``changes`` is a digest of the revocations and the password; b"" if there are none.
+
+    The ``ephemeral`` hosts are in no other field, so they have none of the rights of a member.
+    """
+
+    sets: MemberSets
+    hosts: Mapping[bytes, KnownHost]
+    descriptions: Mapping[bytes, Host]
+    present: Set[bytes]
+    keys: Mapping[PeerName, bytes]
+    password: tuple[int, Password] | None
+    changes: bytes
+    ephemeral: Mapping[PeerName, EphemeralHost]
+
+    def key_of(self, name: PeerName) -> bytes | None:
+        """The key of the permanent or ephemeral host with this peer ID."""
+        host = self.ephemeral.get(name)
+        return self.keys.get(name) if host is None or host.lease.ended else host.lease.key
+
+    @property
+    def coordinator(self) -> PeerName | None:
+        """The permanent host that reclaims the addresses of ephemeral hosts."""
+        return min(self.keys, default=None)
+
+    @property
+    def former_members(self) -> frozenset[PeerName]:
+        """The peer IDs of former members, except hosts that left voluntarily and are not revoked."""
+        left = {key for key, host in self.descriptions.items() if host.gone} - self.sets.revoked.keys()
+        lost = self.hosts.keys() & (self.sets.known - self.present - left)
+        names = {self.hosts[key].name for key in lost}.union(self.ephemeral)
+        return frozenset(name for name in names if self.key_of(name) is None)
+
+    def outdated(self) -> Set[bytes]:
+        """The members that have not confirmed the latest ``changes`` yet."""
+        informed = {key for key, host in self.descriptions.items() if host.received == self.changes}
+        return self.present - informed if self.changes else frozenset()
+
+
+def contents(statements: Statements, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
+    """The statements of a kind with their decoded contents, without invalid statements."""
+    return [
+        (statement, decoded)
+        for statement in statements.of(kind)
+        if (decoded := read(statement, content)) is not None
+    ]
+
+
+def compute_members(
+    own: bytes, statements: Statements, seniority: Seniority, without: Iterable[Revoked] = ()
+) -> MemberSets:
+    """Compute the members from the perspective of the host with the key ``own``, which may be revoked itself.
+
+    ``without``: revocations to ignore.
+    """
+    admissions = contents(statements, ADMISSION, Admission)
+    admitted = [
+        Admitted(statement.signer, statement.slot, known_revocations(content))
+        for statement, content in admissions
+    ]
+    known = _reachable(own, admitted)
+    authors = known | {seniority.owner}
+    ignored = set(without)
+    signed = [
+        made
+        for made in map(revocation_of, statements.of(REVOCATION))
+        if made.by in authors and made.key in known and made.key != made.by and made not in ignored
+    ]
+    revocations = considered((made for made in signed if made.is_readable), seniority.rank)
+    valid = valid_revocations(revocations, admitted, seniority.rank, seniority.owner)
+    confirmed = confirmed_revocations(signed, valid)
+    revoked = {revocation.key: revocation.by for revocation in (*confirmed, *reversed(valid))}
+    rest = known - revoked.keys()
+    members = {key for key in rest if all(mark(key) in counted for counted in valid.values())}
+    return MemberSets(
+        known=frozenset(known),
+        members=frozenset(members),
+        revoked=revoked,
+        overruled={
+            revocation.key: revocation.by
+            for revocation in revocations
+            if revocation not in valid and revocation.key in members
+        },
+        in_force=valid,
+        confirmed=frozenset(confirmed),
+    )
+
+
+def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority) -> View:
+    """Compute the view."""
+    spoken = contents(statements, HOST, Host)
+    descriptions = {statement.signer: host for statement, host in spoken}
+    admissions = contents(statements, ADMISSION, Admission)
+    revocations = contents(statements, REVOCATION, Revocation)
+    hosts = {
+        statement.slot: KnownHost(PeerName(content.name), "")
+        for statement, content in admissions
+        if statement.slot not in descriptions
+    }
+    hosts |= {
+        statement.slot: KnownHost(PeerName(content.name), content.nickname)
+        for statement, content in revocations
+    }
+    hosts |= {key: KnownHost(PeerName(host.name), host.nickname) for key, host in descriptions.items()}
+    password = _password_in_force(statements, sets)
+    present = sets.members - _gone(statements, sets.members, admissions, spoken)
+    named = sorted(present & hosts.keys(), key=seniority.rank, reverse=True)
+    keys = {hosts[key].name: key for key in named}
+    return View(
+        sets=sets,
+        hosts=hosts,
+        descriptions=descriptions,
+        present=present,
+        keys=keys,
+        password=password,
+        changes=_changes_digest(sets, password),
+        ephemeral=compute_ephemeral_hosts(statements, sets.members, present, keys),
+    )
+
+
+def revocation_of(statement: Statement) -> Revoked:
+    """The content of a revocation statement, in the form that ``revocations`` uses."""
+    if (content := read(statement, Revocation)) is None:
+        return Revoked(statement.signer, statement.slot, frozenset(), is_readable=False)
+    stay, knew = frozenset(split(content.stay)), frozenset(split(content.knew))
+    return Revoked(statement.signer, statement.slot, stay, knew)
+
+
+def _reachable(start: bytes, admissions: Iterable[Admitted]) -> set[bytes]:
+    """This host and all hosts that it has admitted, directly or indirectly."""
+    by_host: dict[bytes, list[bytes]] = {}
+    for admission in admissions:
+        by_host.setdefault(admission.by, []).append(admission.key)
+    reached, frontier = {start}, [start]
+    while frontier:
+        new = set(by_host.get(frontier.pop(), ())) - reached
+        reached |= new
+        frontier += new
+    return reached
+
+
+def times_removed(statements: Statements, members: Set[bytes], key: bytes) -> int:
+    """How often this host has left or was removed."""
+    removals = contents(statements, REMOVAL, Removal)
+    numbers = [
+        removal.number or 1
+        for statement, removal in removals
+        if statement.slot == key and statement.signer in members
+    ]
+    admissions = contents(statements, ADMISSION, Admission)
+    numbers += [
+        admission.removals
+        for statement, admission in admissions
+        if statement.slot == key and statement.signer in members
+    ]
+    return max(numbers, default=0)
+
+
+def _gone(
+    statements: Statements,
+    members: Set[bytes],
+    admissions: Sequence[tuple[Statement, Admission]],
+    spoken: Sequence[tuple[Statement, Host]],
+) -> set[bytes]:
+    """The hosts that have left or were removed, and were not admitted again."""
+    spoke = {signed.signer: signed.version for signed, _ in spoken}
+    again: dict[bytes, int] = {}
+    for statement, admission in admissions:
+        if admission.removals and statement.signer in members:
+            again[statement.slot] = max(again.get(statement.slot, 0), admission.removals)
+    removed = {
+        signed.slot
+        for signed, removal in contents(statements, REMOVAL, Removal)
+        if signed.signer in members
+        # A removal applies until an admission has counted it. Those of versions up to 0.3.3 have no number,
+        # and also end with the host's next description.
+        and (removal.number or 1) > again.get(signed.slot, 0)
+        and (removal.number or removal.version >= spoke.get(signed.slot, 0))
+    }
+    return removed | {signed.signer for signed, host in spoken if host.gone}
+
+
+def _password_in_force(statements: Statements, sets: MemberSets) -> tuple[int, Password] | None:
+    """The latest password of a member that no revoked host can read."""
+    fit = [
+        (statement.version, content)
+        for statement, content in contents(statements, PASSWORD, Password)
+        if statement.signer in sets.members and sets.is_informed(known_revocations(content))
+    ]
+    return max(fit, key=lambda found: (found[0], found[1].ident), default=None)
+
+
+def _changes_digest(sets: MemberSets, password: tuple[int, Password] | None) -> bytes:
+    if not sets.revoked and password is None:
+        return b""
+    ident = b"" if password is None else password[1].ident
+    return blake2b(ident + marks(sets.revoked), digest_size=_DIGEST).digest()

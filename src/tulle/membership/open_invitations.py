@@ -1,0 +1,208 @@
+"""The join tokens that this host accepts.
+
+All members receive a join token, so any of them can admit the invited host. The inviting host signs its
+expiry time, and withdraws it then, so that a host with a wrong clock cannot accept it again. Any member can
+cancel it, and the member that admits a host publishes that it was used.
+
+A token is gossiped as an ``Offer``, a statement with the token's public key. Each host has a fixed number of
+slots for its offers, and withdraws one by publishing an empty statement in its slot. A token with a lease is
+for ephemeral hosts.
+
+Clocks may differ, so each host times a token itself: ``update`` stores when the offer arrived, and counts its
+lifetime from then. An offer that arrives late, for example after an outage, ends at most ``TOLERANCE`` after
+the expiry time that its creator has signed.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from tulle.instant import Instant
+from tulle.membership.invitation import SECRET_SIZE, Invitation
+from tulle.membership.members import T, contents
+from tulle.membership.records import received_record, restored_received
+from tulle.membership.statement import ADMISSION, EPHEMERAL_INVITATION, INVITATION, TOKEN_END, Slot, Statement
+from tulle.membership.statement_contents import Admission, Offer, TokenEnd, known_revocations, marks, write
+from tulle.membership.statement_store import StatementStore
+from tulle.mesh.peername import PeerName
+
+TOLERANCE = 600
+"""Seconds by which the clocks of two hosts may differ, for join tokens that were made while a host was
+offline."""
+
+MAX_NUMBER = 64
+"""Maximum number of open join tokens of one host. The command refuses more; see ``is_full``."""
+
+
+class OpenToken(NamedTuple):
+    """A join token by its public key. ``creator`` and ``users`` are host keys.
+
+    ``lease`` and ``lifetime`` are in seconds. The lease is 0 if the token is for permanent hosts.
+    """
+
+    public: bytes
+    creator: bytes
+    reusable: bool
+    seconds_left: float
+    users: frozenset[bytes]
+    lease: int
+    lifetime: int
+
+
+class OpenInvitations:
+    """Creates, expires and cancels join tokens, and tells whether a token admits a host. ``records`` were
+    saved by earlier runs.
+    """
+
+    def __init__(self, store: StatementStore, records: Iterable[tuple[str, str, bytes]]) -> None:
+        self._store = store
+        self._received_at = dict(restored_received(records))
+        """When each was received, by the wall clock; earlier for tokens created while this host was
+        offline."""
+        self._ends: Mapping[bytes, float] = {}
+        """When each expires, by the monotonic clock. Expired tokens stay as long as their statements."""
+        self._now = -math.inf
+        self.just_made: set[Slot] = set()
+        """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
+        clocks say."""
+
+    def invite(
+        self, name: PeerName, seconds: int, now: Instant, reusable: bool, lease: int = 0
+    ) -> Invitation:
+        """Create a join token. ``name`` is this host's peer ID."""
+        store = self._store
+        invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE), bool(lease))
+        open_until = self._own_open(now)
+        kind, prefix = (EPHEMERAL_INVITATION, b"e") if lease else (INVITATION, b"")
+        slots = [prefix + bytes([number]) for number in range(MAX_NUMBER)]
+        slot = min(slots, key=lambda slot: open_until.get(slot, -math.inf))
+        sets, end = store.view.sets, int(now.wall) + seconds
+        offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable, lease)
+        # The time as the version: after a restore, a counter would lose against this host's earlier tokens.
+        store.make_statement(kind, slot, write(offer), version=int(now.wall))
+        self.just_made.add(Slot(kind, store.own.public, slot))
+        self.update(now)
+        return invitation
+
+    def is_full(self, now: Instant) -> bool:
+        """Whether another join token would replace a token that a host can still use."""
+        return len(self._own_open(now)) >= MAX_NUMBER
+
+    def usable(self, now: Instant) -> list[OpenToken]:
+        """The join tokens that would admit a new host, the first to expire first."""
+        users = self._users()
+        tokens = [
+            OpenToken(
+                offer.public,
+                statement.signer,
+                offer.reusable,
+                self._ends[offer.public] - now.mono,
+                frozenset(users[offer.public]),
+                offer.lease,
+                offer.seconds,
+            )
+            for statement, offer in self._valid(now.mono)
+        ]
+        return sorted(tokens, key=lambda token: token.seconds_left)
+
+    def terms(self, invitation: bytes, key: bytes) -> tuple[bytes, int]:
+        """The creator and the lease of a join token; no creator if it does not admit this key."""
+        valid = self._valid(self._now, key)
+        return next(
+            ((signed.signer, offer.lease) for signed, offer in valid if offer.public == invitation), (b"", 0)
+        )
+
+    def end(self, invitation: bytes, used_by: bytes = b"") -> None:
+        """Cancel a join token, or publish that a host has used it up. A reusable token is never used up."""
+        for statement, offer in self._offers():
+            if offer.public == invitation and not (used_by and offer.reusable):
+                body = write(TokenEnd(invitation, used_by))
+                version = int(self._store.now.wall)
+                self._store.make_statement(TOKEN_END, statement.signer + statement.slot, body, version)
+
+    def _own_open(self, now: Instant) -> dict[bytes, float]:
+        """When each usable join token of this host expires, by its slot."""
+        return {
+            statement.slot: self._ends[offer.public]
+            for statement, offer in self._valid(now.mono)
+            if statement.signer == self._store.own.public
+        }
+
+    def _valid(self, mono: float, key: bytes | None = None) -> list[tuple[Statement, Offer]]:
+        """The join tokens that admit the host with this key; None: a new host."""
+        view, users, cancelled = self._store.view, self._users(), self._cancelled()
+        return [
+            (statement, offer)
+            for statement, offer in self._offers()
+            if offer.public in self._ends
+            and not self._has_expired(offer, mono)
+            and offer.public not in cancelled
+            and (offer.reusable or users[offer.public] <= {key})
+            and statement.signer in view.present
+            and view.sets.is_informed(known_revocations(offer))  # a revoked host may know older join tokens
+        ]
+
+    def _has_expired(self, offer: Offer, mono: float) -> bool:
+        """By either clock: the wall clock may have been behind when the remaining time was computed."""
+        wall_end = max(self._received_at[offer.public] + offer.seconds, offer.end)
+        return self._ends[offer.public] <= mono or wall_end <= self._store.now.wall
+
+    def update(self, now: Instant) -> None:
+        """Start the lifetime of new join tokens, and remove tokens without a statement."""
+        self._now = now.mono
+        self._withdraw(self._cancelled())  # versions up to 0.7 ignore a cancellation
+        offers = {offer.public: (statement.place, offer) for statement, offer in self._offers()}
+        for public in self._received_at.keys() - offers.keys():
+            del self._received_at[public]
+            self._store.events.append(received_record(public, None))
+        ends = {}
+        for public, (place, offer) in offers.items():
+            if public not in self._received_at:
+                late = offer.end and place not in self.just_made  # versions up to 0.3.3 send no expiry time
+                begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if late else now.wall
+                self._received_at[public] = max(begun, 0.0)
+                self._store.events.append(received_record(public, self._received_at[public]))
+            left = offer.seconds - max(now.wall - self._received_at[public], 0.0)
+            ends[public] = self._ends.get(public, now.mono + left)
+        self._ends = ends
+        self.just_made.clear()
+
+    def tick(self, now: Instant) -> None:
+        """Set the current time, and withdraw this host's expired tokens."""
+        self._now = now.mono
+        if expired := {public for public, end in self._ends.items() if end <= now.mono}:
+            self._withdraw(expired)
+
+    def next_deadline(self) -> float:
+        """When the next token expires, by the monotonic clock."""
+        return min((end for end in self._ends.values() if end > self._now), default=math.inf)
+
+    def _offers(self) -> list[tuple[Statement, Offer]]:
+        statements = self._store.statements
+        return contents(statements, EPHEMERAL_INVITATION, Offer) + contents(statements, INVITATION, Offer)
+
+    def _users(self) -> defaultdict[bytes, set[bytes]]:
+        """The keys of the hosts that have used each join token."""
+        users = defaultdict[bytes, set[bytes]](set)
+        for statement, admission in self._by_members(ADMISSION, Admission):
+            users[admission.invitation].add(statement.slot)
+        for _, end in self._by_members(TOKEN_END, TokenEnd):
+            if end.used_by:
+                users[end.public].add(end.used_by)
+        return users
+
+    def _cancelled(self) -> set[bytes]:
+        return {end.public for _, end in self._by_members(TOKEN_END, TokenEnd) if not end.used_by}
+
+    def _by_members(self, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
+        """An expelled host cannot end a token. The tokens that it did end have ended with the revocation."""
+        members = self._store.sets.members
+        return [pair for pair in contents(self._store.statements, kind, content) if pair[0].signer in members]
+
+    def _withdraw(self, tokens: set[bytes]) -> None:
+        """Withdraw each of these tokens that this host has created."""
+        store = self._store
+        for statement, offer in self._offers():
+            if statement.signer == store.own.public and offer.public in tokens:
+                store.make_statement(statement.kind, statement.slot, b"")

@@ -1,0 +1,54 @@
+"""Remembers whether the join token in this host's options has been used already.
+
+A token can stay in the options for years, while the statements that show its use are forgotten with their
+hosts. An unused token makes this host trust the token's creator, so it must never count as unused again.
+"""
+
+from collections.abc import Collection
+
+from tulle.membership.invitation import Invitation
+from tulle.membership.members import contents
+from tulle.membership.records import used_token_record
+from tulle.membership.statement import ADMISSION, REMOVAL
+from tulle.membership.statement_contents import Admission
+from tulle.membership.statement_store import StatementStore
+
+
+class OwnToken:
+    def __init__(
+        self, token: Invitation, store: StatementStore, records: Collection[tuple[str, str, bytes]]
+    ) -> None:
+        self._token, self._store = token, store
+        self._record = record = used_token_record(token.proof.public)
+        self._is_recorded = (record.kind, record.key, record.value) in records
+
+    @property
+    def is_used(self) -> bool:
+        return self._is_recorded or self._has_admission or self.is_creator_forgotten
+
+    @property
+    def is_creator_forgotten(self) -> bool:
+        """Whether only the removal of the token's creator is left."""
+        creator, store = self._token.key, self._store
+        return creator not in store.sets.known and any(
+            removal.slot == creator for removal in store.of(REMOVAL)
+        )
+
+    @property
+    def has_met_creator(self) -> bool:
+        return self._token.key in self._store.view.descriptions or self.is_creator_forgotten
+
+    def record_use(self) -> None:
+        """Save that the token was used, if an admission shows it. Call it before the store forgets
+        statements.
+        """
+        if not self._is_recorded and self._has_admission:
+            self._is_recorded = True
+            self._store.events.append(self._record)
+
+    @property
+    def _has_admission(self) -> bool:
+        return any(
+            statement.slot == self._store.own.public and admission.invitation == self._token.proof.public
+            for statement, admission in contents(self._store.statements, ADMISSION, Admission)
+        )

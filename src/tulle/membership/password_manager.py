@@ -1,0 +1,171 @@
+"""Manages the current password: requests it, changes it, and replaces it if a revoked host knows it.
+
+A changed password is gossiped encrypted, with a share of its key for each member (``password_encryption``). A
+host that was admitted later gets its share with its admission, or asks a member.
+"""
+
+import math
+from base64 import urlsafe_b64encode
+from collections.abc import Collection, Iterable
+from random import Random
+
+from tulle.instant import Instant
+from tulle.membership import password_requests as requests
+from tulle.membership.password_encryption import Passwords
+from tulle.membership.records import password_key_record, restored_password_keys
+from tulle.membership.statement import ADMISSION, MAX_VERSION, PASSWORD, Slot
+from tulle.membership.statement_contents import Admission, Password, known_revocations, read
+from tulle.membership.statement_store import StatementStore
+from tulle.mesh.channel import Unicast
+from tulle.mesh.peername import PeerName
+
+ASK_AFTER, ASK_PAUSE = 0.5, 2.0
+"""Seconds until a host requests a password that it cannot read, and between two requests."""
+
+REPLACE_AFTER, REPLACE_STEP = 0.5, 1.0
+"""Seconds until the first member replaces a password that a revoked host knows, and the additional delay of
+each further member. So usually only the first member does it."""
+
+_MAX_STEPS = 20
+
+
+class PasswordManager:
+    """This host's view of the password. ``given``: the password at launch; None: it joined with a token."""
+
+    def __init__(
+        self,
+        store: StatementStore,
+        name: PeerName,
+        given: bytes | None,
+        records: Iterable[tuple[str, str, bytes]],
+    ) -> None:
+        self.peers: Collection[PeerName] = ()
+        """All peers in the topology; the collection is updated in place."""
+        self._store = store
+        self._name = name
+        self._unknown_password = store.rng.randbytes(32)
+        self._given = given or self._unknown_password
+        self._passwords = Passwords(store.own, store.rng, restored_password_keys(records))
+        self._ask_at = self._replace_at = math.inf
+        self._tries = 0
+
+    @property
+    def password(self) -> bytes:
+        """The current password for new hosts.
+
+        If revoked hosts know every published password, it is a random password that no other host knows. A
+        host that is no longer a member uses the password at launch, which may admit it again, unless it was
+        revoked.
+        """
+        view = self._store.view
+        if self._store.own.public in view.sets.revoked:
+            return self._unknown_password
+        if not self._store.is_member:
+            return self._given
+        if view.password is None:
+            return self._unknown_password if view.sets.revoked else self._given
+        return self.changed or self._unknown_password
+
+    def password_for(self, is_member: bool) -> bytes:
+        """The password to prove to another host that does not know this host.
+
+        If this host knows the other host as a member, this host may have been excluded or removed without
+        hearing of it. Then its user may have launched it with a newer password than it knows, so both are
+        tried in turn.
+        """
+        if not is_member:
+            return self.password
+        self._tries += 1
+        return self._given if self._tries % 2 else self.password
+
+    @property
+    def changed(self) -> bytes | None:
+        """The current password, if it was changed since the launch and this host can read it; else None."""
+        password = self._store.view.password
+        return None if password is None else self._passwords.read(password[1])
+
+    def change(self, password: bytes) -> None:
+        """Publish a new password for all members."""
+        view = self._store.view
+        latest = view.password[0] if view.password is not None else 0
+        generation = max(latest + 1, self._store.next_version(Slot(PASSWORD, self._store.own.public, b"")))
+        made = self._passwords.make(password, min(generation, MAX_VERSION), view.present, view.sets)
+        self._store.broadcast(made)
+
+    def share_for(self, member: bytes) -> bytes:
+        """The key of the current password, encrypted for a member; b"" if this host has none.
+
+        A host that lacks a revocation which the password's author knew shares nothing, because it may take
+        the revoked host for a member.
+        """
+        password, sets = self._store.view.password, self._store.sets
+        if password is None or self.changed is None or not sets.includes(known_revocations(password[1])):
+            return b""
+        return self._passwords.share(password[1].ident, member) or b""
+
+    def update(self, now: Instant) -> None:
+        """After a change, plan to request or replace the password if necessary."""
+        store, view = self._store, self._store.view
+        member = store.is_member
+        lacks = member and view.password is not None and not self._find_key(view.password[1])
+        self._ask_at = min(self._ask_at, now.mono + ASK_AFTER) if lacks else math.inf
+        if not member or view.password is not None or not view.sets.revoked:
+            self._replace_at = math.inf
+        elif self._replace_at == math.inf:
+            near = sorted(key for name, key in view.keys.items() if name in self.peers or name == self._name)
+            place = near.index(store.own.public) if store.own.public in near else _MAX_STEPS
+            self._replace_at = now.mono + REPLACE_AFTER + REPLACE_STEP * min(place, _MAX_STEPS)
+
+    def tick(self, now: Instant) -> None:
+        """Request or replace the password if that is due."""
+        if now.mono >= self._ask_at:
+            self._ask_at = now.mono + ASK_PAUSE
+            self._ask()
+        if now.mono >= self._replace_at:
+            self._replace_at = math.inf
+            self._store.log("warning", "a revoked host knows the password, so all hosts get a new one")
+            self.change(new_password(self._store.rng))
+
+    def next_deadline(self) -> float:
+        """When to call ``tick`` next, by the monotonic clock."""
+        return min(self._ask_at, self._replace_at)
+
+    def receive(self, message: requests.Message | None, src: PeerName) -> None:
+        """Handle another member's password request or response."""
+        view = self._store.view
+        if isinstance(message, requests.PasswordRequest) and message.key in view.present:
+            is_current = view.password is not None and view.password[1].ident == message.ident
+            if is_current and (share := self.share_for(message.key)):
+                response = requests.encode(requests.Reply(message.ident, share))
+                self._store.outbox.append(Unicast(src, response))
+        elif isinstance(message, requests.Reply) and view.password is not None:
+            _, content = view.password
+            if content.ident == message.ident and self._store_key(content, message.share):
+                self._store.changed()
+
+    def _find_key(self, content: Password) -> bool:
+        """Whether this host can read the password, if necessary with a key from its admissions."""
+        if self._passwords.read(content) is not None:
+            return True
+        own = self._store.own.public
+        admissions = (read(signed, Admission) for signed in self._store.of(ADMISSION) if signed.slot == own)
+        shares = (admission.password_share for admission in admissions if admission is not None)
+        return any(self._store_key(content, share) for share in shares if share)
+
+    def _store_key(self, content: Password, share: bytes) -> bool:
+        key = self._passwords.store_key(content, share)
+        if key is not None:
+            self._store.events.append(password_key_record(content.ident, key))
+        return key is not None
+
+    def _ask(self) -> None:
+        view = self._store.view
+        others = sorted(name for name in view.keys if name in self.peers and name != self._name)
+        if others and view.password is not None:
+            request = requests.PasswordRequest(view.password[1].ident, self._store.own.public)
+            self._store.outbox.append(Unicast(self._store.rng.choice(others), requests.encode(request)))
+
+
+def new_password(rng: Random) -> bytes:
+    """144 random bits as text."""
+    return urlsafe_b64encode(rng.randbytes(18))

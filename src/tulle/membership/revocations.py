@@ -1,0 +1,132 @@
+"""Decides which revocations are valid, and which hosts are trusted after them.
+
+- A revocation lists the hosts that stay trusted. Any other host is trusted only if a trusted host has
+  admitted it since, knowing of the revocation. So backdating a statement does not help an attacker.
+- Statements of an untrusted host are void, including its revocations. But a revocation lists the earlier
+  revocations, and their targets stay revoked.
+- If hosts revoke each other, the revocation by the senior host is valid.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain, groupby, islice
+from typing import Any, NamedTuple
+
+from tulle.membership.statement import REVOCATION, Slot
+from tulle.membership.statement_contents import Marks, action_id, mark
+
+MAX_EACH, MAX_TOGETHER = 200, 600
+"""Maximum number of revocations by one host, and in total. An admission has room for all their ids."""
+
+
+class Admitted(NamedTuple):
+    """The host ``by`` has admitted the host ``key``. ``knew``: the latest revocations that it knew."""
+
+    by: bytes
+    key: bytes
+    knew: Marks
+
+
+class Revoked(NamedTuple):
+    """The host ``by`` has revoked the host ``key``. ``stay``: marks of the hosts that remain.
+
+    An unreadable revocation is never valid, but can be confirmed.
+    """
+
+    by: bytes
+    key: bytes
+    stay: Marks
+    knew: Marks = frozenset()
+    is_readable: bool = True
+
+    @property
+    def id(self) -> bytes:
+        """The id that other statements list if their author knew of this revocation. Version 0.3.3 lists the
+        revoked host's mark instead."""
+        return action_id(Slot(REVOCATION, self.by, self.key))
+
+
+def revocation_ids(revocations: Iterable[Revoked]) -> bytes:
+    """The ``knew`` field of a statement whose author knew of these revocations."""
+    return b"".join(sorted(revocation.id for revocation in revocations))
+
+
+def _trusted_after(
+    revocation: Revoked, revocations: Sequence[Revoked], admissions: Sequence[Admitted], owner: bytes
+) -> Marks:
+    """The marks of the hosts that are trusted after this revocation."""
+    victim = mark(revocation.key)
+    trusted: set[bytes] = {mark(owner), mark(revocation.by), *revocation.stay - {victim}}
+    names = {revocation.id, victim}  # an author that lists one of these knew of the revocation
+    # Trust and knowledge of the revocation spread along later statements, until neither set grows.
+    size = 0
+    while size < len(trusted) + len(names):
+        size = len(trusted) + len(names)
+        names |= {
+            revocation.id
+            for revocation in revocations
+            if mark(revocation.by) in trusted and not names.isdisjoint(revocation.knew)
+        }
+        trusted |= {
+            mark(admission.key)
+            for admission in admissions
+            if mark(admission.by) in trusted and not names.isdisjoint(admission.knew)
+        } - {victim}
+    return frozenset(trusted)
+
+
+def considered(made: Iterable[Revoked], rank: Callable[[bytes], Any]) -> list[Revoked]:
+    """The revocations that matter: limited per host and in total, senior hosts first.
+
+    So a compromised host with thousands of keys cannot exhaust the other hosts' CPU, or crowd out their
+    revocations.
+    """
+    ordered = sorted(made, key=lambda revocation: (rank(revocation.by), rank(revocation.key)))
+    by_host = (islice(theirs, MAX_EACH) for _, theirs in groupby(ordered, lambda revocation: revocation.by))
+    return list(islice(chain.from_iterable(by_host), MAX_TOGETHER))
+
+
+def valid_revocations(
+    made: Iterable[Revoked], admissions: Iterable[Admitted], rank: Callable[[bytes], Any], owner: bytes
+) -> dict[Revoked, Marks]:
+    """The valid revocations, each with the marks of the hosts that are trusted after it.
+
+    ``rank``: lower is more senior. The ``owner`` key is always trusted.
+    """
+    left = sorted(made, key=lambda revocation: (rank(revocation.by), revocation.key))
+    informed = [admission for admission in admissions if admission.knew]
+    trusted = {revocation: _trusted_after(revocation, left, informed, owner) for revocation in left}
+    authors = {revocation.by for revocation in left}
+    untrusted = {
+        revocation: {by for by in authors if mark(by) not in trusted[revocation]} for revocation in left
+    }
+    # Each round accepts the revocations whose authors no remaining revocation distrusts, or else the most
+    # senior one, and drops the revocations by the hosts that these distrust.
+    valid: dict[Revoked, Marks] = {}
+    while left:
+        disputed = set[bytes]().union(*(untrusted[revocation] for revocation in left))
+        sure = [revocation for revocation in left if revocation.by not in disputed] or left[:1]
+        valid |= {revocation: trusted[revocation] for revocation in sure}
+        void = set[bytes]().union(*(untrusted[revocation] for revocation in sure))
+        left = [revocation for revocation in left if revocation not in valid and revocation.by not in void]
+    return valid
+
+
+def confirmed_revocations(made: Iterable[Revoked], valid: Mapping[Revoked, Marks]) -> list[Revoked]:
+    """Void revocations whose targets stay revoked, because the host that voided them knew of them and left
+    them in force.
+
+    Only the target matters: the author can change the rest later.
+    """
+    void = {invalid.id: invalid for invalid in made if invalid not in valid}
+    found: set[bytes] = set()
+    # ``named``: the void revocations that this one lists, although it distrusts their authors. A later valid
+    # revocation that knew of this one must list them too.
+    for revocation in valid if void else ():
+        named = {
+            name for name in revocation.knew & void.keys() if mark(void[name].by) not in valid[revocation]
+        }
+        for later in valid if named else ():
+            if revocation.id in later.knew:
+                named &= later.knew
+        found |= named
+    return [void[name] for name in sorted(found)]

@@ -1,0 +1,326 @@
+"""Computes the effects of revoking a host: which hosts are excluded with it, and which are restored.
+
+The revoked host may have been compromised for some time, so its recent actions are suspect. Its *dependents*
+are the hosts that were admitted only through it. Those that joined recently are excluded. If the user
+specifies the time, the hosts that it has revoked or removed since then are *restored*.
+
+``Revoking`` computes in four steps, from ``before``, the current view:
+
+1. It undoes the revocations and removals that the new revocation overrules.
+2. Of the hosts that are present then, all ``stay`` except the target and its recent dependents.
+3. It drafts the statements, which list the hosts that stay, and computes the view ``after`` them.
+4. It signs again what must outlast an expelled signer: admissions, and revocations of ephemeral hosts.
+"""
+
+import math
+from collections.abc import Set
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tulle.errors import UserError
+from tulle.membership.former_hosts import DAY
+from tulle.membership.host_key import HostKey, fingerprint
+from tulle.membership.members import MemberSets, View, compute_members, compute_view, contents, times_removed
+from tulle.membership.revocations import MAX_EACH, Revoked, revocation_ids
+from tulle.membership.seniority import Seniority
+from tulle.membership.statement import (
+    ADMISSION,
+    LEASE,
+    REMOVAL,
+    REVOCATION,
+    TOKEN_END,
+    Slot,
+    Statement,
+    Statements,
+)
+from tulle.membership.statement_contents import (
+    Admission,
+    Lease,
+    Revocation,
+    TokenEnd,
+    action_id,
+    mark,
+    marks,
+    read,
+    write,
+)
+from tulle.membership.statement_store import StatementStore
+
+
+class Terms(NamedTuple):
+    """The host ``own`` revokes the host ``key``, and what it did after ``since`` (Unix time).
+
+    ``since`` None means the last day. In that case, if ``own`` was also admitted through the revoked host,
+    all other hosts stay, because they may be the whole cluster. ``owner``: the owner key, if it is used.
+    """
+
+    own: bytes
+    key: bytes
+    since: float | None
+    owner: bytes | None
+
+
+class _Admitted(NamedTuple):
+    """An admission of the host ``key``. ``by``: the creator of its join token, or else the signer."""
+
+    key: bytes
+    signer: bytes
+    by: bytes
+    has_token: bool
+
+    def is_backed_by(self, hosts: Set[bytes]) -> bool:
+        """The signer must be among the hosts too, because it can claim any creator."""
+        return self.signer in hosts and self.by in hosts
+
+
+class Revoking:
+    """A revocation before it is published. It reads the store, and changes it only in ``carry_out``."""
+
+    def __init__(self, store: StatementStore, key: bytes, since: float | None, owner: HostKey | None) -> None:
+        own, statements, seniority, before = store.own.public, store.statements, store.seniority, store.view
+        terms = Terms(own, key, since, None if owner is None else owner.public)
+        _check(terms, before, seniority)
+        self._store, self._key, self._owner, self._since = store, key, owner, since
+        recent = store.now.wall - DAY if since is None else since
+        undone, self._sets = _undo_revocations(terms, statements, seniority, before.sets)
+        suspect = _removals_by(key, recent, statements, seniority)
+        # A removed host may be a lost machine, so only a user who specifies the time brings it back.
+        removals = {place for place in suspect if since is not None or place.slot == own}
+        self._answers_revoked_host = _has_expelled_us(terms, undone, removals, before.sets)
+        undone_view = compute_view(self._sets, statements.without(removals), seniority)
+        candidates = undone_view.present - {key} - _with_new_key(removals, key, before)
+        admitted = _admissions(statements)
+        dependents = candidates - _admitted_without(key, own, admitted)
+        # Dependents that joined since then are excluded; by default none, if it alone admitted this host.
+        doubtful = math.inf if since is None and _is_admitted_only_by(terms, admitted, seniority) else recent
+        # By default, believe that it has admitted a host with another member's token, which is common.
+        claimed = [one._replace(signer=one.by) for one in admitted]
+        spared = _admitted_without(key, own, claimed) if since is None else set()
+        stay = candidates - {host for host in dependents - spared if seniority.joined_since(host, doubtful)}
+        self._drafts, after = self._outcome(terms, stay | {own})
+        self._drafts += _readmissions(terms, after, store) + _ephemeral_revocations(own, after, store)
+        self.excluded = before.present - after.present - {key}
+        """The other hosts that leave the cluster. They must be admitted again."""
+        self.dependents = dependents & after.present
+        """Hosts that were admitted only through the revoked host, and stay."""
+        # Even hosts that seem senior to the revoked host, which can claim a later join time.
+        first = min(before.present, key=seniority.rank, default=own)
+        newcomers = {host for host in after.present - {own, first} if seniority.joined_since(host, recent)}
+        self.suspects = _without_token(newcomers, after.present, admitted, seniority) - dependents
+        """Hosts that stay, but may have joined through another host with the revoked host's password."""
+        self.restored = after.present - before.present - {own}
+        """Hosts that are members again, because the revoked host had revoked or removed them."""
+        self.kept_out = {revocation.key for revocation in self._sets.standing if revocation.by == key}
+        """Hosts that the revoked host had revoked, or recently removed, and that stay outside."""
+        self.kept_out |= ({place.slot for place in suspect - removals} & after.hosts.keys()) - after.present
+
+    def _outcome(self, terms: Terms, stay: Set[bytes]) -> tuple[list[Statement], View]:
+        """The statements to publish, unsigned, and the view that all hosts compute from them.
+
+        If a host was removed once, and readmitted by a host that leaves now, its removal applies again. It is
+        then taken out of ``stay``, which voids the admissions that it has signed, so this repeats until
+        nothing changes. If that would happen to this host, it signs an admission for itself instead.
+        """
+        store = self._store
+        own_admission: list[Statement] = []
+        while True:
+            drafts = [*own_admission, *_revocations(terms, stay, store.view, self._sets)]
+            after = _view_with(drafts, terms.own, store.statements, store.seniority)
+            removed_again = (stay & after.sets.members & store.view.present) - after.present
+            if terms.own in removed_again and not own_admission:
+                own_admission = [_own_admission(terms.own, store.statements, store.view)]
+            elif removed_again - {terms.own}:
+                stay -= removed_again - {terms.own}
+            else:
+                return drafts, after
+
+    @property
+    def can_be_undone(self) -> bool:
+        """Whether the revoked host is senior, or can withdraw the admission that makes this host a member."""
+        store, own = self._store, self._store.own.public
+        withdrawn = [
+            replace(signed, body=b"") for signed in store.of(ADMISSION) if signed.signer == self._key
+        ]
+        members = _view_with(withdrawn + self._drafts, own, store.statements, store.seniority).sets.members
+        is_senior = store.seniority.rank(self._key) < store.seniority.rank(own)
+        return self._owner is None and (is_senior or own not in members)
+
+    @property
+    def is_allowed(self) -> bool:
+        """Whether this host is a member or has the owner key, or outranks the host that revoked or excluded
+        it."""
+        members = self._sets.members if self._answers_revoked_host else self._store.view.present
+        return self._owner is not None or self._store.own.public in members
+
+    def carry_out(self) -> None:
+        """Publish the revocation, also with the owner key if there is one. Raises UserError."""
+        store, key, owner = self._store, self._key, self._owner
+        by = store.sets.revoked.get(key)
+        is_done = by == store.own.public or (by is not None and not store.view.outdated())
+        changes_more = self._since is not None and (self.restored or self.excluded)
+        if is_done and not changes_more and (owner is None or by == owner.public):
+            raise UserError(f"{store.label(key)} is revoked already", 409)
+        earlier = {
+            statement.slot for statement in store.of(REVOCATION) if statement.signer == store.own.public
+        }
+        if len(earlier - {key}) >= MAX_EACH:
+            raise UserError(
+                f"this host has revoked {MAX_EACH} hosts, and no more are possible: use another", 409
+            )
+        for draft in self._drafts:
+            signer = store.own if draft.signer == store.own.public else owner
+            store.make_statement(draft.kind, draft.slot, draft.body, signer=signer)
+
+
+def _check(terms: Terms, view: View, seniority: Seniority) -> None:
+    if terms.key == terms.own:
+        raise UserError("a host cannot revoke itself: run `tulle host revoke` on another one")
+    if terms.key not in view.hosts:
+        raise UserError(f"no host with the key {fingerprint(terms.key)} is known", 404)
+    if terms.owner not in (None, seniority.owner):
+        raise UserError("this is not the owner key of this cluster", 409)
+
+
+def _expels(revocation: Revoked, host: bytes, sets: MemberSets) -> bool:
+    return revocation in sets.in_force and mark(host) not in sets.in_force[revocation]
+
+
+def _undo_revocations(
+    terms: Terms, statements: Statements, seniority: Seniority, before: MemberSets
+) -> tuple[set[Revoked], MemberSets]:
+    """The revocations that the new revocation overrules, and the members without them.
+
+    These are the revoked host's revocations after ``since``, and those with which a junior host has expelled
+    this host.
+    """
+    own, key, since, owner = terms
+
+    def is_undone(revocation: Revoked, sets: MemberSets) -> bool:
+        is_theirs = revocation.by == key and since is not None and seniority.joined(revocation.id) >= since
+        is_outranked = owner is not None or seniority.rank(own) < seniority.rank(revocation.by)
+        return is_theirs or (is_outranked and _expels(revocation, own, sets))
+
+    undone: set[Revoked] = set()
+    if since is not None:  # the new revocation replaces an earlier revocation of the same host
+        undone = {earlier for earlier in before.standing if earlier.key == key and earlier.by in (own, owner)}
+    while True:
+        sets = compute_members(own, statements, seniority, without=undone)
+        more = {revocation for revocation in sets.standing if is_undone(revocation, sets)}
+        if not more:
+            return undone, sets
+        undone |= more  # without these, others may be valid that were void
+
+
+def _removals_by(key: bytes, since: float, statements: Statements, seniority: Seniority) -> set[Slot]:
+    """The removals of other hosts that this host has published after a time."""
+    return {
+        removal.place
+        for removal in statements.of(REMOVAL)
+        if removal.signer == key != removal.slot and seniority.joined(action_id(removal.place)) >= since
+    }
+
+
+def _has_expelled_us(terms: Terms, undone: Set[Revoked], removals: Set[Slot], before: MemberSets) -> bool:
+    """Whether the revoked host has expelled or removed this host, and that is undone now."""
+    return any(place.slot == terms.own for place in removals) or any(
+        revocation.by == terms.key and _expels(revocation, terms.own, before) for revocation in undone
+    )
+
+
+def _with_new_key(removals: Set[Slot], revoked: bytes, view: View) -> set[bytes]:
+    """The removed hosts whose peer ID now belongs to another key, so that they cannot be restored."""
+    removed = {place.slot for place in removals} & view.hosts.keys()
+    return {key for key in removed if view.keys.get(view.hosts[key].name, key) not in (revoked, key)}
+
+
+def _admissions(statements: Statements) -> list[_Admitted]:
+    return [
+        _Admitted(signed.slot, signed.signer, admission.inviter or signed.signer, bool(admission.invitation))
+        for signed, admission in contents(statements, ADMISSION, Admission)
+    ]
+
+
+def _admitted_without(revoked: bytes, own: bytes, admitted: list[_Admitted]) -> set[bytes]:
+    """This host, and the hosts to which a chain of admissions leads that does not involve ``revoked``."""
+    reached = {own}
+    while new := {one.key for one in admitted if one.is_backed_by(reached)} - reached - {revoked}:
+        reached |= new
+    return reached
+
+
+def _without_token(
+    newcomers: Set[bytes], present: Set[bytes], admitted: list[_Admitted], seniority: Seniority
+) -> set[bytes]:
+    """The ``newcomers``, except those that used a join token, according to hosts that are not suspect."""
+    trusted = set(present - newcomers)
+    for admission in sorted(admitted, key=lambda admission: seniority.rank(admission.key)):
+        if admission.has_token and admission.key in newcomers and admission.is_backed_by(trusted):
+            trusted.add(admission.key)
+    return set(newcomers - trusted)
+
+
+def _is_admitted_only_by(terms: Terms, admitted: list[_Admitted], seniority: Seniority) -> bool:
+    """Whether all admissions of this host by senior hosts involve the revoked host."""
+    rank = seniority.rank
+    ours = [one for one in admitted if one.key == terms.own and rank(one.by) < rank(terms.own)]
+    return bool(ours) and all(terms.key in (one.signer, one.by) for one in ours)
+
+
+def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
+    """This host signs even if the owner key does, which versions up to 0.3.3 do not know."""
+    host = view.hosts[terms.key]
+    # A host with older Unicode tables finds a new character unprintable, and would ignore the revocation.
+    nickname = host.nickname if host.nickname.isascii() else ""
+    body = write(Revocation(int(host.name), nickname, marks(stay), sets.knew))
+    return [
+        Statement(REVOCATION, signer, terms.key, 0, body) for signer in (terms.own, terms.owner) if signer
+    ]
+
+
+def _own_admission(own: bytes, statements: Statements, view: View) -> Statement:
+    admission = Admission(
+        int(view.hosts[own].name), removals=times_removed(statements, view.sets.members, own)
+    )
+    return Statement(ADMISSION, own, own, 0, write(admission))
+
+
+def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Statement]:
+    """Admissions for the hosts that joined after an earlier revocation, through a host that is expelled now.
+
+    They are members only because that host's admission lists the earlier revocation, and it can replace that.
+    """
+    signer, trusted = terms.owner or terms.own, after.sets.members | {store.seniority.owner}
+    admitters = {signed.slot: signed.signer for signed in store.of(ADMISSION) if signed.signer not in trusted}
+    readmissions = []
+    for key in sorted(admitters.keys() & after.present - {signer}):
+        # Only the revocations before it joined: repeating a later one with ``since`` must still exclude it.
+        if knew := revocation_ids(one for one in after.sets.standing if mark(key) not in one.stay):
+            existing = store.statements.all.get(Slot(ADMISSION, signer, key))
+            new = Admission(int(after.hosts[key].name), at=int(store.now.wall), inviter=admitters[key])
+            admission = replace((existing and read(existing, Admission)) or new, knew=knew)
+            readmissions.append(Statement(ADMISSION, signer, key, 0, write(admission)))
+    return readmissions
+
+
+def _ephemeral_revocations(own: bytes, after: View, store: StatementStore) -> list[Statement]:
+    """The revocations of ephemeral hosts by the hosts that are expelled now. A sponsor may have missed them.
+
+    Only those that end a member's lease, so that a compromised host cannot fill this host's quota.
+    """
+    members, expelled = after.sets.members, store.sets.members - after.sets.members
+    leases = [lease for signed, lease in contents(store.statements, LEASE, Lease) if signed.signer in members]
+    leased = {public for lease in leases for public in (lease.key, lease.token)}
+    ends = contents(store.statements, TOKEN_END, TokenEnd)
+    revoked = {end.public for signed, end in ends if end.revokes and signed.signer in expelled}
+    return [
+        Statement(TOKEN_END, own, key, 0, write(TokenEnd(key, revokes=True)))
+        for key in sorted(revoked & leased)
+    ]
+
+
+def _view_with(drafts: list[Statement], own: bytes, statements: Statements, seniority: Seniority) -> View:
+    together = statements.without(frozenset())
+    for draft in drafts:
+        together.put(draft)
+    return compute_view(compute_members(own, together, seniority), together, seniority)

@@ -1,0 +1,210 @@
+"""Tracks which host joined first. The senior host wins if hosts revoke each other or use the same peer ID.
+
+No host may backdate its join time. So each host remembers when it first heard of another host. In the first
+minutes of a cluster all hosts believe what the others say about themselves (``learn``). After that, a host's
+order is *final*: no newcomer can claim to precede the hosts that it has known for some time. A host that
+joins later copies the order from a member that has admitted it (``memory``, ``adopt``).
+
+The clocks of two hosts are not compared: a new host says that it joined after the hosts that it meets first,
+and the others put it after all hosts that they have known for some time.
+
+A machine without a clock battery may start in 1970. When its clock is set, it corrects the time of its first
+start; others always accept a later time.
+
+The valid owner key is the key that the first host announced.
+"""
+
+import math
+from collections.abc import Iterable, Mapping, Sequence, Set
+
+import msgspec
+
+from tulle.events import Save
+from tulle.instant import Instant
+from tulle.membership.host_key import PUBLIC_SIZE
+from tulle.membership.records import JOINED, joined_record, restored_joined
+from tulle.membership.statement import Slot
+from tulle.membership.statement_contents import Host, action_id
+
+FINAL_AFTER = 600_000
+"""Milliseconds after its first start during which a host trusts the join times that other hosts claim."""
+
+JOINED_VALUE, OWNER_VALUE = "joined", "owner"
+"""What hosts publish: the time of their first start, and the owner key. All times are in milliseconds."""
+
+LATEST = 1 << 50
+"""No host joins after this time, whatever it says."""
+
+CLOCK_STEP = 90 * 86_400.0
+"""Seconds. If the clock jumps ahead by more during the first run, it was not set at the start. Smaller steps
+are left alone: a suspended machine has them too."""
+
+_OWNER, _FINAL = "owner", "settled"
+
+
+class Memory(msgspec.Struct, frozen=True, array_like=True):
+    """What a host tells a host that it has admitted: when each host joined, and the owner key.
+
+    ``at``: its clock, for the times of revocations and removals; 0: versions up to 0.5.0 do not send it.
+    """
+
+    owner: bytes
+    joined: Mapping[bytes, int]
+    at: int = 0
+
+
+class Seniority:
+    """Stores when this host first heard of each other host, and ranks the hosts by that.
+
+    ``joins``: this host was launched to join others. ``records`` were saved by earlier runs.
+    """
+
+    def __init__(self, own: bytes, joins: bool, records: Iterable[tuple[str, str, bytes]]) -> None:
+        self._own = own
+        saved = [(key, value) for kind, key, value in records if kind == JOINED]
+        self._joined = dict(restored_joined(saved))
+        """Unix milliseconds by host key. The shorter keys are the ids of revocations and removals."""
+        self.owner = next((value for key, value in saved if key == _OWNER and len(value) == PUBLIC_SIZE), b"")
+        self._is_final = any(key == _FINAL for key, _ in saved)
+        self.events: list[Save] = []
+        self._heard: dict[bytes, float] = {}
+        """When this run first heard of a host, by the monotonic clock."""
+        self._first_start: Instant | None = None
+        """Set only during the run of the first start."""
+        self._is_new = joins and self._joined.keys() <= {own}
+
+    def rank(self, key: bytes) -> tuple[float, bytes]:
+        """Lower is more senior."""
+        return (-1, b"") if key == self.owner else (self._joined.get(key, math.inf), key)
+
+    def joined(self, key: bytes) -> float:
+        """The Unix time at which a host joined, or at which the revocation or removal with this ``action_id``
+        arrived here. 0: it is unknown, or older than the records."""
+        return self._joined.get(key, 0) / 1000
+
+    def joined_since(self, key: bytes, wall: float) -> bool:
+        """Whether a host joined at or after this Unix time. A host without a description may have."""
+        return self._joined.get(key, LATEST) / 1000 >= wall
+
+    def is_final(self, wall: float) -> bool:
+        """Whether this host knows which host joined first."""
+        return self._is_final or wall * 1000 >= self._joined.get(self._own, math.inf) + FINAL_AFTER
+
+    def begin_with(self, hosts: Iterable[bytes]) -> None:
+        """Import members from an older version, which did not record join times."""
+        if not self._joined:
+            for key in hosts:
+                self._remember(key, 0)
+
+    def begin(self, now: Instant) -> bool:
+        """Remember the first start of this host. Returns whether its time had to be corrected."""
+        if self._own not in self._joined:
+            self._first_start = now
+            self._remember(self._own, int(now.wall * 1000))
+        return self._correct_first_start(now)
+
+    def _correct_first_start(self, now: Instant) -> bool:
+        if self._first_start is None:
+            return False
+        started = now.wall - (now.mono - self._first_start.mono)
+        if started < self._joined[self._own] / 1000 + CLOCK_STEP:
+            return False
+        # Rounded up: the time is an estimate, and must not outrank hosts that started at the same moment.
+        self._remember(self._own, min((int(started) + 1) * 1000, LATEST))
+        return True
+
+    def set_founders(self, order: Sequence[bytes], at: int) -> None:
+        """These hosts founded the cluster at this time, in this order. Other claims are ignored."""
+        for number, key in enumerate(order):
+            self._remember(key, at + number)
+        self._is_final = True
+        self.events.append(joined_record(_FINAL, b""))
+
+    def first(self, descriptions: Mapping[bytes, Host]) -> bytes:
+        """The host that joined first, even if others have revoked it; the next host if it left
+        voluntarily."""
+        left = {key for key, host in descriptions.items() if host.gone}
+        hosts = (key for key in self._joined if len(key) == PUBLIC_SIZE and key not in left)
+        return min(hosts, key=self.rank, default=self._own)
+
+    def learn(self, descriptions: Mapping[bytes, Host], members: Set[bytes], now: Instant) -> bool:
+        """Remember new hosts, and that a host has joined later than it said first.
+
+        New hosts follow only the ``members``, so an expelled host cannot move them into the far future.
+        Returns whether anything has changed.
+        """
+        begun = len(self.events)
+        self._correct_first_start(now)
+        earliest = self._earliest(members, now)
+        for key in descriptions.keys() - {self._own}:
+            published = descriptions[key].values.get(JOINED_VALUE, b"")
+            if published.isdigit():
+                claimed = min(int(published), LATEST)
+            else:
+                claimed = earliest + FINAL_AFTER if earliest else 0
+            if key not in self._joined:
+                self._heard[key] = now.mono
+                self._remember(key, max(claimed, earliest))
+            elif claimed > self._joined[key] and published.isdigit():
+                self._remember(key, claimed)
+        others = (descriptions.keys() & members) - {self._own}
+        if self._is_new and others:
+            self._is_new = False
+            self._remember(self._own, max(self._joined.get(self._own, 0), self._after(others)))
+        first = descriptions.get(self.first(descriptions))
+        if not self.owner and first is not None:
+            self.set_owner(first.values.get(OWNER_VALUE, b""))
+        return len(self.events) > begun
+
+    def _earliest(self, members: Set[bytes], now: Instant) -> int:
+        """The earliest plausible join time of a previously unknown host; 0: any time."""
+        if not self.is_final(now.wall):
+            return 0
+        new = {key for key, heard in self._heard.items() if now.mono < heard + FINAL_AFTER / 1000}
+        known = (self._joined.keys() & {*members, self._own}) - new
+        return max(int(now.wall * 1000) - FINAL_AFTER, self._after(known))
+
+    def _after(self, hosts: Iterable[bytes]) -> int:
+        return min(max((self._joined[key] for key in hosts), default=0) + 1, LATEST)
+
+    def learn_action(self, place: Slot, wall: float) -> None:
+        """Remember when this revocation or removal arrived first."""
+        if action_id(place) not in self._joined:
+            self._remember(action_id(place), int(wall * 1000))
+
+    def set_owner(self, key: bytes) -> None:
+        """Accept an owner key."""
+        if key != self.owner and len(key) in (0, PUBLIC_SIZE):
+            self.owner = key
+            self.events.append(joined_record(_OWNER, key))
+
+    def memory(self, wall: float) -> bytes:
+        """All that this host remembers, for a host that it has admitted."""
+        return msgspec.msgpack.encode(Memory(self.owner, self._joined, int(wall * 1000)))
+
+    def adopt(self, memory: bytes, wall: float) -> None:
+        """Adopt the join times from a member that has admitted this host."""
+        try:
+            received = msgspec.msgpack.decode(memory, type=Memory)
+        except (msgspec.MsgspecError, ValueError, RecursionError):
+            return
+        ahead = int(wall * 1000) - received.at if received.at else 0
+        for key, when in received.joined.items():
+            if key == self._own:
+                when = max(when, self._joined.get(key, 0))
+            elif len(key) != PUBLIC_SIZE:  # what others have done is compared with the clock of this host
+                when += ahead
+            self._remember(key, min(max(when, 0), LATEST))
+        self.set_owner(received.owner)
+        self._is_final = True
+        self.events.append(joined_record(_FINAL, b""))
+
+    def values(self) -> dict[str, bytes]:
+        """What this host publishes."""
+        said = {JOINED_VALUE: str(self._joined.get(self._own, 0)).encode()}
+        return said | ({OWNER_VALUE: self.owner} if self.owner else {})
+
+    def _remember(self, key: bytes, when: int) -> None:
+        if self._joined.get(key) != when:
+            self._joined[key] = when
+            self.events.append(joined_record(key.hex(), str(when).encode()))

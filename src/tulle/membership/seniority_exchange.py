@@ -1,0 +1,84 @@
+"""Tells a new host in which order the members joined.
+
+The new host sends a request to one member. The reply is a signed statement of the kind MEMORY, with the join
+times as that member remembers them. The new host adopts them, and its order is then final. Only hosts with a
+final order reply.
+"""
+
+import math
+from collections.abc import Collection
+
+from tulle.instant import Instant
+from tulle.membership import password_requests as requests
+from tulle.membership.ephemeral_hosts import EphemeralHost
+from tulle.membership.members import contents
+from tulle.membership.seniority import JOINED_VALUE
+from tulle.membership.statement import ADMISSION, MEMORY, sign
+from tulle.membership.statement_contents import Admission
+from tulle.membership.statement_store import StatementStore
+from tulle.mesh.channel import Unicast
+from tulle.mesh.peername import PeerName
+
+PAUSE, MAX_PAUSE = 5.0, 80.0
+"""Seconds between two requests. The pause doubles each time, as the other host may be as new as this host."""
+
+
+class SeniorityExchange:
+    """Requests the join times until this host knows them, and serves them to other hosts."""
+
+    def __init__(self, store: StatementStore) -> None:
+        self._store = store
+        self._ask_at = -math.inf
+        self._pause = PAUSE
+        self._asked = b""
+
+    def tick(self, now: Instant, peers: Collection[PeerName]) -> None:
+        """Send a request to the first reachable source, if it is time to."""
+        if now.mono < self._ask_at:
+            return
+        store, view = self._store, self._store.view
+        self._ask_at = math.inf if store.seniority.is_final(now.wall) else now.mono + self._pause
+        sources = filter(self._supports_request, self._sources())
+        reachable = [key for key in sources if view.hosts[key].name in peers]
+        if reachable and self._ask_at < math.inf:
+            self._pause = min(2 * self._pause, MAX_PAUSE)
+            self._asked = reachable[0]
+            request = requests.encode(requests.SeniorityRequest(store.own.public))
+            store.outbox.append(Unicast(view.hosts[self._asked].name, request))
+
+    def next_deadline(self) -> float:
+        """When to call ``tick`` next, by the monotonic clock."""
+        return self._ask_at
+
+    def receive(self, message: requests.Message | None, src: PeerName) -> None:
+        """Respond to a request, or accept the response of the host that was asked."""
+        store = self._store
+        seniority, own = store.seniority, store.own
+        if isinstance(message, requests.SeniorityRequest):
+            is_known = message.key in store.view.present or self._ephemeral(message.key) is not None
+            if is_known and seniority.is_final(store.now.wall):
+                memory = sign(own, MEMORY, message.key, 1, seniority.memory(store.now.wall))
+                store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))
+        elif isinstance(message, requests.SeniorityReply) and not seniority.is_final(store.now.wall):
+            signed = message.memory
+            if signed.place == (MEMORY, self._asked, own.public) and signed.is_genuine():
+                seniority.adopt(signed.body, store.now.wall)
+                store.changed(sets=True)
+
+    def _sources(self) -> list[bytes]:
+        """The hosts that this host has admitted, which have proved the password too, earliest first. For an
+        ephemeral host, its sponsors."""
+        store, own = self._store, self._store.own.public
+        if (ephemeral := self._ephemeral(own)) is not None:
+            return sorted(ephemeral.sponsors & store.view.present)
+        admissions = contents(store.statements, ADMISSION, Admission)
+        admitted_at = {signed.slot: admission.at for signed, admission in admissions if signed.signer == own}
+        return sorted(admitted_at, key=lambda key: (admitted_at[key], key))
+
+    def _ephemeral(self, key: bytes) -> EphemeralHost | None:
+        return next((host for host in self._store.view.ephemeral.values() if host.lease.key == key), None)
+
+    def _supports_request(self, key: bytes) -> bool:
+        """Only the versions that publish their join time do."""
+        host = self._store.view.descriptions.get(key)
+        return host is not None and JOINED_VALUE in host.values

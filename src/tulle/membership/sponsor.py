@@ -1,0 +1,104 @@
+"""Publishes the host leases by which this permanent host, as their sponsor, makes ephemeral hosts part of the
+cluster. ``node.leases`` decides when.
+
+Each lease is a statement in one of the sponsor's numbered slots, and carries the host's own description. It
+is first *ended*, and *withdrawn* once the host's addresses are reclaimed. For that decision, each permanent
+host reports the ephemeral hosts that are *overdue* there.
+"""
+
+from collections.abc import Callable
+from itertools import count
+
+from msgspec.structs import replace
+
+from tulle.membership.ephemeral_hosts import awaiting_adoption, description_of, order_of
+from tulle.membership.statement import ADOPTION, LEASE, OVERDUE, TOKEN_END, Slot, Statement
+from tulle.membership.statement_contents import Lease, Overdue, TokenEnd, read, write
+from tulle.membership.statement_store import StatementStore
+from tulle.mesh.peername import PeerName
+
+MAX_HOSTS = 2000
+"""Maximum number of ephemeral hosts, so that a leaked token cannot fill a sponsor's quota of statements."""
+MAX_DESCRIPTION = 2048
+"""Bytes."""
+
+
+class Sponsor:
+    """Signs, ends and withdraws this host's ``Lease`` statements, and adopts those of former members."""
+
+    def __init__(self, store: StatementStore) -> None:
+        self._store = store
+        self.owns_addresses: Callable[[PeerName], bool] = lambda _: False
+        """Whether a peer ID owns a part of the address range."""
+
+    def refusal(self, name: PeerName, key: bytes) -> str:
+        """Why a new host with a valid join token gets no lease; "" if it does."""
+        view = self._store.view
+        if len(view.ephemeral) >= MAX_HOSTS:
+            return f"the cluster has {MAX_HOSTS} ephemeral hosts, which is the limit"
+        # The end of the lease would give away the addresses of the other host.
+        if key in view.sets.known or name in view.keys or self.owns_addresses(name):
+            return "the peer ID or the key of this ephemeral host belongs to another host"
+        return ""
+
+    def places(self) -> dict[PeerName, Slot]:
+        """Where this host has published each of its leases."""
+        own = self._store.own.public
+        return {
+            PeerName(lease.name): statement.place
+            for statement in self._store.of(LEASE)
+            if statement.signer == own and (lease := read(statement, Lease)) is not None
+        }
+
+    def publish(self, lease: Lease) -> None:
+        """Replace this host's lease for the same host, or else use the first free slot."""
+        slots = {name: place.slot for name, place in self.places().items()}
+        used = set(slots.values())
+        free = (slot for number in count() if (slot := number.to_bytes(4)) not in used)
+        self._state(LEASE, slots.get(PeerName(lease.name)) or next(free), write(lease))
+
+    def describe(self, lease: Lease, description: Statement) -> None:
+        """Publish the description that an ephemeral host has sent, if it is genuine and new."""
+        is_new = description.order > order_of(lease.description) and description.size <= MAX_DESCRIPTION
+        described = replace(lease, description=description)
+        if is_new and not description.slot and description_of(described) is not None:
+            self.publish(described)
+
+    def end(self, name: PeerName) -> None:
+        """Expel an ephemeral host. It keeps its addresses until its lease has run out."""
+        self.publish(replace(self._store.view.ephemeral[name].lease, ended=True))
+
+    def revoke(self, public: bytes) -> None:
+        """End every lease with this join token or host key, including leases that are not known here yet."""
+        self._state(TOKEN_END, public, write(TokenEnd(public, revokes=True)))
+
+    def withdraw(self, place: Slot) -> None:
+        """Empty the slot of a lease, so that it can be reused."""
+        self._state(LEASE, place.slot, b"")
+
+    def adopt(self) -> None:
+        """Become the sponsor in place of former members."""
+        view = self._store.view
+        for former, adoption in sorted(awaiting_adoption(self._store.statements, view.present).items()):
+            for host in view.ephemeral.values():
+                if former in host.sponsors:
+                    self.publish(host.lease)
+            self._state(ADOPTION, former, write(adoption))
+
+    def report(self, overdue: Overdue) -> None:
+        """Publish the ephemeral hosts whose last renewal by this host has run out."""
+        if overdue != self.report_of(self._store.own.public):
+            self._state(OVERDUE, b"", write(overdue))
+
+    def report_of(self, key: bytes) -> Overdue:
+        statement = self._store.statements.all.get(Slot(OVERDUE, key, b""))
+        return (statement and read(statement, Overdue)) or Overdue()
+
+    def _state(self, kind: int, slot: bytes, body: bytes) -> None:
+        """Publish a statement unless it is unchanged. Its version is the time: after a restore from a backup,
+        a counter would lose against earlier statements.
+        """
+        store = self._store
+        current = store.statements.all.get(Slot(kind, store.own.public, slot))
+        if current is None or current.body != body:
+            store.make_statement(kind, slot, body, version=int(store.now.wall))

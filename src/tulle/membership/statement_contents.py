@@ -1,0 +1,285 @@
+"""The body of each kind of signed statement that hosts gossip about membership, such as an admission or a
+revocation.
+
+Lists of hosts consist of marks. It is infeasible to create another key with the same mark.
+"""
+
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from hashlib import blake2b
+from typing import TypeVar
+
+import msgspec
+
+from tulle.membership.host_key import PUBLIC_SIZE
+from tulle.membership.invitation import MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
+from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Slot, Statement
+from tulle.mesh.gossip.numbers import is_time
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+
+MARK_SIZE = 12
+IDENT_SIZE = 16
+MAX_VALUES = 8
+MAX_VALUE = 128
+MAX_TEXT = 255
+MAX_REMOVALS = 1 << 32
+CACHE_SIZE = 16_384
+"""Number of decoded statements in the cache, because all are read whenever there is a new one."""
+MAX_INVITATION = MAX_HOURS * 3600
+"""Seconds."""
+
+Marks = frozenset[bytes]
+T = TypeVar("T", bound=msgspec.Struct)
+
+
+class Host(msgspec.Struct, frozen=True, array_like=True):
+    """The description of the signer; the slot is empty.
+
+    ``received`` is the digest of the revocations and password that it has received. ``gone``: it has left the
+    cluster. ``values``: see ``MembersChannel.publish``.
+    """
+
+    name: int
+    nickname: str
+    received: bytes = b""
+    gone: bool = False
+    values: Mapping[str, bytes] = {}
+
+
+class Admission(msgspec.Struct, frozen=True, array_like=True):
+    """The signer admits the host whose key is the slot, because it has proved the password or a join token.
+
+    ``after``: marks of the hosts that were revoked before, for version 0.3.3 and earlier. ``invitation``: the
+    public key of the join token, if one was used. ``knew``: the ids of the valid revocations that the signer
+    knew (``revocations``). ``at``: Unix time in seconds. ``removals``: how often the host was removed.
+    ``inviter``: the key of the host that created the join token. ``password_share``: the key of the signer's
+    current ``Password``, encrypted for the admitted host, which may lose the signer before it can ask.
+    """
+
+    name: int
+    after: bytes = b""
+    invitation: bytes = b""
+    knew: bytes = b""
+    at: int = 0
+    removals: int = 0
+    inviter: bytes = b""
+    password_share: bytes = b""
+
+
+class Offer(msgspec.Struct, frozen=True, array_like=True):
+    """A join token with this public key. One host that proves it may be admitted, or any number if it is
+    ``reusable``. Versions up to 0.7 ignore that field.
+
+    Each host accepts it for ``seconds`` after it has received this statement, and at most until the Unix time
+    ``end``. ``after`` and ``knew``: see ``Admission``.
+
+    With a ``lease`` in seconds, it is for ephemeral hosts. Its statement then has another kind, because
+    versions up to 0.8 would ignore the field and admit a permanent host.
+    """
+
+    public: bytes
+    seconds: int
+    after: bytes = b""
+    knew: bytes = b""
+    end: int = 0
+    reusable: bool = False
+    lease: int = 0
+
+
+class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The join token with this public key was used by the host with the key ``used_by``; b"": cancelled.
+
+    The slot is the signer and the slot of the ``Offer``, so this statement lasts as long as that. An
+    admission does not: it can be replaced, and is forgotten with its host.
+
+    ``revokes``: its ephemeral hosts are expelled too. The slot is then the public key, which can also be
+    the key of one ephemeral host.
+    """
+
+    public: bytes
+    used_by: bytes = b""
+    revokes: bool = False
+
+
+class Lease(msgspec.Struct, frozen=True, array_like=True):
+    """The host with this peer ID and key is an ephemeral member, with a lease of ``seconds``.
+
+    ``token``: the public key of its join token, which the host ``inviter`` created. ``description``: its own
+    ``Host`` statement. ``ended``: it is being removed. The slot is a number; an empty body frees it.
+    """
+
+    name: int
+    key: bytes
+    seconds: int
+    token: bytes
+    inviter: bytes
+    description: Statement | None = None
+    ended: bool = False
+
+
+class OverdueHost(msgspec.Struct, frozen=True, array_like=True):
+    """``ended``: the signer will not renew its lease. ``blocks``: a digest of its IPAM ranges, if any."""
+
+    ended: bool
+    blocks: bytes
+
+
+class Overdue(msgspec.Struct, frozen=True, array_like=True):
+    """The ephemeral hosts whose last renewal by the signer has run out, by peer ID; the slot is empty.
+
+    ``members``: a digest of the permanent hosts that the signer knows.
+    """
+
+    members: bytes = b""
+    hosts: Mapping[int, OverdueHost] = {}
+
+
+class Adoption(msgspec.Struct, frozen=True, array_like=True):
+    """The signer has copied the leases of the former member whose key is the slot, which are void now.
+
+    ``versions``: the sum of their versions, so that a lease that arrives late is adopted too.
+    """
+
+    versions: int
+
+
+class Revocation(msgspec.Struct, frozen=True, array_like=True):
+    """The host whose key is the slot is revoked. ``stay``: marks of the remaining members.
+
+    ``knew``: see ``Admission``.
+    """
+
+    name: int
+    nickname: str
+    stay: bytes = b""
+    knew: bytes = b""
+
+
+class Removal(msgspec.Struct, frozen=True, array_like=True):
+    """The host whose key is the slot has left or was removed, until a member admits it again.
+
+    ``number`` counts the times.
+
+    Versions up to 0.3.3 have no number. Their removal is valid until the host publishes a description with a
+    version above ``version``.
+    """
+
+    version: int
+    number: int = 0
+
+
+class Password(msgspec.Struct, frozen=True, array_like=True):
+    """A new password. The slot is empty, and the version is its generation.
+
+    ``after``: marks of the revoked hosts, which cannot read it. ``sealed`` is the password, encrypted with a
+    random key. ``shares`` has this key for each member: its mark, and the key encrypted for it with
+    ``public``. ``knew``: see ``Admission``.
+    """
+
+    ident: bytes
+    after: bytes
+    public: bytes
+    sealed: bytes
+    shares: bytes
+    knew: bytes = b""
+
+
+def known_revocations(content: Admission | Offer | Password) -> Marks:
+    """The revocations that the author knew: their ids; in old statements, the marks of the revoked hosts."""
+    return frozenset(split(content.knew or content.after))
+
+
+def write(content: msgspec.Struct) -> bytes:
+    """Encode the body of a statement."""
+    return msgspec.msgpack.encode(content)
+
+
+def read(statement: Statement, kind: type[T]) -> T | None:
+    """Decode the body of a statement; None if it is invalid, or unknown to this version.
+
+    An admission applies whatever its body. Its signer can replace the body even after it was revoked, and
+    must not be able to cut the chain by which other hosts know the revoker.
+    """
+    content = _decoded(statement, kind)
+    if content is None and kind is Admission and len(statement.slot) == PUBLIC_SIZE:
+        content = Admission(name=int.from_bytes(statement.slot[:6]) or 1)  # any peer ID, so that it is listed
+    return content if isinstance(content, kind) else None
+
+
+@lru_cache(maxsize=CACHE_SIZE)
+def _decoded(statement: Statement, kind: type[msgspec.Struct]) -> msgspec.Struct | None:
+    try:
+        content = msgspec.msgpack.decode(statement.body, type=kind)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+    return _dated(content) if _makes_sense(content, statement) else None
+
+
+def _dated(found: msgspec.Struct) -> msgspec.Struct:
+    """The same content, with an impossible time removed."""
+    if isinstance(found, Admission) and not is_time(found.at):
+        return msgspec.structs.replace(found, at=0)
+    if isinstance(found, Offer) and not is_time(found.end):
+        return msgspec.structs.replace(found, end=0)
+    return found
+
+
+def mark(key: bytes) -> bytes:
+    """The mark of a host key."""
+    return key[:MARK_SIZE]
+
+
+def marks(keys: Iterable[bytes]) -> bytes:
+    """The marks of these host keys, as one string."""
+    return b"".join(sorted(map(mark, keys)))
+
+
+def action_id(place: Slot) -> bytes:
+    """Identifies a revocation or removal, with the size of a mark."""
+    purpose = b"removal" if place.kind == REMOVAL else b""
+    return blake2b(purpose + place.signer + place.slot, digest_size=MARK_SIZE).digest()
+
+
+def split(listed: bytes, size: int = MARK_SIZE) -> list[bytes]:
+    """Split a string into parts of this size."""
+    return [listed[at : at + size] for at in range(0, len(listed), size)]
+
+
+def _makes_sense(found: msgspec.Struct, statement: Statement) -> bool:
+    match found:
+        case Host(name, nickname, _, _, values):
+            few = len(values) <= MAX_VALUES
+            small = all(len(key) <= MAX_TEXT and len(value) <= MAX_VALUE for key, value in values.items())
+            return _is_name(name) and _is_text(nickname) and few and small and not statement.slot
+        case Admission(name, after, invitation, knew, _, removals):
+            fits = len(after + knew) % MARK_SIZE == 0 and len(invitation) in (0, PUBLIC_SIZE)
+            fits = fits and 0 <= removals <= MAX_REMOVALS
+            return _is_name(name) and fits and len(statement.slot) == PUBLIC_SIZE
+        case Offer(public, _, after, knew):
+            fits = len(after + knew) % MARK_SIZE == 0 and len(public) == PUBLIC_SIZE
+            return fits and _has_valid_times(found, statement.kind)
+        case Lease(name, key, seconds, token, inviter):
+            fits = len(key) == len(token) == len(inviter) == PUBLIC_SIZE
+            return _is_name(name) and fits and MIN_LEASE <= seconds <= MAX_LEASE
+        case Revocation(name, nickname, stay, knew):
+            fits = len(stay + knew) % MARK_SIZE == 0 and len(statement.slot) == PUBLIC_SIZE
+            return _is_name(name) and _is_text(nickname) and fits
+        case Removal(_, number):
+            return len(statement.slot) == PUBLIC_SIZE and 0 <= number <= MAX_REMOVALS
+        case Password(ident, after):
+            return len(ident) == IDENT_SIZE and len(after) % MARK_SIZE == 0 and not statement.slot
+    return True
+
+
+def _has_valid_times(offer: Offer, kind: int) -> bool:
+    if kind == EPHEMERAL_INVITATION:
+        return 0 < offer.seconds <= MAX_EPHEMERAL_HOURS * 3600 and MIN_LEASE <= offer.lease <= MAX_LEASE
+    return 0 < offer.seconds <= MAX_INVITATION and not offer.lease
+
+
+def _is_name(name: int) -> bool:
+    return 0 < name < 1 << 48 and PeerName(name) != UNKNOWN_PEER
+
+
+def _is_text(text: str) -> bool:
+    return len(text) <= MAX_TEXT and text.isprintable()

@@ -1,0 +1,311 @@
+"""Stores the signed membership statements of this and other hosts, within limits, and caches the members that
+follow from them.
+
+Only hosts that have been admitted may store statements. If the store is full, the statements of the hosts
+that joined last are dropped first. So an attacker cannot crowd out the statements of senior hosts, however
+many keys it has.
+
+Of the cached results, ``sets`` has the admitted and the revoked keys, and ``view`` adds names, removals and
+the password.
+
+``receive`` holds a statement in ``_early`` until its signer is admitted, checks its version, quota and
+signature (``_accept``), and stores it (``put``). That discards the cached results, which are recomputed when
+they are read. Gossip's ``Keys`` are places, not host keys.
+"""
+
+import math
+from collections.abc import Iterable, Sequence, Set
+from random import Random
+
+from tulle.events import Log
+from tulle.instant import Instant
+from tulle.membership.former_hosts import DAY, places_of, removed_hosts, with_one_partner, without_connectors
+from tulle.membership.host_key import HostKey, fingerprint
+from tulle.membership.member_events import Event
+from tulle.membership.members import MemberSets, View, compute_members, compute_view
+from tulle.membership.records import restored_statements, statement_record
+from tulle.membership.seniority import Seniority
+from tulle.membership.statement import (
+    ADMISSION,
+    MAX_BYTES,
+    MAX_BYTES_EACH,
+    MAX_VERSION,
+    PASSWORD,
+    REMOVAL,
+    REVOCATION,
+    Slot,
+    Statement,
+    Statements,
+    encode,
+    sign,
+)
+from tulle.membership.statement_contents import Admission, action_id, read
+from tulle.mesh.channel import Broadcast, Keys, Outgoing
+from tulle.mesh.peername import format_name
+
+MAX_EARLY = 1000
+"""Maximum number of statements that wait for the admission of their signer."""
+
+
+class StatementStore:
+    """Verifies and stores received statements, and signs and publishes this host's own. ``joins`` and
+    ``records``: see ``Seniority``.
+
+    ``root``: the key from which admissions are followed, if not this host's. An ephemeral host admits nobody.
+    """
+
+    def __init__(
+        self,
+        own: HostKey,
+        joins: bool,
+        rng: Random,
+        records: Iterable[tuple[str, str, bytes]],
+        root: bytes = b"",
+    ) -> None:
+        saved = list(records)
+        self.own = own
+        self._root = root or own.public
+        self.rng = rng
+        self.now = Instant(0.0, 0.0)
+        """The time of the last call."""
+        self.outbox: list[Outgoing] = []
+        self.events: list[Event] = []
+        self.clean_at = math.inf
+        """When to call ``clean`` again, by the wall clock."""
+        self._statements = Statements()
+        for statement in restored_statements(saved):
+            if statement.is_genuine():
+                self._statements.put(statement)
+        self.seniority = Seniority(own.public, joins, saved)
+        self._early: dict[Slot, Statement] = {}
+        self._sets: MemberSets | None = None
+        self._admitted: Set[bytes] = frozenset()
+        """The last computed ``sets.known``. New admissions only add to it, so ``receive`` can use it without
+        computing the members again."""
+        self._view: View | None = None
+        self._encoded: list[bytes] | None = None
+        if self._statements.all:
+            self.seniority.begin_with(self.view.present)
+            self.changed(sets=True)
+
+    def __len__(self) -> int:
+        return len(self._statements)
+
+    @property
+    def sets(self) -> MemberSets:
+        """The members."""
+        if self._sets is None:
+            self._sets = compute_members(self._root, self._statements, self.seniority)
+            self._admitted = self._sets.known
+        return self._sets
+
+    @property
+    def view(self) -> View:
+        """The current state; the same object until something changes."""
+        if self._view is None:
+            self._view = compute_view(self.sets, self._statements, self.seniority)
+        return self._view
+
+    @property
+    def statements(self) -> Statements:
+        """All statements; only for reading."""
+        return self._statements
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this host is a member itself."""
+        return self.own.public in self.sets.members
+
+    def of(self, kind: int) -> list[Statement]:
+        return self._statements.of(kind)
+
+    def label(self, key: bytes) -> str:
+        """The host name and fingerprint of a host, for messages."""
+        if key == self.seniority.owner:
+            return "the owner key"
+        host = self.view.hosts.get(key)
+        return f"{host.nickname or format_name(host.name)} ({fingerprint(key)})" if host else fingerprint(key)
+
+    def log(self, level: str, text: str) -> None:
+        """Add an event for a log line."""
+        self.events.append(Log(level, text))
+
+    # -- statements ------------------------------------------------------------------------------------------
+
+    def receive(self, statements: Iterable[Statement]) -> Keys:
+        """Store received statements. Returns the keys of the statements that are new and must be
+        forwarded."""
+        fresh: set[Slot] = set()
+        waiting = [*self._early.values(), *statements]
+        signers = {statement.signer for statement in waiting}
+        # A large state arrives in many messages. Computing all members for each would take quadratic time.
+        admitted = self._admitted if signers <= self._admitted else self.sets.known
+        known = {self.seniority.owner, *signers & admitted}
+        early: list[Statement] = []
+        # An admission can make further signers known, so repeat until no statement leaves ``waiting``.
+        while len(early) != len(waiting):
+            early, waiting = waiting, []
+            for statement in early:
+                if statement.signer not in known:
+                    waiting.append(statement)
+                elif self._accept(statement):
+                    fresh.add(statement.place)
+                    if statement.kind == ADMISSION:
+                        known.add(statement.slot)
+        self._early = {statement.place: statement for statement in waiting[-MAX_EARLY:]}
+        return frozenset(fresh)
+
+    def members_with(self, news: Sequence[Statement]) -> Set[bytes]:
+        """The members if these revocations, which are new and genuine, are stored too."""
+        if not news:
+            return self.sets.members
+        together = Statements()
+        for statement in (*self.of(ADMISSION), *self.of(REVOCATION), *news):
+            together.put(statement)
+        return compute_members(self._root, together, self.seniority).members
+
+    def _accept(self, statement: Statement) -> bool:
+        if not self._statements.is_newer(statement) or self._is_old_password(statement):
+            return False
+        old = self._statements.all.get(statement.place)
+        size = statement.size - (old.size if old else 0)
+        if self._statements.quota_used(statement) + size > MAX_BYTES_EACH:
+            self.log("warning", f"{self.label(statement.signer)} says too much about members; dropped")
+            return False
+        if not statement.is_genuine():
+            self.log("warning", f"a forged statement of {fingerprint(statement.signer)} was dropped")
+            return False
+        self.put(statement)
+        return statement.place in self._statements.all
+
+    def put(self, statement: Statement) -> None:
+        """Store a statement that is new and has a valid signature."""
+        extended = self._extended_sets(statement)
+        if statement.kind == ADMISSION and statement.place in self._statements.all:
+            self._admitted = frozenset()
+        self._statements.put(statement)
+        self.events.append(statement_record(statement.place, statement))
+        if statement.kind in (REVOCATION, REMOVAL):
+            self.seniority.learn_action(statement.place, self.now.wall)
+        self.changed(sets=statement.kind in (ADMISSION, REVOCATION))
+        self._sets = extended or self._sets
+        while self._statements.bytes > MAX_BYTES:
+            self._drop_all_of(max(self._statements.bytes_of, key=self.seniority.rank))
+
+    def _extended_sets(self, statement: Statement) -> MemberSets | None:
+        """The members after a new admission that concerns only its own host. None: compute them all."""
+        sets, stored, key = self._sets, self._statements, statement.slot
+        if (
+            sets is None
+            or statement.kind != ADMISSION
+            or statement.place in stored.all
+            or self.of(REVOCATION)
+        ):
+            return None
+        if key in sets.known:
+            return sets
+        if statement.signer not in sets.known or key in stored.bytes_of or read(statement, Admission) is None:
+            return None
+        return sets._replace(known=sets.known | {key}, members=sets.members | {key})
+
+    def make_statement(
+        self, kind: int, slot: bytes, body: bytes, version: int = 0, signer: HostKey | None = None
+    ) -> None:
+        """Sign and publish a statement. It replaces the signer's earlier statement for the same slot.
+
+        ``version``: the minimum version. ``signer``: this host by default.
+        """
+        signer = signer or self.own
+        version = max(version, self.next_version(Slot(kind, signer.public, slot)))
+        self.broadcast(sign(signer, kind, slot, min(version, MAX_VERSION), body))
+
+    def broadcast(self, statement: Statement) -> None:
+        """Store a statement of this host, and send it to all others."""
+        self.put(statement)
+        self.outbox.append(Broadcast(frozenset((statement.place,))))
+
+    def next_version(self, place: Slot) -> int:
+        """The version for the next statement there."""
+        old = self._statements.all.get(place)
+        return 1 if old is None else old.version + 1
+
+    def changed(self, *, sets: bool = False) -> None:
+        """Discard cached results, because the statements have changed; with ``sets``, also the members."""
+        self._view = self._encoded = None
+        if sets:
+            self._sets = None
+
+    def clean(self) -> None:
+        """Forget passwords that a later password has replaced, and removed hosts that no other member depends
+        on.
+
+        What remains of a removed host is its removal, so it cannot return unnoticed. This waits for a day,
+        because a compromised host may have removed it.
+        """
+        for statement in self.of(PASSWORD):
+            if self._is_old_password(statement):
+                self._drop(statement.place)
+        gone = self.sets.members - self.view.present
+        removals = [statement for statement in self.of(REMOVAL) if statement.slot in gone]
+        ends = {
+            statement.slot: self.seniority.joined(action_id(statement.place)) + DAY for statement in removals
+        }
+        doubtful = {host for host, end in ends.items() if end > self.now.wall}
+        self.clean_at = min((ends[host] for host in doubtful), default=math.inf)
+        if removed := removed_hosts(self._statements, gone - doubtful):
+            for place in sorted(places_of(self._statements, self._forgettable(removed))):
+                self._drop(place)
+
+    def _forgettable(self, removed: Set[bytes]) -> Set[bytes]:
+        """The removed hosts whose statements can be dropped without changing who is a member or revoked."""
+        hosts = without_connectors(self._statements, removed, self.view.present)
+        if not hosts:
+            return hosts
+        rest = self._statements.without(places_of(self._statements, hosts))
+        after = compute_members(self._root, rest, self.seniority)
+        if after.members - hosts == self.sets.members - hosts and after.revoked == self.sets.revoked:
+            return hosts
+        # After a revocation, only the admissions that knew of it are valid, and a removed host has made one.
+        return with_one_partner(self._statements, removed)
+
+    def learn(self) -> None:
+        """Remember when hosts have joined."""
+        seniority = self.seniority
+        view = self.view
+        # Seniority only decides between revocations, and between keys that have the same peer ID.
+        has_conflicts = bool(self.of(REVOCATION)) or len(view.keys) < len(view.present)
+        if seniority.learn(view.descriptions, view.sets.members, self.now) and has_conflicts:
+            self.changed(sets=True)
+        self.events += seniority.events
+        seniority.events.clear()
+
+    # -- as messages -----------------------------------------------------------------------------------------
+
+    def encode_all(self) -> list[bytes]:
+        """All statements. Hosts with the same statements return the same bytes."""
+        if self._encoded is None:
+            known = self._statements.all
+            self._encoded = encode(known[place] for place in sorted(known))
+        return [*self._encoded]
+
+    def encode_some(self, keys: Keys) -> list[bytes]:
+        known = self._statements.all
+        return encode(known[place] for place in sorted(known.keys() & keys))
+
+    def known(self, statements: Iterable[Statement]) -> Keys:
+        """The keys of these statements, limited to the slots for which this host stores a statement."""
+        return frozenset(self._statements.all.keys() & {statement.place for statement in statements})
+
+    def _is_old_password(self, statement: Statement) -> bool:
+        known = self.view.password if statement.kind == PASSWORD else None
+        return known is not None and statement.version < known[0]
+
+    def _drop(self, place: Slot) -> None:
+        self._statements.drop(place)
+        self._admitted = frozenset()
+        self.events.append(statement_record(place, None))
+        self.changed(sets=place.kind in (ADMISSION, REVOCATION))
+
+    def _drop_all_of(self, signer: bytes) -> None:
+        for place in [place for place in self._statements.all if place.signer == signer]:
+            self._drop(place)
