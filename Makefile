@@ -70,11 +70,11 @@ test-slow: ## all other end-to-end and Docker tests, the property tests, and the
 	@scripts/setup test
 	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "slow and not long$(if $(MARKS), and ($(MARKS)))" $(TESTS)
 
-WIREGUARD_TESTS := tests/netns/test_{wireguard*,relay_rules}.py tests/e2e/test_wireguard*.py \
-  tests/netns/test_vxlan_fast_path.py::test_through_wireguard \
-  tests/e2e/test_{nat,path_mtu,ipv6,relay_repair,transport_choice,encryption,failover,floating_address}.py \
-  tests/e2e/test_{published_ports,egress,clients,rolling_upgrade,hardened_hosts,host_changes,datapath_page}.py \
-  tests/docker/test_egress_gateway.py
+WIREGUARD_TESTS := tests/netns/tunnels/test_{wireguard*,relay_rules}.py tests/e2e/tunnels/test_wireguard*.py \
+  tests/netns/tunnels/test_vxlan_fast_path.py::test_through_wireguard \
+  tests/e2e/connections/test_{nat,ipv6,relay_repair}.py tests/e2e/tunnels/test_{path_mtu,transport_choice,encryption}.py tests/e2e/published_ports/test_{failover,floating_address}.py \
+  tests/e2e/published_ports/test_published_ports.py tests/e2e/gateways/test_{egress,clients}.py tests/e2e/compatibility/test_rolling_upgrade.py tests/e2e/firewalls/test_{hardened_hosts,host_changes}.py tests/e2e/tunnels/test_datapath_page.py \
+  tests/docker/gateways/test_egress_gateway.py
 
 test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those about paths, or any TESTS= (as root)
 	@scripts/setup systems
@@ -198,8 +198,8 @@ test-faults: ## random faults on a partial mesh of seven daemons for an hour, MI
 
 test-firewalls: ## which ports respond with and without tulle, under each firewall tool and random rulesets; RULESETS=200 SEED=1 (as root)
 	@scripts/setup test
-	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/test_firewall_comparison.py \
-	  tests/docker/test_hardened_firewalls.py
+	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/firewalls/test_firewall_comparison.py \
+	  tests/docker/firewalls/test_hardened_firewalls.py
 
 test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed|furnished; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
 	@scripts/setup systems

@@ -51,14 +51,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if gate.is_listed(item.nodeid, gate_entries):
             item.add_marker(pytest.mark.gate)
-        if item.path.parent in _KERNEL_DIRECTORIES:
+        if not _KERNEL_DIRECTORIES.isdisjoint(item.path.parents):
             item.add_marker(pytest.mark.netns)
         is_smoke = item.nodeid.removeprefix("tests/").partition("[")[0] in _SMOKE
         is_property_test = hypothesis.is_hypothesis_test(getattr(item, "obj", None))
         if (
             is_property_test
             or item.get_closest_marker("long")
-            or (item.path.parent in _SLOW_DIRECTORIES and not is_smoke)
+            or not (is_smoke or _SLOW_DIRECTORIES.isdisjoint(item.path.parents))
         ):
             item.add_marker(pytest.mark.slow)
     items.sort(key=lambda item: item.path != _LONGEST_FILE)
@@ -66,7 +66,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Every process of ``make test`` imports every file, so leave out those with only slow tests."""
-    if config.option.markexpr != "not slow" or collection_path.parent not in _SLOW_DIRECTORIES:
+    if config.option.markexpr != "not slow" or _SLOW_DIRECTORIES.isdisjoint(collection_path.parents):
         return None
     return True if collection_path.match("test_*.py") and collection_path not in _SMOKE_FILES else None
 

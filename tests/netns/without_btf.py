@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from unittest import mock
 
 from lab import Lab
-from netns import test_isolation, test_vxlan_device
+from netns.networks import test_isolation
+from netns.tunnels import test_vxlan_device
 from tulle.host.bpf import btf
 from tulle.host.bpf.loader import BpfObject, FoundMap
 

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-from membership.session_lab import HELLO, ONE, TWO, Members, Wire, acceptor, dialler
+from membership.handshake.session_lab import HELLO, ONE, TWO, Members, Wire, acceptor, dialler
 from msgspec import msgpack
 from nacl.bindings import crypto_scalarmult, crypto_secretbox_open
 from nacl.signing import VerifyKey
@@ -24,7 +24,7 @@ from tulle.mesh.links.key_renewal import KeyRenewal
 from tulle.node.nat_traversal.agreement import End, agree, common_secret, public_key
 from tulle.node.nat_traversal.path_offers import SIGNED, Answer, Offer, encode
 from tulle.node.nat_traversal.signatures import OfferSignatures
-from unit.host import sleeve_wire
+from unit.host.sleeve import sleeve_wire
 
 FILE = Path(__file__).parents[1] / "data" / "protocol-vectors.json"
 PRIVATE = b"\x11" * 32, b"\x22" * 32

@@ -4,6 +4,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from host.sleeve.sleeve_ends import MTU, SMALL, End, addressed
 from membership.members_lab import Lab
 
 from tulle.datapath.tables import ShortId
@@ -11,7 +12,6 @@ from tulle.host.sleeve.inbound_sessions import MAX_REMEMBERED
 from tulle.mesh.links.key_renewal import MAX_KEY_AGE
 from tulle.mesh.peername import PeerName
 from tulle.node.keys import OVERLAP, PublicKeys
-from unit.host.sleeve_ends import MTU, SMALL, End, addressed
 
 NAMES = {ShortId(number): PeerName(number) for number in (1, 2)}
 

@@ -4,6 +4,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from host.sleeve.sleeve_wire import PATH, THERE, Clock, Wire
 
 from tulle.datapath.sleeve.commands import SendMessage
 from tulle.datapath.sleeve.key_derivation import native_path
@@ -17,7 +18,6 @@ from tulle.mesh.links.key_renewal import MAX_KEY_AGE, KeyRenewal, renewal_time
 from tulle.mesh.peername import PeerName
 from tulle.sim.settings import Settings
 from tulle.sim.world import World
-from unit.host.sleeve_wire import PATH, THERE, Clock, Wire
 
 
 class PathEnd:

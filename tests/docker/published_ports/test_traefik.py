@@ -1,0 +1,110 @@
+"""docs/reference/traefik.md: Traefik's HTTP provider serves the containers of all hosts, by their labels.
+
+If ``TRAEFIK`` names the executable, or it is installed, the test runs it, too.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+from pathlib import Path
+from typing import Any
+
+from lab import Host, Lab, Mode, wait_until
+from lab.engines import IMAGE, Engine, joined_engines
+
+PAGE = (Path(__file__).resolve().parents[3] / "docs" / "reference" / "traefik.md").read_text()
+PROGRAM = os.environ.get("TRAEFIK") or shutil.which("traefik")
+SITE = "shop.example.org"
+LABELS = dict(re.findall(r"^ +(traefik\.\S+): (.*)$", PAGE, re.MULTILINE)) | {
+    "traefik.http.routers.shop.middlewares": "short, marked",
+    "traefik.http.middlewares.short.stripprefix.prefixes": "/other,/older",
+    "traefik.http.middlewares.marked.headers.customresponseheaders.X-Shop": "a, b",
+    "traefik.http.routers.secure.rule": f"Host(`{SITE}`)",
+    "traefik.http.routers.secure.tls": "true",
+    "traefik.tcp.routers.raw.rule": "HostSNI(`raw.example.org`)",
+    "traefik.tcp.routers.raw.tls": "true",
+    "traefik.tcp.routers.raw.tls.domains[0].main": "raw.example.org",
+    "traefik.tcp.services.raw.loadbalancer.server.port": "8080",
+}
+CHECK = "--health-cmd", "test ! -e /ill", "--health-interval", "1s", "--health-retries", "1"
+
+
+def serve(engine: Engine) -> str:
+    """Start a container whose page names its host. Returns its URL."""
+    command = f"echo {engine.host.short} >/index.html; exec httpd -f -p 8080 -h /"
+    labels = [word for label in LABELS.items() for word in ("--label", "=".join(label))]
+    engine.docker(
+        "run", "-d", "--name", "web", "--network", "tulle", *labels, *CHECK, IMAGE, "sh", "-c", command
+    )
+    return f"http://{engine.inspect('web')['NetworkSettings']['Networks']['tulle']['IPAddress']}:8080"
+
+
+def beside(engine: Engine, name: str, *labels: str) -> None:
+    """Start a container that only has labels."""
+    options = [word for label in labels for word in ("--label", label)]
+    engine.docker("run", "-d", "--name", name, "--network", "tulle", *options, IMAGE, "sleep", "100000")
+
+
+def curl(host: Host, *words: str) -> str:
+    return host.run("curl", "-sk", "--http1.1", "-m", "8", *words, check=False).stdout.strip()
+
+
+def configuration(host: Host) -> Any:
+    return json.loads(host.run("curl", "-sf", "http://127.0.0.1:6780/proxy/traefik").stdout)
+
+
+def expect(host: Host, servers: dict[str, str]) -> None:
+    """Wait until the site has exactly these servers: the URL of each, by its page."""
+
+    def listed() -> set[str]:
+        service = configuration(host).get("http", {}).get("services", {}).get("shop", {})
+        return {one["url"] for one in service.get("loadbalancer", {}).get("servers", ())}
+
+    def pages(url: str) -> set[str]:
+        return {curl(host, "--connect-to", "::127.0.0.1:80", url) for _ in range(4)}
+
+    wait_until(lambda: listed() == set(servers.values()), 60, f"the servers {servers}")
+    for page, url in servers.items():
+        wait_until(lambda page=page, url=url: curl(host, url) == page, what="the host reaches the server")
+    for url in (f"http://{SITE}/older/", f"https://{SITE}/", "https://raw.example.org/") if PROGRAM else ():
+        wanted = set(servers) or {"" if "raw" in url else "no available server"}
+        wait_until(lambda url=url, wanted=wanted: pages(url) == wanted, 60, f"Traefik serves {url}")
+
+
+def test_sites_follow_their_containers() -> None:
+    with Lab(mode=Mode.KERNEL_PATH) as lab:  # traffic must flow while a daemon is down
+        one, two = joined_engines(lab, 2, "--status-addr", "0.0.0.0:6780")
+        host = one.host
+        if PROGRAM:
+            (command,) = re.findall(r"^traefik (.*)$", PAGE, re.MULTILINE)
+            quiet = "--global.checknewversion=false", "--providers.http.pollinterval=1s"
+            with (lab.directory / "traefik.log").open("w") as log:
+                host.start(PROGRAM, *shlex.split(command), *quiet, output=log)
+        first, second = serve(one), serve(two)
+        beside(two, "typo", "traefik.http.routers.typo.entrypoint=web")
+        for project in ("blog", "wiki"):
+            compose = "com.docker.compose.service=app", f"com.docker.compose.project={project}"
+            beside(two, project, f"traefik.http.routers.{project}.rule=Host(`{project}`)", *compose)
+        services = {"shop", "app-blog", "app-wiki"}
+        wait_until(lambda: configuration(host).get("http", {}).get("services", {}).keys() == services)
+        wait_until(lambda: configuration(host) and "none of the labels of typo" in two.host.log.read_text())
+        expect(host, {"h1": first, "h2": second})
+        two.host.tulle("drain")
+        expect(host, {"h1": first})
+        two.host.tulle("drain", "--undo")
+        expect(host, {"h1": first, "h2": second})
+        outside = two.host.run("curl", "-s", f"http://{host.address}:6780/proxy/traefik").stdout
+        assert "ask on the host itself" in outside
+        router = configuration(host)["http"]["routers"]["shop"]
+        assert (router["service"], router["middlewares"]) == ("shop", ["short", "marked"])
+        two.host.kill()
+        wait_until(lambda: "does not run" in host.view("status"))
+        one.docker("exec", "web", "touch", "/ill")
+        expect(host, {"h2": second})
+        two.host.relaunch()
+        two.docker("rm", "-f", "web", "typo", "blog", "wiki")
+        expect(host, {})
+        one.docker("rm", "-f", "web")
+        wait_until(lambda: configuration(host) == {})
