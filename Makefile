@@ -72,8 +72,11 @@ test-slow: ## all other end-to-end and Docker tests, the property tests, and the
 
 WIREGUARD_TESTS := tests/netns/tunnels/test_{wireguard*,relay_rules}.py tests/e2e/tunnels/test_wireguard*.py \
   tests/netns/tunnels/test_vxlan_fast_path.py::test_through_wireguard \
-  tests/e2e/connections/test_{nat,ipv6,relay_repair}.py tests/e2e/tunnels/test_{path_mtu,transport_choice,encryption}.py tests/e2e/published_ports/test_{failover,floating_address}.py \
-  tests/e2e/published_ports/test_published_ports.py tests/e2e/gateways/test_{egress,clients}.py tests/e2e/compatibility/test_rolling_upgrade.py tests/e2e/firewalls/test_{hardened_hosts,host_changes}.py tests/e2e/tunnels/test_datapath_page.py \
+  tests/e2e/connections/test_{nat,ipv6,relay_repair}.py \
+  tests/e2e/tunnels/test_{path_mtu,transport_choice,encryption,datapath_page}.py \
+  tests/e2e/published_ports/test_{published_ports,failover,floating_address}.py \
+  tests/e2e/gateways/test_{egress,clients}.py tests/e2e/compatibility/test_rolling_upgrade.py \
+  tests/e2e/firewalls/test_{hardened_hosts,host_changes}.py \
   tests/docker/gateways/test_egress_gateway.py
 
 test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those about paths, or any TESTS= (as root)

@@ -27,5 +27,5 @@ Modules:
 - Join tokens: ``invitation``, ``open_invitations``, ``own_token``.
 - The password: ``password_manager``, ``password_encryption``, ``password_requests``, ``weak_password``.
 - Keys: ``host_key``, ``owner_key``, ``sealing``.
-- Connections: ``session``, ``handshake``, ``handshake_interface``, ``password_exchange``.
+- Connections: the subpackage ``handshake``.
 """

@@ -22,7 +22,9 @@ FOLLOWED = re.compile(r"^[^#\n]*\bfollowed\(\s*Code\.(\w+)", re.MULTILINE)
 
 FOLLOWED_WITHOUT_HELPER = {
     Code.ROUTE_CONFLICT: "e2e/status/test_advice.py::test_the_remedy_of_a_route_conflict",
-    Code.SAVED_FIREWALL_OPEN: "netns/firewalls/test_firewall_explicit_rules.py::test_a_rule_without_its_condition",
+    Code.SAVED_FIREWALL_OPEN: (
+        "netns/firewalls/test_firewall_explicit_rules.py::test_a_rule_without_its_condition"
+    ),
     Code.FIREWALL_RULE_BLOCKS: "systems/install/test_resolved.py::test_older_versions_behind_the_firewall",
     Code.FORWARDING_BLOCKED: "systems/install/test_firewalld.py::test_it_works_as_installed",
     Code.KUBE_NETWORK_UNAVAILABLE: "systems/kubernetes/test_3_ordinary_nodes.py::test_failures_that_tulle",

@@ -3,7 +3,7 @@
 - The main table: ``table`` loads the ``ruleset``, which has the rules of ``default_gateway``, ``after_dnat``,
   ``other_clients``, ``missing_routes``, ``lost_marks``, ``wireguard_rules`` and ``pods``.
 - A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``host_access``, ``resolver_port``,
-  ``forwarding``, ``overlaps`` and ``vpn``.
+  ``forwarding``, ``gwbridge_isolation``, ``overlaps`` and ``vpn``.
 - For all of them: the packet ``marks``, and the ``other_bridges`` of the host.
 
 ``foreign`` adapts to the host's other firewalls, and ``kubernetes`` enforces network policies on a node. Of

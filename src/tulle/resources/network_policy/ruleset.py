@@ -1,4 +1,4 @@
-"""The compiled policies of one node: values that ``host/firewall/kubernetes/pods_policy.py`` writes to nftables.
+"""The compiled policies of one node: values that ``host/firewall/kubernetes`` writes to nftables.
 
 Sets list a pod by its IPv4 address as an integer. Its IPv6 address is the same under a fixed prefix.
 

@@ -1,4 +1,4 @@
-"""Which process is the engine, and which TLS settings it has. ``docker/proxy/test_engine_tls.py`` compares them."""
+"""Which process is the engine, and which TLS settings it has. ``test_engine_tls.py`` compares them."""
 
 import json
 import socket

@@ -1,0 +1,24 @@
+"""Directories stay small enough to survey, and test modules stay independent of each other."""
+
+import re
+from collections import Counter
+from pathlib import Path
+
+TESTS = Path(__file__).parents[1]
+SOURCE = TESTS.parent / "src" / "tulle"
+MAX_MODULES = 40
+_IMPORT_OF_A_TEST = re.compile(r"^\s*(from (?!aiohttp)[\w.]*\btest_|(from \S+ )?import [\w.]*\btest_)", re.M)
+
+
+def test_no_source_directory_has_too_many_modules() -> None:
+    sizes = Counter(path.parent for path in SOURCE.rglob("*.py") if path.parent != SOURCE / "sim")
+    assert {directory: size for directory, size in sizes.items() if size > MAX_MODULES} == {}
+
+
+def test_no_test_module_imports_another() -> None:
+    """What several need belongs into a helper module."""
+    assert [path for path in TESTS.rglob("test_*.py") if _IMPORT_OF_A_TEST.search(path.read_text())] == []
+
+
+def test_each_kernel_test_is_in_the_directory_of_a_feature() -> None:
+    assert [path for kind in ("e2e", "docker", "netns") for path in (TESTS / kind).glob("test_*.py")] == []
