@@ -15,12 +15,7 @@ import time
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
-from nacl.bindings import (
-    crypto_box_beforenm,
-    crypto_box_keypair,
-    crypto_secretbox,
-    crypto_secretbox_open,
-)
+from nacl.bindings import crypto_box_beforenm, crypto_box_keypair, crypto_secretbox, crypto_secretbox_open
 
 PORT = 6783
 HEADER = b"weave\x01\x02"

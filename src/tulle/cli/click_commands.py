@@ -11,16 +11,7 @@ from typing import Any
 import click
 
 from tulle import __version__
-from tulle.cli.command_tree import (
-    COMMANDS,
-    FOR_SYSTEMD,
-    LISTED,
-    SECTIONS,
-    SUPERSEDED,
-    SYNONYMS,
-    Entry,
-    Noun,
-)
+from tulle.cli.command_tree import COMMANDS, FOR_SYSTEMD, LISTED, SECTIONS, SUPERSEDED, SYNONYMS, Entry, Noun
 from tulle.cli.program_name import WEAVE, Personality
 from tulle.cli.session import Session, add_common_options, common_option, say
 from tulle.cli.weave_commands import REMOVED, ignored_command

@@ -9,12 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Set
 
 from tulle.datapath.forwarding import Forwarding
-from tulle.datapath.sleeve.commands import (
-    SendMessage,
-    SetPeerNames,
-    UdpAddress,
-    UsePath,
-)
+from tulle.datapath.sleeve.commands import SendMessage, SetPeerNames, UdpAddress, UsePath
 from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.traffic_report import TrafficReport
 from tulle.datapath.transport import (
@@ -34,11 +29,7 @@ from tulle.datapath.wireguard import WireguardTransport, is_inside
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.link_lifecycle import IDLE
-from tulle.mesh.mesh_events import (
-    LinkDown,
-    LinkId,
-    LinkUp,
-)
+from tulle.mesh.mesh_events import LinkDown, LinkId, LinkUp
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.node.direct_paths import DirectPaths

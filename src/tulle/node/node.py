@@ -11,18 +11,10 @@ overloaded host polls them at most once in each ``load.batch_interval``: a *batc
 import math
 from collections.abc import Mapping, Sequence, Set
 
-from tulle.datapath.sleeve.commands import (
-    PathCounters,
-    PathId,
-    ReceivedMessage,
-    SendRefused,
-    UdpAddress,
-)
+from tulle.datapath.sleeve.commands import PathCounters, PathId, ReceivedMessage, SendRefused, UdpAddress
 from tulle.datapath.tables import ShortId, Tables
 from tulle.datapath.traffic_report import TrafficReport
-from tulle.datapath.transport import (
-    TransportStatus,
-)
+from tulle.datapath.transport import TransportStatus
 from tulle.errors import StorageError
 from tulle.events import Log, Save
 from tulle.instant import Instant
@@ -51,12 +43,7 @@ from tulle.node.direct_paths import DirectPathView
 from tulle.node.expulsion import Expulsion
 from tulle.node.hosts import Hosts
 from tulle.node.leases.channel import Leases
-from tulle.node.node_events import (
-    HostsChanged,
-    NewPassword,
-    NodeEvent,
-    RunSleeveCommand,
-)
+from tulle.node.node_events import HostsChanged, NewPassword, NodeEvent, RunSleeveCommand
 from tulle.node.parts import Parts
 from tulle.node.reach import Interface, Reach
 from tulle.node.records import address_book_record, known_peers_record, short_id_record

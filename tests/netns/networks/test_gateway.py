@@ -14,18 +14,7 @@ from lab import wait_until
 from lab.container import Container as Space
 from lab.namespace import Namespace
 from lab.released import released_source
-from netns.gateway_lab import (
-    BACK,
-    CONFIG,
-    DOCKER_LIKE,
-    INNER,
-    OUTSIDE,
-    RANGE,
-    ROUTED,
-    Boxes,
-    boxes,
-    serve,
-)
+from netns.gateway_lab import BACK, CONFIG, DOCKER_LIKE, INNER, OUTSIDE, RANGE, ROUTED, Boxes, boxes, serve
 from netns.support import MAC, Run
 from tulle.core.containers.port_mappings import commands
 from tulle.core.requests import Published

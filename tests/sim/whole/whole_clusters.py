@@ -7,9 +7,7 @@ from stress.histories.random_histories import form_cluster
 from tulle.node.node import Node
 from tulle.sim.forwarding_walk import Walk
 from tulle.sim.nat import Kind
-from tulle.sim.operations import (
-    Operation,
-)
+from tulle.sim.operations import Operation
 from tulle.sim.settings import Settings, Site
 from tulle.sim.world import World
 

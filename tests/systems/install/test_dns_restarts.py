@@ -9,14 +9,7 @@ import pytest
 
 from lab import Lab, Mode, wait_until
 from lab.debian import Debian
-from lab.lookups import (
-    EXTERNAL_ADDRESS,
-    EXTERNAL_NAME,
-    NAME_SERVER,
-    Outcomes,
-    add_name_server,
-    build_clients,
-)
+from lab.lookups import EXTERNAL_ADDRESS, EXTERNAL_NAME, NAME_SERVER, Outcomes, add_name_server, build_clients
 from lab.namespace import run
 
 pytestmark = pytest.mark.mode(Mode.BARE)  # as the host with the package

@@ -8,13 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import tulle
-from tulle.networks.ipv6 import (
-    PREFIX,
-    interface_with_prefix,
-    subnet_with_prefix,
-    with_prefix,
-    without_prefix,
-)
+from tulle.networks.ipv6 import PREFIX, interface_with_prefix, subnet_with_prefix, with_prefix, without_prefix
 
 
 def test_an_address_is_the_prefix_and_the_ipv4_address() -> None:

@@ -4,12 +4,7 @@ import pytest
 
 from tulle.datapath.tables import SHORT_IDS, ShortId
 from tulle.mesh.peername import PeerName
-from tulle.node.records import (
-    known_peers_record,
-    restored_known_peers,
-    restored_short_id,
-    short_id_record,
-)
+from tulle.node.records import known_peers_record, restored_known_peers, restored_short_id, short_id_record
 
 
 def test_saved_records_are_restored_among_other_records() -> None:

@@ -13,16 +13,7 @@ from tulle.cli.commands.health_check import health_check
 from tulle.cli.completion import complete_containers
 from tulle.cli.plain_status import may_have_pending_options
 from tulle.cli.program_name import WEAVE
-from tulle.cli.session import (
-    Session,
-    checked,
-    json_option,
-    may_be_missing,
-    note,
-    pass_session,
-    say,
-    say_json,
-)
+from tulle.cli.session import Session, checked, json_option, may_be_missing, note, pass_session, say, say_json
 from tulle.errors import UserError
 from tulle.networks.container_reference import EXPOSED_HOST, parse_container
 

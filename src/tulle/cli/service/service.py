@@ -27,11 +27,7 @@ from tulle.cli.service.service_settings import change_settings
 from tulle.cli.service.service_units import replaceable, with_checksum
 from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.service.systemctl import UNIT
-from tulle.cli.session import (
-    DEFAULT_STATE_DIR,
-    Session,
-    note,
-)
+from tulle.cli.session import DEFAULT_STATE_DIR, Session, note
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file
 from tulle.kubernetes_remedies import DAEMON_PODS

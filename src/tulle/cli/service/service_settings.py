@@ -9,9 +9,7 @@ from pathlib import Path
 from tulle.cli.service import systemctl
 from tulle.cli.service.service_options import Value, configured_path, current_options
 from tulle.cli.service.settings_file import SETTINGS, read_settings
-from tulle.cli.session import (
-    Session,
-)
+from tulle.cli.session import Session
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file, write_private
 

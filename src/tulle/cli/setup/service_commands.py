@@ -12,15 +12,7 @@ from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.service.forgotten_peers import targets
 from tulle.cli.service.service_options import current_options
 from tulle.cli.service.settings_file import PASSWORD, lost
-from tulle.cli.session import (
-    Session,
-    inform,
-    json_option,
-    note,
-    pass_session,
-    say_result,
-    text_output,
-)
+from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result, text_output
 from tulle.cli.setup.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.errors import UserError
 from tulle.host.state import safeguards

@@ -40,14 +40,7 @@ from tulle.networks.host_advertisements import has_containers_on, has_legacy_nam
 from tulle.networks.lifecycle import Need
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
-from tulle.networks.network import (
-    MAX_PREFIX_LENGTH,
-    SHARED,
-    TRANSIENT,
-    Network,
-    check_size,
-    with_subnet,
-)
+from tulle.networks.network import MAX_PREFIX_LENGTH, SHARED, TRANSIENT, Network, check_size, with_subnet
 from tulle.networks.subnets import PREFIX, check_apart
 from tulle.networks.zones import zone_of
 from tulle.node.node_events import AddressesGiven, HostsChanged, NetworksChanged

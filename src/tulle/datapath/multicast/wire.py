@@ -7,13 +7,7 @@ One byte for the format, then for each peer: peer ID (6 bytes), version (8), fla
 import struct
 from collections.abc import Iterator, Mapping
 
-from tulle.datapath.multicast.record import (
-    MAX_GROUPS,
-    Group,
-    Interest,
-    is_ipv4,
-    parse_group,
-)
+from tulle.datapath.multicast.record import MAX_GROUPS, Group, Interest, is_ipv4, parse_group
 from tulle.errors import BadMessage
 from tulle.mesh.peername import PeerName, name_bytes
 

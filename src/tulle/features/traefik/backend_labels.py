@@ -9,12 +9,7 @@ from tulle.errors import UserError
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.policy import ALLOW_ALL, NoPolicy, Rule, Rules
-from tulle.resources.traefik import (
-    PREFIX,
-    Labelled,
-    configuration,
-    without_effect,
-)
+from tulle.resources.traefik import PREFIX, Labelled, configuration, without_effect
 from tulle.resources.unapplied import RECREATE, Unapplied
 
 RulesAt = Callable[[Endpoint], Rules | NoPolicy]

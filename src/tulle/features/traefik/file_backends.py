@@ -22,13 +22,7 @@ from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import Network
 from tulle.resources.policy import Rule
-from tulle.resources.traefik import (
-    ENABLE,
-    MAX_LABELS_LENGTH,
-    PREFIX,
-    is_enabled,
-    parse_labels,
-)
+from tulle.resources.traefik import ENABLE, MAX_LABELS_LENGTH, PREFIX, is_enabled, parse_labels
 from tulle.resources.unapplied import RECREATE, Unapplied
 
 NETWORK = "traefik.docker.network"

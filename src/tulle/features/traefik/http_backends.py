@@ -17,10 +17,7 @@ from tulle.features.traefik.backend_labels import (
     rejected_labels,
 )
 from tulle.networks.endpoints import Endpoint
-from tulle.resources.traefik import (
-    Labelled,
-    parse_labels,
-)
+from tulle.resources.traefik import Labelled, parse_labels
 from tulle.resources.unapplied import Unapplied
 
 

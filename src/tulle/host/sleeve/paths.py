@@ -3,13 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from tulle.datapath.sleeve.commands import (
-    PathCounters,
-    ReceivedMessage,
-    SendMessage,
-    SendRefused,
-    UsePath,
-)
+from tulle.datapath.sleeve.commands import PathCounters, ReceivedMessage, SendMessage, SendRefused, UsePath
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.udp import UdpSocket
 from tulle.mesh.peername import PeerName

@@ -37,11 +37,7 @@ from tulle.mesh.topology.receipts import DescriptionSources, Receipts
 from tulle.mesh.topology.repair import MissingPeers, SelfCorrections
 from tulle.mesh.topology.routes import Routes
 from tulle.mesh.topology.topology import Merge, Topology
-from tulle.mesh.wire_protocol.weave.topology import (
-    decode_topology,
-    encode_topology,
-    without_dials_over_ipv6,
-)
+from tulle.mesh.wire_protocol.weave.topology import decode_topology, encode_topology, without_dials_over_ipv6
 
 CHANNEL = "topology"
 

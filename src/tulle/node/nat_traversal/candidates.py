@@ -8,12 +8,7 @@ announced.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from ipaddress import (
-    IPv4Address,
-    IPv4Network,
-    IPv6Address,
-    ip_address,
-)
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.mesh.peer_addresses import is_ipv6

@@ -14,12 +14,7 @@ from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
 from tulle.resources.network_policy.known_nodes import KnownNodes, NodeAddresses, Subnet
 from tulle.resources.network_policy.pod_index import PodIndex, Sandbox
 from tulle.resources.network_policy.ruleset import DIRECTIONS, Address, CompiledPolicy, Ruleset, port_member
-from tulle.resources.network_policy.translation import (
-    PortName,
-    Selection,
-    SetDefinition,
-    Translation,
-)
+from tulle.resources.network_policy.translation import PortName, Selection, SetDefinition, Translation
 
 MAX_SINGLE_UPDATES = 200
 """If more addresses change together, it is quicker to compute all sets again."""

@@ -30,13 +30,7 @@ from tulle.networks.endpoints import PODMAN, Change, Engine
 from tulle.problems import Code, Problem
 from tulle.resources.labels import PROJECT, Labels, is_declaration
 from tulle.runtimes.podman import readiness, storage
-from tulle.runtimes.podman.database import (
-    READ_ERRORS,
-    Config,
-    Database,
-    Networks,
-    State,
-)
+from tulle.runtimes.podman.database import READ_ERRORS, Config, Database, Networks, State
 from tulle.runtimes.podman.failed_restarts import FailedRestarts, Stopped, awaiting_restart
 
 POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0

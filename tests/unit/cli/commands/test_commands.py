@@ -20,13 +20,7 @@ from tulle.cli.commands import lock
 from tulle.cli.commands.health_check import health_check
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import REMOVED
-from tulle.core.requests import (
-    AttachRequest,
-    DetachRequest,
-    ExposeRequest,
-    LockTerms,
-    NameRequest,
-)
+from tulle.core.requests import AttachRequest, DetachRequest, ExposeRequest, LockTerms, NameRequest
 from tulle.errors import UserError
 from tulle.membership.owner_key import owner_key_text
 from tulle.networks.address_arguments import AutoAddress, ManualAddress

@@ -10,11 +10,7 @@ from tulle.core.ipam.addresses import Addresses
 from tulle.core.kernel import Kernel
 from tulle.core.node.runner import NodeRunner, now
 from tulle.datapath.multicast.pruning import GroupTables
-from tulle.datapath.sleeve.commands import (
-    PathCounters,
-    PathId,
-    SleeveCommand,
-)
+from tulle.datapath.sleeve.commands import PathCounters, PathId, SleeveCommand
 from tulle.datapath.tables import ShortId, Tables
 
 

@@ -16,13 +16,7 @@ from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import now
 from tulle.core.requests import NameRequest
 from tulle.datapath.multicast.record import Interest, group_of
-from tulle.datapath.sleeve.commands import (
-    PathCounters,
-    PathId,
-    ReceivedMessage,
-    SendRefused,
-    UdpAddress,
-)
+from tulle.datapath.sleeve.commands import PathCounters, PathId, ReceivedMessage, SendRefused, UdpAddress
 from tulle.datapath.tables import Tables
 from tulle.errors import RequestCancelled, StorageError, UserError
 from tulle.host.vxlan.multicast_snooping import Joined

@@ -4,14 +4,7 @@ from typing import Any
 
 import pytest
 
-from tulle.host.firewall.ruleset import (
-    Exposed,
-    FirewallConfig,
-    OtherHosts,
-    Wanted,
-    all_rules,
-    whole_table,
-)
+from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, all_rules, whole_table
 
 CONFIG = FirewallConfig("tulle", closed_ports=(8080,), resolver=IPv4Address("169.254.53.53"))
 

@@ -4,9 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from host.sleeve.sleeve_wire import tap_frame
-from tulle.datapath.sleeve.commands import (
-    EncryptEndToEnd,
-)
+from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.end_to_end import EndToEndEncryption
 from tulle.host.sleeve.vnet_header import PREFIX, TAP_HEADER, VNET

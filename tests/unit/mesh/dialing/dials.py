@@ -1,9 +1,7 @@
 """Records the dials of a mesh that reaches no host."""
 
 from mesh.stage import Stage
-from tulle.mesh.mesh_events import (
-    Dial,
-)
+from tulle.mesh.mesh_events import Dial
 from tulle.mesh.views import DialFailure
 
 

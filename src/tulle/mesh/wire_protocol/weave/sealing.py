@@ -7,12 +7,7 @@ other values of the first byte.
 
 from hashlib import sha256
 
-from nacl.bindings import (
-    crypto_box_beforenm,
-    crypto_scalarmult_base,
-    crypto_secretbox,
-    crypto_secretbox_open,
-)
+from nacl.bindings import crypto_box_beforenm, crypto_scalarmult_base, crypto_secretbox, crypto_secretbox_open
 from nacl.exceptions import CryptoError
 
 from tulle.errors import BadMessage

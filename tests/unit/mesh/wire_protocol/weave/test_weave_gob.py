@@ -5,16 +5,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from gob_schemas import (
-    CONNECTIONS,
-    FEATURES,
-    GOSSIP,
-    IPAM,
-    NAMES,
-    PEER,
-    RANGE,
-    UNICAST,
-)
+from gob_schemas import CONNECTIONS, FEATURES, GOSSIP, IPAM, NAMES, PEER, RANGE, UNICAST
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -14,17 +14,10 @@ from tulle.host.concurrency.grace_period import GracePeriod
 from tulle.runtimes.docker.client import DockerClient, Summary
 from tulle.runtimes.docker.plugin.networks import network_plan
 from tulle.runtimes.docker.plugin.networks.engine_copies import EngineCopies
-from tulle.runtimes.docker.plugin.networks.engine_networks import (
-    ListedNetwork,
-    networks_of,
-)
+from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
 from tulle.runtimes.docker.plugin.networks.network_merger import NetworkMerger
 from tulle.runtimes.docker.plugin.networks.network_plan import Action, Copy, State
-from tulle.runtimes.docker.plugin.networks.network_records import (
-    NetworkRecord,
-    NetworkRecords,
-    Scope,
-)
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords, Scope
 
 START_TIME = 5.0
 """Seconds for which a container that was created is expected to start."""

@@ -20,13 +20,8 @@ from tulle.runtimes.docker.plugin.networks.engine_networks import (
     inspect_network,
     remove_network,
 )
-from tulle.runtimes.docker.plugin.networks.network_problems import (
-    refused_removal,
-    unusable_network,
-)
-from tulle.runtimes.docker.plugin.networks.network_records import (
-    NetworkRecord,
-)
+from tulle.runtimes.docker.plugin.networks.network_problems import refused_removal, unusable_network
+from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
 from tulle.runtimes.docker.plugin.networks.network_status import NetworkStatus
 
 log = logging.getLogger(__name__)

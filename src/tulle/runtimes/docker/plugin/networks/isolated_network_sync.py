@@ -37,10 +37,7 @@ from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.networks.copy_planner import CopyPlanner
 from tulle.runtimes.docker.plugin.networks.creation_delay import delayed_containers
 from tulle.runtimes.docker.plugin.networks.engine_copies import EngineCopies
-from tulle.runtimes.docker.plugin.networks.engine_networks import (
-    ListedNetwork,
-    networks_of,
-)
+from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork, networks_of
 from tulle.runtimes.docker.plugin.networks.network_lifecycle import NetworkLifecycle
 from tulle.runtimes.docker.plugin.networks.network_links import NetworkLinks
 from tulle.runtimes.docker.plugin.networks.network_merger import Disconnect, NetworkMerger

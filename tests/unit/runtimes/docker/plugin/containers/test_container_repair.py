@@ -16,12 +16,7 @@ from tulle.host.containers.veth import Wiring
 from tulle.host.state.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK
 from tulle.problems import Code
-from tulle.runtimes.docker.client import (
-    Actor,
-    DockerClient,
-    EngineRefused,
-    Event,
-)
+from tulle.runtimes.docker.client import Actor, DockerClient, EngineRefused, Event
 from tulle.runtimes.docker.plugin.containers import container_repair
 from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of

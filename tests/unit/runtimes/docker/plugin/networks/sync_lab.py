@@ -19,18 +19,11 @@ from tulle.host.concurrency import grace_period
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
-from tulle.networks.host_advertisements import (
-    Fact,
-    has_containers_on,
-    has_legacy_names,
-)
+from tulle.networks.host_advertisements import Fact, has_containers_on, has_legacy_names
 from tulle.networks.network import Network
 from tulle.problems import Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
-from tulle.runtimes.docker.plugin.networks import (
-    network_lifecycle,
-    network_status,
-)
+from tulle.runtimes.docker.plugin.networks import network_lifecycle, network_status
 from tulle.runtimes.docker.plugin.networks.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.networks.network_reconciler import NetworkReconciler
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord, NetworkRecords
