@@ -199,6 +199,7 @@ extra:
     upgrades#downgrade-to-0100: reference/downgrades#downgrade-to-0100
     upgrades#downgrade-to-0110: reference/downgrades#downgrade-to-0110
     upgrades#downgrade-to-0120: reference/downgrades#downgrade-to-0120
+    upgrades#downgrade-to-0130: reference/downgrades#downgrade-to-0130
     upgrades#downgrade-to-010: reference/downgrades#downgrade-to-010
     upgrades#downgrade-to-033: reference/downgrades#downgrade-to-033
     upgrades#downgrade-to-050: reference/downgrades#downgrade-to-050

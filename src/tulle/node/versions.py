@@ -62,6 +62,8 @@ RELEASES: Mapping[tuple[int, int], tuple[Capability, ...]] = {
     (0, 13): (),
     # The request "token-ended"; the key of a password has a tag.
     (0, 14): (),
+    # The request "trace-service"; traces have an IP version.
+    (0, 15): (),
 }
 """The ledger: what each release has added between hosts. ``docs/dev/formats.md`` has the encodings.
 
