@@ -53,7 +53,6 @@ def answer(listener: socket.socket) -> None:
 
 
 def find() -> RunningDaemon | None:
-    """The daemon of this host; None if none runs."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(2)
         try:

@@ -38,7 +38,6 @@ class Session:
 
     @property
     def client(self) -> Client:
-        """The client for the selected daemon."""
         return Client(self.socket, self.personality.command)
 
     @property
@@ -66,7 +65,6 @@ class CheckedText(click.ParamType[Any]):
         self._check = check
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Check the argument and return it unchanged."""
         checked(self._check, str(value), ctx)
         return value
 
@@ -131,7 +129,6 @@ def say_table(rows: Sequence[Sequence[str]]) -> None:
 
 
 def say_json(value: Any) -> None:
-    """Print a result as JSON."""
     say(json.dumps(value, indent=4))
 
 
@@ -168,7 +165,6 @@ def option_words(options: Mapping[str, str | None]) -> list[str]:
 
 
 def json_option() -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """The option ``--json``."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 

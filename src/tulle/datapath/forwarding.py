@@ -222,7 +222,6 @@ class Forwarding:
         return min(self.outages.next_deadline(), self._awaiting_link.next_deadline(), self._cleartext_until)
 
     def without_daemon(self) -> tuple[Outage, ...]:
-        """The hosts without a daemon in the tables."""
         return tuple(self.outages.known.values())
 
     def watched(self) -> dict[ShortId, bool]:

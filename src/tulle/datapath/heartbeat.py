@@ -24,7 +24,6 @@ def encode(conn_uid: int, size: int) -> bytes:
 
 
 def is_valid(payload: bytes, conn_uid: int) -> bool:
-    """Whether this is a complete heartbeat of that link."""
     if len(payload) < _HEARTBEAT.size:
         return False
     uid, size = _HEARTBEAT.unpack_from(payload)

@@ -119,7 +119,6 @@ class Tables:
         return now >= tree.valid_from and self.same_neighbour(tree.parent, neighbour)
 
     def remote_ips(self) -> set[str]:
-        """The addresses of all hops and parents."""
         addresses = {hop.remote_ip for hops in (self.direct, self.routes) for hop in hops.values()}
         addresses |= {hop.remote_ip for tree in self.trees.values() for _, hop in tree.children}
         return addresses | {tree.parent for tree in self.trees.values() if isinstance(tree.parent, str)}

@@ -47,7 +47,6 @@ class ControlFrame(msgspec.Struct, frozen=True):
     delivery: Delivery = Delivery.DIRECT
 
     def encode(self) -> bytes:
-        """The bytes to write to the TAP device."""
         address = _packed(self.remote_ip)
         return _HEADER.pack(self.delivery, 0, self.dst, self.src, address, self.ethertype) + self.payload
 

@@ -61,7 +61,6 @@ def inside_address(key: bytes) -> str:
 
 
 def is_inside(address: str) -> bool:
-    """Whether this is an address inside WireGuard."""
     return ":" not in address and IPv4Address(address) in INSIDE
 
 

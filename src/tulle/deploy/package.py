@@ -99,7 +99,6 @@ def is_packaged() -> bool:
 
 
 def installed(build_directory: Path) -> Package:
-    """The package of this installation."""
     return _described(build_directory / "tulle.deb", (deb.PLACE / "control").read_text(), build_directory)
 
 

@@ -122,5 +122,4 @@ def _wait(shell: Shell, before: dict[str, Any] | None, notes: str) -> str:
 
 
 def _others(report: dict[str, Any]) -> set[str]:
-    """The reachable hosts."""
     return {route["Dest"] for route in report["Router"]["UnicastRoutes"]} - {report["Router"]["Name"]}

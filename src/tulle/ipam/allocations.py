@@ -22,7 +22,6 @@ class Allocations:
         return list(self._by_ident)
 
     def holder(self, address: int) -> str | None:
-        """The holder of an address; None if it is free."""
         return self._by_address.get(address)
 
     def of(self, ident: str, subnet: IPv4Network | None = None) -> list[IPv4Interface]:

@@ -162,7 +162,6 @@ class Allocator:
         return self._owned.allocations.of(ident, subnet)
 
     def holder(self, address: IPv4Address) -> str | None:
-        """The container on this host that has the address."""
         return self._owned.allocations.holder(int(address)) or self._pending.claimant(int(address))
 
     def set_isolated(self, subnets: Iterable[IPv4Network]) -> None:
@@ -316,7 +315,6 @@ class Allocator:
 
     @property
     def is_saved(self) -> bool:
-        """Whether the ring is on disk."""
         return not self._journal.dirty
 
     # -- what the node knows

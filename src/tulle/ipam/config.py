@@ -73,7 +73,6 @@ class IpamConfig:
 
 
 def network_range(network: IPv4Network) -> Range:
-    """All addresses of a subnet."""
     start = int(network.network_address)
     return Range(start, start + network.num_addresses)
 

@@ -44,7 +44,6 @@ class Journal:
         self._events.append(Done(ticket, result))
 
     def refuse(self, ticket: int, error: UserError) -> None:
-        """Report an error to a requester."""
         self._events.append(Failed(ticket, error))
 
     def log(self, level: str, text: str) -> None:

@@ -113,7 +113,6 @@ class Ring:
 
     @cached_property
     def owners(self) -> frozenset[PeerName]:
-        """Every peer that owns something."""
         return frozenset(entry.peer for entry in self.entries)
 
     @cached_property

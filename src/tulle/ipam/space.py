@@ -23,7 +23,6 @@ class Space:
         return subtract(self._owned, before), subtract(before, self._owned)
 
     def owns(self, address: int) -> bool:
-        """Whether the address lies in an owned range."""
         index = bisect_right(self._owned, address, key=_start) - 1
         return index >= 0 and address < self._owned[index].end
 

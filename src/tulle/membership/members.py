@@ -188,7 +188,6 @@ def compute_members(
 
 
 def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority) -> View:
-    """Compute the view."""
     spoken = contents(statements, HOST, Host)
     descriptions = {statement.signer: host for statement, host in spoken}
     admissions = contents(statements, ADMISSION, Admission)

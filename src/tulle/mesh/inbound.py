@@ -70,7 +70,6 @@ class Inbound:
         self._wake = wake
 
     def received(self, link: Link, data: bytes, now: Instant) -> Content:
-        """Process bytes from a connection."""
         try:
             arrived = link.receive(data, now)
         except BadMessage as error:

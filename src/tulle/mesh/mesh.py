@@ -234,7 +234,6 @@ class Mesh:
         return bytes(chunk)
 
     def tick(self, now: Instant) -> None:
-        """Do everything that is due."""
         self._lifecycle.tick(now)
         self._inbound.process_deferred(now)
         self._gossip.tick(now, CHANNEL)
@@ -258,7 +257,6 @@ class Mesh:
         return bool(self._events or self._writable)
 
     def collect(self) -> list[MeshEvent]:
-        """The events since the last call."""
         self._gossip.drain()
         if not self.has_events:
             return []
@@ -514,7 +512,6 @@ class Mesh:
         return self._connector.expects(ip)
 
     def host_addresses(self) -> frozenset[str]:
-        """The IP addresses of all known hosts."""
         return self._connector.host_addresses()
 
     def nickname(self, name: PeerName) -> str:
@@ -549,7 +546,6 @@ class Mesh:
         return {peer for peer in self._links.not_stale if feature in self._links.up[peer].feature_names}
 
     def natives(self) -> frozenset[PeerName]:
-        """The neighbours that run tulle."""
         return frozenset(self._links.natives())
 
     @property

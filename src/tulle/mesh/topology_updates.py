@@ -156,7 +156,6 @@ class TopologyUpdates:
         return [GossipMessage(channel, self._me, payload) for payload in payloads]
 
     def tick(self, now: Instant) -> None:
-        """Do everything that is due."""
         self._send_initial_state(now)
         self._topology_gossip.tick(now)
         gone = self._maintenance.tick(now)

@@ -59,7 +59,6 @@ class EntriesBeforePeer:
         return ready
 
     def take_from(self, origin: PeerName) -> list[Entry]:
-        """Remove and return the entries of this peer."""
         entries = [*self._waiting.pop(origin, {}).values()]
         self._until.pop(origin, None)
         self._reported.pop(origin, None)

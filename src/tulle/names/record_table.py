@@ -66,11 +66,9 @@ class RecordTable:
         return [self.entries[key] for key in self._of_origin.get(origin, ())]
 
     def containers(self) -> list[str]:
-        """All containers of this host that have a name."""
         return list(self._of_container)
 
     def of_container(self, container: str) -> list[Key]:
-        """The live keys of a container of this host."""
         return list(self._of_container.get(container, ()))
 
     def matching(

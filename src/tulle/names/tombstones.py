@@ -47,7 +47,6 @@ class Tombstones:
         self._spreading[key] = now.mono + SPREAD_FOR
 
     def remove(self, key: Key) -> None:
-        """Remove a tombstone: the key is live again, or gone."""
         for clocks in (self._spreading, self._silent, self._restored):
             clocks.pop(key, None)
 
@@ -56,7 +55,6 @@ class Tombstones:
         return chain(reversed(self._spreading), reversed(self._silent), reversed(self._restored))
 
     def beyond(self, limit: int) -> list[Key]:
-        """The oldest tombstones beyond ``limit``."""
         return list(islice(chain(self._silent, self._spreading), max(0, len(self) - limit)))
 
     def expired(self, now: Instant) -> list[Key]:

@@ -252,7 +252,6 @@ class NetworkChannel:
         return all(entry is not None and entry.version >= version for entry, version in entries)
 
     def number(self, network: Network) -> NetworkNumber:
-        """The number of a network in MAC addresses."""
         if not network.isolated:
             return SHARED_NUMBER
         entry = self._latest(network.id)
@@ -360,7 +359,6 @@ class NetworkChannel:
         return blake2b(_encode(networks), digest_size=16).digest()
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
-        """See ``mesh.channel.Comparable``."""
         return NO_KEYS if theirs == self.digest(fine, now) else self._announced()
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:

@@ -47,7 +47,6 @@ class ContainerRef:
 
     @property
     def reference(self) -> str:
-        """The reference to its network namespace."""
         return self.netns_path if is_engine_id(self.id) else self.id
 
 
@@ -57,7 +56,6 @@ def abbreviates(text: str, container_id: str) -> bool:
 
 
 def is_engine_id(container_id: str) -> bool:
-    """Whether this is the full id of a container of an engine."""
     return _DOCKER_ID.match(container_id) is not None
 
 

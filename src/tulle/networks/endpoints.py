@@ -198,7 +198,6 @@ class Endpoints:
         return Change(before, None)
 
     def at(self, veth: str) -> Endpoint | None:
-        """The endpoint with this host-side veth."""
         return self._by_veth.get(veth)
 
     def with_index(self, index: int) -> Endpoint | None:
@@ -228,11 +227,9 @@ class Endpoints:
         return list(self._with("network", network.id))
 
     def is_used(self, network_id: str) -> bool:
-        """Whether a container is on the network with this id."""
         return network_id in self._veths["network"]
 
     def networks(self) -> list[Network]:
-        """The isolated networks with containers."""
         used = [next(iter(veths)) for veths in self._veths["network"].values()]
         return [network for veth in used if (network := self._by_veth[veth].network) != SHARED]
 

@@ -59,7 +59,6 @@ class Advertisement(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> "AdvertisementKey":
-        """Identifies the note."""
         return AdvertisementKey(PeerName(self.peer), self.number)
 
     @property
@@ -485,7 +484,6 @@ class HostAdvertisements:
 
     @property
     def count(self) -> int:
-        """The number of all notes."""
         return sum(map(len, self._notes.values())) + len(self._empty)
 
     @property

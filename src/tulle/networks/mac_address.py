@@ -31,7 +31,6 @@ def mac_bytes(text: str) -> bytes:
 
 
 def isolated_mac(network: NetworkNumber, address: IPv4Address) -> str:
-    """The MAC address of a container on an isolated network."""
     return (PREFIX + network.to_bytes(2, "big") + address.packed[2:]).hex(":")
 
 

@@ -81,12 +81,10 @@ class Departures:
         return [pack(_FORMAT, [departure for departure in chosen if departure.minutes > 0])]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """See ``mesh.channel.Comparable``."""
         known = repr(sorted(self._left.items())).encode()
         return blake2b(known, digest_size=16).digest()
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
-        """See ``mesh.channel.Comparable``."""
         return NO_KEYS if theirs == self.digest(fine, now) else frozenset(self._left)
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:

@@ -242,7 +242,6 @@ class DirectPaths:
         return self._rendezvous.relay_only
 
     def hops(self) -> dict[PeerName, Hop]:
-        """The hops of all direct paths that work."""
         by_kernel = self._encrypted.hops() if self._encrypted is not None else {}
         return {peer: sleeve_hop(short_id) for short_id, peer in self.working().items()} | by_kernel
 

@@ -100,7 +100,6 @@ class KernelRelays(NeighbourUnicasts):
         self.tables = adopted
 
     def relay_to(self, peer: PeerName) -> PeerName | None:
-        """The relay of the path to this peer, if that path works."""
         path = self._paths.get(peer)
         return path.relay if path is not None and self._wireguard_paths.works(peer) else None
 

@@ -329,7 +329,6 @@ class Node:
 
     @property
     def current_write(self) -> int | None:
-        """The number of the current write; None if there is none."""
         return self._write_ahead.turn
 
     @property

@@ -200,7 +200,6 @@ class Transports:
         )
 
     def kind(self, link: LinkId) -> TransportKind | None:
-        """The kind of the transport in use for this link; None if there is none."""
         choice = self.choices.get(link)
         return None if choice is None or choice.chosen is None else self._transports[choice.chosen].kind
 

@@ -109,7 +109,6 @@ class WireguardDirectPaths:
                 self.end(peer, now)
 
     def end(self, peer: PeerName, now: Instant) -> None:
-        """Close the path, if there is one."""
         if self._paths.pop(peer, None) is not None:
             self._transport.link_down(_link(peer), now)
 
@@ -140,7 +139,6 @@ class WireguardDirectPaths:
         return self._transport.status(_link(peer))
 
     def hops(self) -> dict[PeerName, Hop]:
-        """The hops of all paths that work."""
         return {peer: hop for peer, hop in self.direct().items() if self.works(peer)}
 
     def direct(self) -> dict[PeerName, Hop]:
@@ -154,7 +152,6 @@ class WireguardDirectPaths:
 
 
 def is_direct_path(link: LinkId) -> bool:
-    """Whether this is the link id of a direct path."""
     return link < 0
 
 

@@ -40,7 +40,6 @@ class _Snapshot(Collector):
 
 
 def exposition(report: Report) -> bytes:
-    """The text of all metrics, for one scrape."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Snapshot(metrics(report)))
     ProcessCollector(registry=registry)

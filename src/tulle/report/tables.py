@@ -84,7 +84,6 @@ def _overview(report: Report, has_problems: bool) -> str:
 
 
 def sections(report: Report) -> str:
-    """A section for each service."""
     found = [[("Version", report.version)], _router_section(report)]
     if report.ipam is not None:
         found.append(

@@ -37,7 +37,6 @@ class EngineFiles:
         return (self.root / place).exists()
 
     def directories(self, places: Iterable[str]) -> Iterator[Path]:
-        """The directories that exist."""
         return (path for place in places if (path := self.root / place).is_dir())
 
     def change(self, path: Path, content: str | bytes | Path | None, mode: int = 0o644) -> None:

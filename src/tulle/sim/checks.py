@@ -94,7 +94,6 @@ class AllGranted(Operation):
     local: float = 0.0
 
     def apply(self, world: World) -> None:
-        """Check."""
         invariants = world.invariants
         if invariants.granted != invariants.asked:
             why = "; ".join(f"{times} x {text}" for text, times in invariants.refusals.items()) or "no answer"
@@ -111,7 +110,6 @@ class SharedAreShown(Operation):
     is_check: ClassVar[bool] = True
 
     def apply(self, world: World) -> None:
-        """Check."""
         shown = {
             conflict.address
             for machine in world.running()
@@ -143,7 +141,6 @@ class Removed(Operation):
     host: int = 1
 
     def apply(self, world: World) -> None:
-        """Check."""
         for machine in world.running():
             others = machine.number != self.host and machine.daemon is not None
             if others and machine.daemon and name_of(self.host) in machine.daemon.ipam.ring.owners:
@@ -162,12 +159,9 @@ def _listed(addresses: set[IPv4Address]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class NoErrors(Operation):
-    """No daemon has logged an error."""
-
     is_check: ClassVar[bool] = True
 
     def apply(self, world: World) -> None:
-        """Check."""
         if world.invariants.errors:
             raise Violation(f"an error was logged: {world.invariants.errors[0]}")
 
@@ -208,7 +202,6 @@ class FramesPass(Operation):
     broadcasts: bool = False
 
     def apply(self, world: World) -> None:
-        """Check."""
         hosts = [machine for machine in world.machines.values() if machine.powered]
         problem = route_problem(hosts)
         if not problem and self.broadcasts:
@@ -225,7 +218,6 @@ class KnownToForward(Operation):
     host: int = 1
 
     def apply(self, world: World) -> None:
-        """Check."""
         name = world.machines[self.host].name
         for machine in world.machines.values():
             if (daemon := machine.daemon) and name not in daemon.node.without_daemon(daemon.now.mono):
@@ -262,7 +254,6 @@ class NoVotes(Operation):
     reset: bool = False
 
     def apply(self, world: World) -> None:
-        """Check."""
         if self.reset:
             world.invariants.votes.clear()
         elif votes := world.invariants.votes:

@@ -42,14 +42,12 @@ class CustomCluster:
 
     @property
     def degree(self) -> int:
-        """``links``, or its default."""
         if self.links is not None:
             return self.links
         return 0 if self.peers <= FULL_MESH else DEGREE
 
     @property
     def length(self) -> float:
-        """``minutes``, or its default."""
         if self.minutes is not None:
             return self.minutes
         return 3.0 if self.peers <= LARGE else 1.0

@@ -261,7 +261,6 @@ class Invariants:
             self.errors.append(f"h{machine.number}: {text}")
 
     def closed_link(self, machine: Machine, reason: str) -> None:
-        """A daemon closed a connection."""
         self.closings[reason] += 1
         self._log.add(machine.number, f"closes a connection: {reason}")
 

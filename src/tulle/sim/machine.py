@@ -194,7 +194,6 @@ class Machine:
             self.call(lambda: self._release(ident))
 
     def cancel_request(self, ident: str) -> None:
-        """Cancel the request for this container's address."""
         daemon = self.daemon
         for ticket, asked in list(self.waiting.items()):
             if asked.ident == ident and daemon is not None:

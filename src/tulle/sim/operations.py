@@ -86,8 +86,6 @@ class Snapshot(Operation):
 
 @dataclass(frozen=True, slots=True)
 class DiskFull(Operation):
-    """A disk is full, or has space again."""
-
     host: int
     full: bool = True
 
@@ -151,8 +149,6 @@ class Block(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Unblock(Operation):
-    """Ends ``Block``."""
-
     source: int
     target: int
 

@@ -59,11 +59,9 @@ class Paths:
         self._quality = quality
 
     def block(self, source: str, target: str) -> None:
-        """Block one direction."""
         self._blocked.add((source, target))
 
     def unblock(self, source: str, target: str) -> None:
-        """End ``block``."""
         self._blocked.discard((source, target))
 
     def partition(self, groups: Sequence[Iterable[str]]) -> None:
@@ -108,7 +106,6 @@ class Paths:
         self._sends_icmp |= set(map(renamed, self._sends_icmp))
 
     def heal(self) -> None:
-        """Remove all interruptions."""
         self._groups, self._uplink_qualities, self._uplink_mtus, self._sends_icmp = {}, {}, {}, set()
         for broken in (self._blocked, self._no_tunnels, self._no_datagrams, self._no_streams):
             broken.clear()

@@ -34,7 +34,6 @@ class Plan:
 
     @property
     def hosts(self) -> range:
-        """All host numbers."""
         return range(1, self.settings.hosts + 1)
 
     @property

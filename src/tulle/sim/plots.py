@@ -26,7 +26,6 @@ def blocks(values: Sequence[float], width: int) -> str:
 
 
 def number(value: float) -> str:
-    """A number in a short form."""
     if value >= 1000:
         return f"{value:,.0f}"
     return f"{value:.3g}"

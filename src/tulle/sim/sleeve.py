@@ -101,7 +101,6 @@ class SimulatedSleeve:
                 }
 
     def take(self, datagram: Datagram, source: UdpAddress) -> None:
-        """See ``internet.DatagramReceiver``."""
         path = self._by_index.get(datagram.index)
         if path is not None:
             path.received += 1

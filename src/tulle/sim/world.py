@@ -117,7 +117,6 @@ class World:
             self._cut_off |= set(self.settings.keyless)
 
     def restart_router(self, site: int, new_address: bool, keeps_ports: bool) -> None:
-        """See ``operations.RestartRouter``."""
         router = self.routers[site]
         router.forget_all(keeps_ports)
         if new_address:
@@ -129,7 +128,6 @@ class World:
         self.paths_changed()
 
     def readdress(self, number: int) -> None:
-        """See ``operations.Readdress``."""
         machine = self.machines[number]
         self.settings = replace(self.settings, readdressed=(*self.settings.readdressed, number))
         for old, new in zip(machine.addresses, self.settings.addresses(number), strict=True):

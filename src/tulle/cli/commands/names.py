@@ -55,7 +55,6 @@ def dns_add(session: Session, hostname: str | None, words: tuple[str, ...], as_j
 
 
 def _own_records(session: Session) -> set[tuple[str, str, str]]:
-    """The DNS records that this host has registered."""
     report = session.client.get_json("report")
     return {
         (entry["Hostname"], entry["ContainerID"], entry["Address"])

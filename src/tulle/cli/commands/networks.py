@@ -90,7 +90,6 @@ def create(session: Session, /, name: str, if_needed: bool, as_json: bool, **opt
 
 
 def _existing(session: Session, name: str) -> Any:
-    """The network with this name; None if there is none."""
     networks = session.client.get_json("networks")["networks"]
     return next((network for network in networks if network["name"] == name), None)
 

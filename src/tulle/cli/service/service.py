@@ -151,7 +151,6 @@ def adopt_settings(session: Session) -> None:
 
 
 def state_dir_of(session: Session) -> str:
-    """The state directory of the service."""
     return configured_path(service_settings.effective_variables(), "state_dir") or session.state_dir
 
 

@@ -98,7 +98,6 @@ def _is_set(line: str, wanted: re.Pattern[str]) -> bool:
 
 
 def read_settings(data: bytes) -> Settings:
-    """Read the content of the file."""
     settings = Settings()
     if b"\0" in data:
         text = "it is not UTF-8 text, so systemd ignores all of it; save it as UTF-8"

@@ -126,7 +126,6 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def key(self) -> str:
-        """Identifies the record."""
         return _key(self.container.id, self.network)
 
     def wiring(self, network: Network, mac: str) -> Wiring:
@@ -226,7 +225,6 @@ class Attachments:
             self._keep(Save(_KIND, record.key, msgspec.json.encode(record, enc_hook=str)))
 
     def restore(self, container_id: str, records: Iterable[Attachment]) -> None:
-        """Replace all records of a container with these."""
         former = {record.network for record in self.of(container_id)}
         for record in records:
             self.put(record)

@@ -173,7 +173,6 @@ class Exposures:
         return await uncancelled(self._hide(lambda address: self._addresses.matches(address, specs)))
 
     async def hide_all(self) -> None:
-        """Remove all addresses from the host."""
         await self._hide(lambda _: True)
 
     async def _hide(self, is_meant: Callable[[IPv4Interface], bool]) -> list[IPv4Interface]:

@@ -221,7 +221,6 @@ class Inventory:
         return self.get(self.id_of(endpoint))
 
     def attached_as(self, attachment_id: str) -> ContainerInfo | None:
-        """The container with this ``attachment_id``."""
         return self.get(self._ids.get(("attachment", attachment_id), ""))
 
     def with_address(self, address: IPv4Address) -> ContainerInfo | None:
@@ -286,7 +285,6 @@ class Inventory:
             listener(before, container)
 
     def remove(self, container_id: str) -> None:
-        """A container no longer exists."""
         if (before := self._unindex(container_id)) is not None:
             self._store(container_id, None)
             for listener in self.listeners:

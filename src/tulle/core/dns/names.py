@@ -258,7 +258,6 @@ class Names:
         }
 
     def container_gone(self, container: str) -> None:
-        """Remove every name of a container."""
         self.unnamed.pop(container, None)
         failures.cured(_NAME, of=container)
         if self._runner.node.names is not None:
@@ -266,13 +265,11 @@ class Names:
             self._runner.pump()
 
     def address_gone(self, container: str, address: IPv4Address) -> None:
-        """Remove the names of a container at one address."""
         if self._runner.node.names is not None:
             self._runner.node.names.remove(container, None, address, now())
             self._runner.pump()
 
     def holders(self) -> Collection[str]:
-        """Every container that has a name here."""
         names = self._runner.node.names
         return names.containers() if names is not None else ()
 

@@ -171,7 +171,6 @@ class DnsViews:
         return not (is_starting and self._view(endpoints).starting)
 
     def has_chosen_dns(self, endpoint: Endpoint) -> bool:
-        """Whether a Docker container has ``--dns``."""
         container = self._describe(endpoint)
         return container is not None and container.has_chosen_dns
 

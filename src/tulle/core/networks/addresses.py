@@ -374,7 +374,6 @@ class NetworkAddresses:
         return {address for network in networks for address in stand_ins(network, whole, held)}
 
     def by_network(self, held: Iterable[IPv4Interface]) -> list[tuple[Network, list[IPv4Interface]]]:
-        """The addresses that a container holds, for each of its networks."""
         found: list[tuple[Network, list[IPv4Interface]]] = []
         rest = list(held)
         possible = {

@@ -99,7 +99,6 @@ class Links:
             link.drop()
 
     def next_number(self) -> LinkId:
-        """A new link number, unique in this process."""
         return LinkId(next(self._numbers))
 
     def dial(self, target: Address) -> None:

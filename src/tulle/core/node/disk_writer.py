@@ -67,7 +67,6 @@ class DiskWriter:
         await self._written.wait()
 
     def close(self) -> None:
-        """Finish all writes."""
         self._thread.close()
 
 

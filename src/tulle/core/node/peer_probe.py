@@ -26,7 +26,6 @@ class PortState(Enum):
 
 
 async def probe(address: Address) -> PortState:
-    """Try to connect to this address."""
     try:
         async with asyncio.timeout(TIMEOUT):
             _, writer = await asyncio.open_connection(*address)

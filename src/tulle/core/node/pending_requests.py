@@ -53,6 +53,5 @@ class Tickets:
             response.set_exception(error)
 
     def fail_all(self, error: UserError) -> None:
-        """Deliver this error to all pending requests."""
         for ticket in list(self._waiting):
             self.failed(ticket, error)

@@ -271,7 +271,6 @@ class NodeRunner:
         self._pump_soon()
 
     def link_dial_failed(self, target: Address, reason: str, failure: DialFailure) -> None:
-        """A connection to a peer failed."""
         self.node.mesh.dial_failed(target, reason, now(), failure)
         self._pump_soon()
 

@@ -132,7 +132,6 @@ class NativePathMonitor:
         """Ignored: lost probes show the same."""
 
     def arrived(self, arrival: ReceivedMessage, now: Instant) -> None:
-        """Handle a probe or a reply."""
         self._received += 1
         try:
             message = decode(arrival.message)

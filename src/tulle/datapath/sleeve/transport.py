@@ -107,7 +107,6 @@ class SleeveTransport:
         self._by_link[neighbour.link] = path
 
     def link_down(self, link: LinkId, now: Instant) -> None:
-        """Close the path of a link."""
         path = self._by_link.pop(link, None)
         if path is not None:
             self._close(path)
@@ -217,11 +216,9 @@ class SleeveTransport:
             self._close(known)
 
     def path_status(self, path: PathId) -> TransportStatus:
-        """The status of any path."""
         return self._paths[path].monitor.status()
 
     def link_of(self, path: PathId) -> LinkId | None:
-        """The link that a path belongs to; None if it has none, or is closed."""
         known = self._paths.get(path)
         return None if known is None else known.link
 
@@ -265,7 +262,6 @@ class SleeveTransport:
             self._update(path)
 
     def tick(self, now: Instant) -> None:
-        """Do what is due."""
         for number in self._due_times.take(now.mono + TIMER_SLACK):
             path = self._paths[number]
             path.monitor.tick(now)

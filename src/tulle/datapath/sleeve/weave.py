@@ -130,7 +130,6 @@ class WeavePathMonitor:
         self.tick(now)
 
     def tick(self, now: Instant) -> None:
-        """Do what is due."""
         self._update_state(now.mono)
         if self._next_heartbeat <= now.mono + TIMER_SLACK:
             self._next_heartbeat = now.mono + (SLOW if self._heartbeats_pass else FAST)

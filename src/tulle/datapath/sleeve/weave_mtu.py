@@ -63,7 +63,6 @@ class MtuSearch:
 
     @property
     def is_finished(self) -> bool:
-        """Whether the search has a result."""
         return self.known and self._passes + 1 >= self._fails
 
     @property

@@ -202,12 +202,10 @@ class EgressGateways:
         return [network for gateway in self.own() for network in self._networks_of(gateway)]
 
     def own_subnets(self) -> list[IPv4Network]:
-        """The subnets of ``own_networks``."""
         return list(filter(None, (subnet_of(self._node, own_network) for own_network in self.own_networks())))
 
     @property
     def are_used(self) -> bool:
-        """Whether there is a gateway, or a gateway route."""
         return bool(self.all() or self._earlier.remote())
 
     async def update(self, path: KernelPath) -> None:

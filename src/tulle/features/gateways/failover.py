@@ -76,5 +76,4 @@ class Failover:
         return state.active
 
     def keep_only(self, gateways: Container[Gateway]) -> None:
-        """Forget the gateways that were removed."""
         self._states = {gateway: state for gateway, state in self._states.items() if gateway in gateways}

@@ -26,7 +26,6 @@ SYNC_DELAY = 5.0
 
 
 def number_of(node: Node, network: Network) -> int:
-    """The number of a network in the kernel's maps."""
     return node.networks.number(network) if node.networks is not None and network.isolated else 0
 
 

@@ -197,7 +197,6 @@ class VpnClients:
         return whole is None or client.interface.network.subnet_of(whole)
 
     def network_of(self, client: Client) -> Network | None:
-        """The network of a client; None if it was removed."""
         if not client.network:
             return SHARED
         return self._node.networks.live.get(client.network) if self._node.networks is not None else None

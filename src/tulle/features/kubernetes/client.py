@@ -169,7 +169,6 @@ class Client:
             paging["continue"] = page.metadata.next_page
 
     async def version(self, path: str, query: Mapping[str, str]) -> str:
-        """The present version of a list."""
         async with self._request("GET", path, {**query, "limit": "1"}) as response:
             return msgspec.json.decode(await response.read(), type=_Envelope).metadata.resource_version
 
@@ -335,7 +334,6 @@ class Watch(Generic[T]):
 
     @property
     def only(self) -> T | None:
-        """The object with the ``name``."""
         return next(iter(self.objects.values()), None)
 
     async def run(self) -> None:

@@ -143,7 +143,6 @@ def find(pod_range: IPv4Network, bridge: str) -> dict[PodNetwork, Leftovers]:
 
 
 def flannel_pods() -> int:
-    """The number of pods on flannel's bridge."""
     if (index := interfaces.index_of(FLANNEL_BRIDGE)) is None:
         return 0
     with Rtnl() as rtnl:

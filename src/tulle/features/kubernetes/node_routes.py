@@ -91,7 +91,6 @@ class NodeRouting:
         return problems
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         if self._lock.locked():
             return []
         table = await self._table.differences(complete, partial(self._write, None))

@@ -155,7 +155,6 @@ class Nodes:
         return self._nodes.objects.get(self._name) if self._nodes.is_complete else None
 
     def internal_addresses(self) -> dict[str, tuple[Address, ...]]:
-        """The InternalIPs of each Node."""
         return {node.key: tuple(filter(None, map(parse_ip_address, node.internal_ips))) for node in self.all}
 
     def connected(self) -> dict[PeerName, Node]:

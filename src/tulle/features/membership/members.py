@@ -135,7 +135,6 @@ class Members:
         )
 
     def join_tokens(self) -> list[JoinToken]:
-        """The join tokens that can still be used."""
         members = self.channel
         return [
             JoinToken(
@@ -239,7 +238,6 @@ class Members:
             failures.cured("password file")
 
     def problems(self) -> list[Problem]:
-        """Problems with the membership of this host."""
         members, mesh = self._runner.node.members, self._runner.node.mesh
         if members is None:
             return []

@@ -208,7 +208,6 @@ class OverlappingNetworks(Feature):
             self._written = commands
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         return await self._table.differences(complete, self._restore)
 
     async def _restore(self) -> None:

@@ -141,7 +141,6 @@ class PolicyEnforcer:
         return path.container_maps.rules.permits(endpoint.index)
 
     def refused(self, endpoint: Endpoint) -> int:
-        """The number of packets that the rules of an endpoint have refused."""
         path = self._path()
         return path.container_maps.rules.refused(endpoint.index) if isinstance(path, KernelPath) else 0
 
@@ -210,7 +209,6 @@ class PolicyEnforcer:
         self._set(ident, given, there)
 
     def forget(self, ident: str) -> None:
-        """A container was removed."""
         self._set(ident, NOTHING, ())
 
     def _set(self, ident: str, given: StoredPolicy, endpoints: Iterable[Endpoint]) -> None:

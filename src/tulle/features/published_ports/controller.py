@@ -58,7 +58,6 @@ class PublishedPortsController:
         return next((str(subnet) for subnet in subnets if client in subnet), "")
 
     def changed(self) -> None:
-        """Names or settings may have changed."""
         self._check.request()
 
     async def run(self) -> None:

@@ -63,7 +63,6 @@ class DockerIpv6Ports(Feature):
         return self._proxied
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         return await self._table.differences(complete, self._restore)
 
     async def _restore(self) -> None:

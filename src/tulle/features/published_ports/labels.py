@@ -204,7 +204,6 @@ class PublishLabels:
         return [self._containers.full_name(name.removesuffix(zone), backend.endpoint) for name in former]
 
     def forget(self, container_id: str) -> None:
-        """A container was removed."""
         self._logged.pop(container_id, None)
         self._chosen.pop(container_id, None)
 

@@ -45,7 +45,6 @@ class PortSettings:
         return "" if parts_outside(port, self._planner.open_ports.closed()) else Cause.CLOSED.value
 
     def is_published(self, wanted: PublishedPort) -> bool:
-        """Whether ``add`` has published exactly this."""
         return wanted in self._settings()
 
     async def withdraw(self, port: Port) -> None:

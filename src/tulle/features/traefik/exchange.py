@@ -57,7 +57,6 @@ class Exchange:
         rpc.serve(SUBJECT, self._respond)
 
     def publish(self, offer: Offer) -> None:
-        """Set this host's offer."""
         if offer != self.own:
             before, self.own = self.own or Offer(), offer
             self._proxy_changes += offer.proxies != before.proxies

@@ -20,7 +20,6 @@ from tulle.report.schema import ContainerReport
 
 
 def name_of(row: ContainerReport, node: Node, network: Network) -> str:
-    """The name of a container of this host on a network."""
     domain = node.names.domain if node.names is not None else ""
     return container_name(row.container, row.name, row.names, domain, network.name)
 

@@ -85,7 +85,6 @@ class TrafficTotals:
         return {self._shared_network, *(network.name for network in networks)}
 
     def name_of(self, network: Network) -> str:
-        """The name of a network in metrics and responses."""
         return network.name or self._shared_network
 
     def by_network(self) -> list[NetworkTotals]:

@@ -76,7 +76,6 @@ def detach(ifindex: int, direction: Direction, program_id: int) -> None:
 
 
 def id_of(program: int) -> int:
-    """The id of the program with this descriptor."""
     return int(_info(program).id)
 
 

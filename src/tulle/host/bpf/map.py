@@ -131,7 +131,6 @@ class Map(RawMap, Generic[K, V]):
             self.fd = -1
 
     def get(self, key: K) -> V | None:
-        """The value; None if there is none."""
         raw = self.get_raw(self.layout.key.pack(key), self.layout.value.size)
         return None if raw is None else self.layout.value.unpack(raw)
 
@@ -185,7 +184,6 @@ class PerCpuMap(Map[K, V]):
     """A map with one value per CPU: read it with ``per_cpu``."""
 
     def per_cpu(self, key: K) -> list[V]:
-        """One value per possible CPU."""
         size = self.layout.value.size
         stride = -(-size // _PER_CPU_ALIGNMENT) * _PER_CPU_ALIGNMENT
         cpus = self._lib.call("libbpf_num_possible_cpus")

@@ -15,7 +15,6 @@ class KeyedLock:
 
     @asynccontextmanager
     async def of(self, key: str) -> AsyncIterator[None]:
-        """Wait for the lock of this key, and hold it."""
         self._users[key] += 1
         try:
             async with self._locks.setdefault(key, asyncio.Lock()):

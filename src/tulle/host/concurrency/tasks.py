@@ -18,14 +18,12 @@ class Tasks:
         self._running: set[asyncio.Task[None]] = set()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Run ``work`` in the background."""
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
         task.add_done_callback(self._finished)
         return task
 
     def __len__(self) -> int:
-        """How many are running."""
         return sum(not task.done() for task in self._running)
 
     async def finish(self, within: float | None = None) -> None:

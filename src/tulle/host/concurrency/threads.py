@@ -70,7 +70,6 @@ class Workers:
             raise
 
     def run(self, work: Callable[[], Result]) -> "asyncio.Future[Result]":
-        """Run ``work`` in one of the threads."""
         return _PendingResult(work, self._calls.put).future
 
     def works(self) -> bool:

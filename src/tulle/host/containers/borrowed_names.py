@@ -70,7 +70,6 @@ def give_back(host: Rtnl, inside: Rtnl, veth: str) -> None:
 
 
 def lent_name(link: Link) -> str:
-    """The name that this link has lent, if any."""
     return link.alias if link.name.startswith(_LENDER) else ""
 
 

@@ -94,7 +94,6 @@ class Veths:
 
     @property
     def bridge(self) -> str:
-        """The name of the bridge."""
         return self._config.bridge
 
     @property

@@ -42,7 +42,6 @@ class Exposure:
 
     @property
     def bridge(self) -> str:
-        """The name of the bridge."""
         return self._bridge.name
 
     async def start(self, transport: str = "") -> list[Exposed]:

@@ -23,7 +23,6 @@ class WeaveVeth(msgspec.Struct, frozen=True):
 
 
 async def list_weave_veths() -> list[WeaveVeth]:
-    """All such veths on this host."""
     return await asyncio.to_thread(_list)
 
 

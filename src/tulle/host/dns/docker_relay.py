@@ -89,7 +89,6 @@ class DockerRelay:
         return None
 
     async def stop(self) -> None:
-        """Drop all pending queries."""
         for channel in self._channels.values():
             channel.pending.clear()
         await self._tasks.stop()

@@ -86,7 +86,6 @@ class FairQueue:
         return self._refusals
 
     async def stop(self) -> None:
-        """Drop all pending queries."""
         self._waiting.clear()
         self._pending.clear()
         self._count = 0

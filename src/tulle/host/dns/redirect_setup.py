@@ -62,8 +62,6 @@ _SUSPENDED = "tulle-dns-suspended"
 
 
 class State(enum.Enum):
-    """The state of the redirection in a container."""
-
     ACTIVE = enum.auto()
     SUSPENDED = enum.auto()
     REFUSED = enum.auto()
@@ -202,7 +200,6 @@ def fingerprint(resolver: IPv4Address) -> str:
 
 
 def remove() -> None:
-    """Remove everything that ``install`` added."""
     tables = nft.table_names()
     if _LOCALNET_BEFORE in tables:
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])

@@ -111,7 +111,6 @@ class RedirectedQueries:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no query is pending."""
         return self._relay.is_idle and self._upstream.is_idle and (not self.tcp or self.tcp.is_idle)
 
     async def stop(self) -> None:

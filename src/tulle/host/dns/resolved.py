@@ -67,7 +67,6 @@ class Resolved:
         return self._reconciled is not None and not self.needs_fallback
 
     async def differences(self, _complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         state = self._state()
         if self._reconciled == state:
             return []

@@ -125,7 +125,6 @@ class DnsServer:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no query is pending."""
         return self.upstream.is_idle and all(tcp.is_idle for _, tcp in self._ports)
 
     @property
@@ -193,7 +192,6 @@ class DnsServer:
         return searched or await ask(query)
 
     def _is_self(self, address: str) -> bool:
-        """Whether this server has ``address``."""
         host, port = self.listen
         if (is_shared := address in (FOR_HOST, str(DEFAULT_RESOLVER))) or port != self.upstream.port:
             return is_shared

@@ -73,7 +73,6 @@ class TcpPort:
         self._socket.close()
 
     async def close(self) -> None:
-        """Close the port and all connections."""
         self.pause()
         self._socket.close()
         await self._connections.stop()

@@ -63,11 +63,9 @@ class Upstream:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no query is pending."""
         return self.queue.is_idle and self.held.is_idle
 
     async def stop(self) -> None:
-        """Drop all pending queries."""
         await self.queue.stop()
         await self.held.stop()
 

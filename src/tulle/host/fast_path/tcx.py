@@ -34,13 +34,11 @@ def attach_last(link: int, direction: Direction, program: int) -> None:
 
 
 def detach(link: int) -> None:
-    """Remove the fast path's programs from a link."""
     for direction in Direction:
         _detach(link, direction)
 
 
 def links_with_programs() -> set[int]:
-    """The indexes of all links that have a program of the fast path."""
     links = [index for index, name in socket.if_nameindex() if not is_container_veth(name)]
     return {link for link in links for direction in Direction if _our_programs(link, direction)}
 

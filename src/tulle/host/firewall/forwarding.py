@@ -48,13 +48,11 @@ class Forwarding:
         return f"forwarding from and to {self.link or self.bridge}"
 
     def difference(self, rtnl: Rtnl) -> str:
-        """See KernelObject."""
         settings = [*map(_sysctl_of, self._needed(rtnl)), ipv6_forwarding.SETTING]
         off = [setting for setting in settings if sysctl.read(setting) == "0"]
         return f"was turned off (net/{off[0]})" if off else ""
 
     def restore(self, rtnl: Rtnl) -> None:
-        """See KernelObject."""
         links, lacks_ipv6 = self._needed(rtnl), sysctl.read(ipv6_forwarding.SETTING) == "0"
         if not is_router():  # otherwise another process owns the settings of the other links
             links = [link for link in os.listdir("/proc/sys/net/ipv4/conf") if link != "all"]
@@ -87,7 +85,6 @@ class NoRouter:
         """The links that were seen in the table of each family."""
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         found = []
         for family, table in self._tables.items() if complete else ():
             if wrong := await asyncio.to_thread(self._difference, family):

@@ -173,7 +173,6 @@ class HostAccessTable:
         return [Route(bridge, inside, _ROUTING_TABLE), _LAST_RESORT] if inside is not None else []
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         return await self._table.differences(complete, self._load)
 
 

@@ -127,7 +127,6 @@ def _uplinks(rtnl: Rtnl, routes: list[Any], bridges: Mapping[int, str]) -> set[i
 
 
 def _routes(rtnl: Rtnl, table: int | None = None) -> list[Any]:
-    """The routes of both IP versions."""
     families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
     return [route for family in families for route in rtnl.dump(netlink.list_routes(table, family=family))]
 

@@ -237,7 +237,6 @@ class PublishedPortsTable:
         return False
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         if self.ports and interfaces.index_of(self._bridge) != self._index:
             return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
         found = await self._table.differences(complete, self._restore) if self.ports else []

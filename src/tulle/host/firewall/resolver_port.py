@@ -89,7 +89,6 @@ class ResolverPort:
         await asyncio.to_thread(self._table.remove)
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         return await self._table.differences(complete, self._load)
 
     async def _load(self) -> None:

@@ -103,7 +103,6 @@ class SourceRouting:
             await self._reconcile()
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         if not self._is_wanted or self._lock.locked():
             return []
         marks, wanted, actual = await asyncio.to_thread(_read)

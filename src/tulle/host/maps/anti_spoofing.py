@@ -127,7 +127,6 @@ class AntiSpoofingMaps:
             self._owned.delete(key)
 
     def ifindexes(self) -> set[int]:
-        """All protected veths."""
         return {ifindex for ifindex, _ in self._guards.items()} | self._listed.keys() - {0}
 
     def forget(self, ifindexes: Iterable[int]) -> None:

@@ -149,7 +149,6 @@ class GatewayEntry(msgspec.Struct, frozen=True):
         return "the entry for the gateway in the forwarding table of the bridge"
 
     def difference(self, rtnl: Rtnl) -> str:
-        """See KernelObject."""
         port = interfaces.index_of(self.vxlan)
         link = rtnl.get(netlink.get_link(self.vxlan)) if port else None
         bridge = link.get_attr("IFLA_MASTER") if link is not None else None
@@ -159,7 +158,6 @@ class GatewayEntry(msgspec.Struct, frozen=True):
         return "was removed" if found is None or not found["state"] & _STATIC else ""
 
     def restore(self, rtnl: Rtnl) -> None:
-        """See KernelObject."""
         fields = {
             "family": socket.AF_BRIDGE,
             "ifindex": interfaces.index_of(self.vxlan) or 0,

@@ -124,7 +124,6 @@ class PolicyMaps:
             self.named.discard(address)
 
     def set_hosts(self, macs: Set[bytes]) -> None:
-        """Set the MAC addresses of the bridges of other hosts."""
         for mac in self._hosts - macs:
             self._host_macs.delete(mac)
             self._hosts.discard(mac)

@@ -10,7 +10,6 @@ from tulle.host.netlink.requests import Rtnl
 
 
 async def set_alias(device: str, text: str) -> None:
-    """Set the alias of this interface, if it exists."""
     await asyncio.to_thread(_set, device, text)
 
 

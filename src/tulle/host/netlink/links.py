@@ -26,12 +26,10 @@ class Link(msgspec.Struct, frozen=True):
 
 
 def list_links(rtnl: Rtnl, kind: str = "") -> list[Link]:
-    """All links of the namespace, or the links of one kind."""
     return [link for link in map(_link, rtnl.dump(netlink.list_links(kind))) if kind in ("", link.kind)]
 
 
 def bridge_ports(rtnl: Rtnl, bridge: int) -> list[Link]:
-    """The links on the bridge with this index."""
     found = rtnl.dump(Request(netlink.GETLINK, 0, {}, [("IFLA_MASTER", bridge)]))
     return [link for link in map(_link, found) if link.master == bridge]
 

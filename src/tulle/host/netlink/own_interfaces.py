@@ -24,7 +24,6 @@ def bridge_index(name: str) -> int:
 
 
 def device_name(bridge: str) -> str:
-    """The name of the WireGuard device of a bridge."""
     return f"{bridge}-wg"
 
 

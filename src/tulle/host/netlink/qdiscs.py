@@ -40,6 +40,5 @@ def limit_rate(ifindex: int, bits_per_second: int) -> None:
 
 
 def remove_filter_hooks(ifindex: int) -> None:
-    """Remove the qdisc ``clsact`` with its filters."""
     with NetlinkSocket(socket.NETLINK_ROUTE) as rtnl:
         rtnl.request(_DELQDISC, ACK, _HEADER.pack(0, ifindex, 0, _HOOKS, 0))

@@ -449,7 +449,6 @@ def stateful(statement: Expression) -> bytes:
 
 
 def nested(kind: int, value: bytes) -> bytes:
-    """An attribute that contains attributes."""
     return attribute(kind | NESTED, value)
 
 

@@ -58,7 +58,6 @@ def put(where: Expression, value: object) -> Expression:
 
 
 def prefix(network: IPv4Network | IPv6Network) -> Expression:
-    """The addresses of a network."""
     return {"prefix": {"addr": str(network.network_address), "len": network.prefixlen}}
 
 

@@ -352,7 +352,6 @@ def limit_of(member: bytes) -> tuple[int, bool]:
 
 
 def parse_networks(members: Iterable[bytes]) -> frozenset[IPv4Network]:
-    """The networks in a set of intervals."""
     limits = sorted(map(limit_of, members))
     found: list[IPv4Network] = []
     for (start, begins), (end, _) in pairwise([*limits, (1 << 32, False)]):

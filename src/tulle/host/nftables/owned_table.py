@@ -130,7 +130,6 @@ class OwnedTable:
             self._expect(nft.encode(commands))
 
     def remove(self) -> None:
-        """Remove the table, if there is one."""
         with self._lock:
             if nft.exists(self._name, self._family):
                 nft.apply_here(nft.removal(self._name, self._family))

@@ -67,7 +67,6 @@ class Pinged(NamedTuple):
 
 
 def ping_host(target: IPv4Address | IPv6Address, seconds: float) -> bool:
-    """Whether another host replies to a ping."""
     return ping(target, 0, seconds).answered
 
 

@@ -159,7 +159,6 @@ class EndToEndEncryption:
         return True
 
     def flush(self) -> None:
-        """Send frames that wait."""
         for peer in self._waiting:
             self._senders[peer].outward.flush()
         self._waiting.clear()
@@ -191,7 +190,6 @@ class EndToEndEncryption:
         self._buffers.opened.clear()
 
     def is_ours(self, frame: memoryview) -> bool:
-        """Whether this host is the destination of a frame."""
         settings = self._settings
         return settings is not None and self._outlets.names.get(ROUTE.unpack_from(frame)[1]) == settings.me
 

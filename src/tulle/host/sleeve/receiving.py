@@ -28,8 +28,6 @@ class UnitHandler(Protocol):
 
 
 class PathReceiver:
-    """The receiving half of a path to a tulle peer."""
-
     def __init__(
         self,
         keys: Keyring | None,

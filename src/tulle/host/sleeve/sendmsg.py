@@ -102,7 +102,6 @@ class Sending:
             self.flush()
 
     def flush(self) -> None:
-        """Send what was posted."""
         waiting = self.waiting
         if not waiting:
             return

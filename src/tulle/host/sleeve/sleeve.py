@@ -127,7 +127,6 @@ class Sleeve:
         return self.end_to_end.active
 
     def count(self, path: PathId) -> PathCounters:
-        """The packet counters of a path."""
         found = self._paths.get(path)
         return found.count() if found is not None else _NO_COUNT
 
@@ -155,7 +154,6 @@ class Sleeve:
         }
 
     def close(self) -> None:
-        """Stop, and close all paths."""
         if self._end_reading is not None:
             self._end_reading()
             self._end_reading = None

@@ -56,7 +56,6 @@ def allow_missing_address(unbound: socket.socket) -> None:
 
 
 def is_own_address(address: str) -> bool:
-    """Whether this host has an address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:

@@ -46,7 +46,6 @@ def own_key(
 
 
 def has_other_key(directory: Path, records: Iterable[tuple[str, str, bytes]]) -> bool:
-    """Whether the file has a key, and the records have another."""
     saved = next((value for *name, value in records if tuple(name) == _RECORD), b"")
     try:
         seed = _parsed(_read(directory / FILE))

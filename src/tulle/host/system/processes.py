@@ -9,7 +9,6 @@ PROCESSES = Path("/proc")
 
 
 def processes_in(namespace: os.stat_result) -> Iterator[Path]:
-    """The directories of all processes in this network namespace."""
     return (path for path in PROCESSES.iterdir() if path.name.isdecimal() and _is_in(path, namespace))
 
 

@@ -108,7 +108,6 @@ class Switch:
         return here and not _is_isolated(source), copies
 
     def places(self) -> dict[bytes, _MacEntry]:
-        """All known MAC addresses."""
         return dict(self._macs)
 
     def forget(self, chosen: Callable[[bytes, ShortId | None], bool]) -> int:
@@ -127,7 +126,6 @@ class Switch:
         return {Pair(macs[6:], macs[:6]): traffic for macs, traffic in found.items()}
 
     def continue_counters(self, former: "Switch") -> None:
-        """Continue with the counters of an earlier switch."""
         self.counters, self._traffic = former.counters, former._traffic
 
     # -- inside --------------------------------------------------------------------------------------------

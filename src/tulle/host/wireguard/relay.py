@@ -109,7 +109,6 @@ class RelayRules:
         ]
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         if not self._is_written:
             await asyncio.to_thread(self._try_write)
             return []

@@ -67,7 +67,6 @@ class ClientTunnels:
         return _client_peers(self._device)
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``."""
         async with self._lock:
             if not self._tunnels:
                 return []

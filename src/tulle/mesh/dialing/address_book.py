@@ -138,7 +138,6 @@ class AddressBook:
         return chain.from_iterable(self._by_source(peer))
 
     def ips(self) -> frozenset[str]:
-        """The IP addresses of all other hosts."""
         return frozenset(ip for peer in self.hosts() for ip, _ in self.addresses(peer))
 
     def hosts_at(self, addresses: Collection[Address]) -> list[PeerName]:

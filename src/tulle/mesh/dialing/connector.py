@@ -159,7 +159,6 @@ class Connector:
             self.refresh_soon(now)
 
     def forget_peer(self, peer: PeerName) -> None:
-        """This peer was removed from the cluster."""
         self.book.remove(peer)
         self.plan.forget(peer)
         self._seen.by_peer.pop(peer, None)
@@ -254,7 +253,6 @@ class Connector:
         self.refresh_soon(now)
 
     def connected(self, link: Link, now: Instant) -> None:
-        """There is a new link."""
         assert link.peer is not None
         self._seen.note(link.peer, link.preference)
         self.status.left.discard(link.peer)
@@ -360,7 +358,6 @@ class Connector:
         return self._tick_at
 
     def tick(self, now: Instant) -> None:
-        """Start everything that is due."""
         if now.mono < self._tick_at:
             return
         if now.mono >= self._check_plan_at:

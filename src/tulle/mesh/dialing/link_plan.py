@@ -189,7 +189,6 @@ class LinkPlan:
         return bool(idle) or now >= min(self._lost_at.values(), default=math.inf) + SEARCH
 
     def forget(self, host: PeerName) -> None:
-        """This host was removed from the cluster."""
         self._hosts.discard(host)
 
     def planned(self) -> frozenset[PeerName] | None:

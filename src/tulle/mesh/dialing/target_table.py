@@ -74,7 +74,6 @@ class TargetTable:
         return None if target is None or self.is_configured(address) else target.expected_peer
 
     def link_at(self, address: Address) -> Link | None:
-        """The link to the peer at this address."""
         target = self.by_address.get(address)
         if target is None:
             return None

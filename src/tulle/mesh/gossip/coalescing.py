@@ -52,7 +52,6 @@ class Coalescing:
             self.defer(channel, keys, sender)
 
     def tick(self, now: Instant) -> None:
-        """Forward what is due."""
         for channel in [
             waiting_channel for waiting_channel in self._waiting if now.mono >= self._next_at[waiting_channel]
         ]:

@@ -42,7 +42,6 @@ class EarlyRecords:
         return [name for name, until in self._until.items() if now.mono >= until]
 
     def drop(self, name: PeerName) -> None:
-        """The record of this peer was deleted."""
         self._until.pop(name, None)
 
     @property

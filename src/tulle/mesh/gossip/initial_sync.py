@@ -33,12 +33,10 @@ class InitialSync:
             self._due[name] = min(send_by, now.mono + QUIET_SECONDS)
 
     def cancel(self, peer: PeerName) -> None:
-        """The link to this peer has closed."""
         self._due.pop(peer, None)
         self._send_by.pop(peer, None)
 
     def next_deadline(self) -> float:
-        """When to call ``due`` next."""
         return min(self._due.values(), default=math.inf)
 
     def due(self, now: Instant) -> list[Link]:

@@ -23,7 +23,6 @@ def next_version(version: int) -> int:
 
 
 def is_peer(number: int) -> bool:
-    """Whether this is a valid peer ID."""
     return 0 < number < 1 << 48
 
 

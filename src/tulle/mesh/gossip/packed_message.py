@@ -8,7 +8,6 @@ from tulle.errors import BadMessage
 
 
 def pack(number: int, content: object) -> bytes:
-    """A message in the format with this number."""
     return bytes([number]) + msgspec.msgpack.encode(content)
 
 

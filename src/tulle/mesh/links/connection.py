@@ -135,7 +135,6 @@ class Link:
 
     @property
     def awaits_reply(self) -> bool:
-        """Whether a ``probe`` is unanswered."""
         return self.silent or self._silent_at < math.inf
 
     @property
@@ -217,7 +216,6 @@ class Link:
         return True
 
     def tick(self, now: Instant) -> None:
-        """Queue a heartbeat if it is due."""
         if now.mono >= self._silent_at:
             self.silent, self._silent_at = True, math.inf
         if now.mono >= self._heartbeat:
@@ -231,7 +229,6 @@ class Link:
         return now.mono >= self._deadline
 
     def view(self) -> LinkView:
-        """A snapshot of this connection for status pages."""
         hello = self.hello
         return LinkView(
             link=self.id,

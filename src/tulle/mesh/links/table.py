@@ -55,12 +55,10 @@ class LinkTable:
 
     @property
     def all(self) -> Mapping[LinkId, Link]:
-        """Every open connection."""
         return MappingProxyType(self._all)
 
     @property
     def up(self) -> Mapping[PeerName, Link]:
-        """The link to each neighbour."""
         return MappingProxyType(self._up)
 
     @property

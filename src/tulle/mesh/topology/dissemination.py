@@ -122,7 +122,6 @@ class TopologyGossip:
             self._schedule(peer, self._fanout.not_neighbours_of(peer, news), now)
 
     def neighbour_down(self, peer: PeerName, now: Instant) -> None:
-        """The link to this peer has closed."""
         recent = now.mono - RECENT_SECONDS
         sent = self._receipts.neighbour_down(peer) & self._sources.since(recent)
         unsent = self._pending.pop(peer, set()) | self._held.pop(peer, set())

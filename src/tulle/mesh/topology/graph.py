@@ -83,7 +83,6 @@ class Graph:
         return bit is not None and self._established[bit] != self.mutual[bit]
 
     def contradicted(self) -> list[PeerName]:
-        """All peers for which ``is_contradicted`` holds."""
         return list(compress(self.names, map(ne, self._established, self.mutual)))
 
     def has_lost_half(self, name: PeerName) -> bool:

@@ -38,7 +38,6 @@ class LinkFailures:
         self._starting = Kept[PeerName](STARTUP_SECONDS)
 
     def forget(self, hosts: Iterable[PeerName]) -> None:
-        """These hosts were removed from the topology."""
         for host in hosts:
             self._starting.drop(host)
 

@@ -49,7 +49,6 @@ class MissingPeers:
             self.due = mono + self._interval
 
     def tick(self, mono: float) -> None:
-        """Send the requests that are due."""
         if mono < self.due:
             return
         missing = sorted(self._missing())

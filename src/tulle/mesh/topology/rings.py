@@ -25,7 +25,6 @@ def _positions(host: PeerName) -> tuple[int, ...]:
 
 
 def ring_neighbours(hosts: Iterable[PeerName]) -> dict[PeerName, set[PeerName]]:
-    """The predecessors and successors of each host."""
     neighbours: dict[PeerName, set[PeerName]] = {host: set() for host in hosts}
     for ring in range(RINGS):
         order = [host for _, host in sorted((_positions(host)[ring], host) for host in neighbours)]

@@ -94,7 +94,6 @@ class Topology:
 
     @property
     def me(self) -> PeerSummary:
-        """Our own description."""
         return self._peers[self._name]
 
     def merge(self, update: Iterable[PeerSummary]) -> Merge:

@@ -53,7 +53,6 @@ class LocalAddresses:
         return self.candidates() != before
 
     def candidates(self) -> tuple[Candidate, ...]:
-        """The addresses to announce."""
         ips = [str(address.ip) for address in self._local]
         local = _some([UdpAddress(ip, self._port) for ip in ips if ip not in self._floating], MAX_LOCAL)
         outside = [udp_address for udp_address in self._seen if self._is_usable(ip_address(udp_address.ip))]

@@ -62,5 +62,4 @@ class KnownNodes:
 
 
 def _contain(blocks: Blocks, *addresses: Address) -> bool:
-    """Whether any of the addresses is in any of the blocks."""
     return any(address in block for block in blocks for address in addresses)

@@ -76,7 +76,6 @@ class DockerInventory:
         """Nothing to do before Docker responds."""
 
     async def stop(self) -> None:
-        """Cancel all requests."""
         await self._rechecks.stop()
 
     def refresh(self, container_id: str) -> None:
@@ -94,7 +93,6 @@ class DockerInventory:
             self.refresh(container.id)
 
     def on_event(self, event: Event) -> None:
-        """See ``events_and_restarts.Listener``."""
         container_id, attributes = event.actor.id, event.actor.attributes
         # Network events: check the container, unless its "start" follows, or it leaves without an endpoint.
         is_starting = attributes.get("type") == "bridge" and attributes.get("container") in self._stopped
@@ -128,7 +126,6 @@ class DockerInventory:
         self.refresh(container_id)
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
-        """See ``events_and_restarts.Listener``."""
         self._stopped.clear()
         listed = {summary.id for summary in containers}
         for known in self._inventory:

@@ -58,7 +58,6 @@ class PodmanFiles:
 
     @property
     def exists(self) -> bool:
-        """Whether Podman is installed."""
         return any(map(self._files.exists, _PODMAN))
 
     @property
@@ -87,7 +86,6 @@ class PodmanFiles:
 
     @property
     def has_plugin(self) -> bool:
-        """Whether Podman can use the plugin."""
         return self.calls_plugins and any(self._files.exists(f"{place}/tulle") for place in PLUGINS)
 
     @property

@@ -77,7 +77,6 @@ def read_settings() -> Settings:
 
 
 def apply(changes: Iterable[Change]) -> None:
-    """Change the runtime settings."""
     with _connect() as client:
         for method, zone, value in changes:
             no_timeout = [0] if method == "addRichRule" else []

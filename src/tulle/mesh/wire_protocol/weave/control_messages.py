@@ -37,7 +37,6 @@ _FEATURES = gob.Map(gob.STRING, gob.STRING)
 
 
 def encode_features(values: dict[str, str]) -> bytes:
-    """Encode the body of the first frame."""
     return gob.encode((_FEATURES, values))
 
 

@@ -90,12 +90,10 @@ class MessageStream:
         return self._frame(self._packer.pack(body) if self._packer else body)
 
     def accept_secret(self, secret: bytes) -> None:
-        """See ``RenewableKeys``."""
         assert self._opener is not None
         self._opener.accept_key(secret)
 
     def send_with_secret(self, secret: bytes) -> None:
-        """See ``RenewableKeys``."""
         assert self._sealer is not None
         self._sealer.use_key(secret)
 

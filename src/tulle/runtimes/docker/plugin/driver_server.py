@@ -83,7 +83,6 @@ def _constant(response: Response) -> Call:
 
 
 def make_app(table: Mapping[str, Call]) -> web.Application:
-    """The HTTP application for Docker's requests."""
     app = web.Application(client_max_size=MAX_BODY_SIZE)
 
     async def serve(request: web.Request) -> web.Response:

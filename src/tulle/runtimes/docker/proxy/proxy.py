@@ -95,7 +95,6 @@ class Proxy:
         await self._gate.stop()
 
     def on_event(self, event: Event) -> None:
-        """See Listener."""
         if event.action == "destroy" and event.kind == "container":
             self._memory.put(event.actor.id, None)
 

@@ -33,7 +33,6 @@ class Encoder:
         self._prefixes: dict[int, tuple[Type, bytes]] = {}
 
     def write(self, kind: Type, value_body: bytes) -> None:
-        """Add a value, given as its ``body``."""
         known = self._prefixes.get(id(kind))
         prefix = known[1] if known else self._define(kind)
         write_uint(self._out, len(prefix) + len(value_body))

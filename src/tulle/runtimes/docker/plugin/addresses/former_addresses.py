@@ -58,7 +58,6 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def key(self) -> str:
-        """Identifies the address."""
         return _key(self.network_id, IPv4Address(self.address))
 
     def is_succeeded_by(self, container: Summary) -> bool:
@@ -223,7 +222,6 @@ class FormerAddresses:
 
 
 def without_number(container_name: str) -> str:
-    """A name without the number of a replica."""
     return container_name.rstrip(string.digits)
 
 

@@ -41,7 +41,6 @@ class EngineCopies:
         """The Docker IDs of the copies that tulle is removing. Docker reports that like a user's removal."""
 
     def name_of(self, network: Network) -> str:
-        """The name of a cluster network in this engine."""
         return f"{network.name}.{self._driver}" if network.name in self.local_names else network.name
 
     async def create(self, network: Network, attachable: bool = False) -> None:

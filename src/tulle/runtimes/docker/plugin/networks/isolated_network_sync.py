@@ -334,5 +334,4 @@ class IsolatedNetworkSync(NetworkSync):
 
     @property
     def pinned(self) -> Set[str]:
-        """See ``CopyPlanner.pinned``."""
         return self._planner.pinned

@@ -107,7 +107,6 @@ class NetworkRecord(msgspec.Struct, frozen=True):
 
     @property
     def subnet(self) -> IPv4Network:
-        """The subnet of its containers."""
         return IPv4Network(self.subnet_text)
 
     @property
@@ -149,7 +148,6 @@ class NetworkRecords:
         return network
 
     def find(self, ident: str) -> NetworkRecord | None:
-        """The network with this id; None if there is none."""
         return self._known.get(ident)
 
     def all(self) -> list[NetworkRecord]:

@@ -58,7 +58,6 @@ class SwarmNetworks(NetworkSync):
         return {"Options": {} if found.driver else {**options, SWARM: found.name}}  # no driver: it is new
 
     async def free(self, request: NetworkRemoval) -> dict[str, str]:
-        """A network was removed from the swarm."""
         failures.cured(request.network_id)
         return {}
 
