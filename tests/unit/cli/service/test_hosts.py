@@ -85,7 +85,8 @@ def test_a_move_to_another_cluster(tulle: Run, daemon: FakeDaemon, tmp_path: Pat
 def test_a_closed_terminal_does_not_interrupt_a_step(handler: str, is_cancelled: bool) -> None:
     """Writes to it fail. ``nohup`` ignores the signal, so that the command continues."""
     script = (
-        f"import signal; from tulle.cli import hosts; signal.signal(signal.SIGHUP, signal.{handler});"
+        "import signal; from tulle.cli.commands import hosts;"
+        f"signal.signal(signal.SIGHUP, signal.{handler});"
         "cancelled = hosts._catch_signals(''); signal.raise_signal(signal.SIGHUP); print(cancelled.is_set())"
     )
     master, terminal = os.openpty()
