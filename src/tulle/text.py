@@ -3,7 +3,9 @@ with one.
 """
 
 import codecs
+import re
 
+INVISIBLE = re.compile("[\u00a0\u00ad\u200b\u2028\u2060\ufeff]")
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it begins with

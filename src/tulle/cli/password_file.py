@@ -1,16 +1,13 @@
 """Reads the password from the first line of a file."""
 
-import re
-
 from tulle.cli.session import note
 from tulle.errors import UserError
 from tulle.membership.weak_password import COMMENT_AS_PASSWORD, is_comment
-from tulle.text import decode
+from tulle.text import INVISIBLE, decode
 
 MAX_SIZE = 64 * 1024
 """Maximum number of bytes. A larger file was probably specified by mistake."""
 
-INVISIBLE = re.compile("[\u00a0\u00ad\u200b\u2028\u2060\ufeff]")
 _QUOTATION_MARKS = ('""', "''", "\u201c\u201d", "\u201e\u201c", "\u2018\u2019", "\u00ab\u00bb")
 
 

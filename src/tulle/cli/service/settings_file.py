@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tulle.cli.flags import FLAGS
-from tulle.cli.password_file import INVISIBLE
 from tulle.cli.program_name import TULLE
+from tulle.text import INVISIBLE
 
 SETTINGS = Path("/etc/default/tulle")
 KNOWN = {
