@@ -7,8 +7,8 @@ from typing import Any
 
 from announcements import describe
 
+from testlib.multicast_groups import group_of
 from tulle.datapath.multicast.channel import GroupChannel
-from tulle.datapath.multicast.record import group_of
 from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.peer_summary import PeerSummary

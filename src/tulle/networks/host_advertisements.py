@@ -30,9 +30,6 @@ from tulle.networks import note_numbers
 from tulle.networks.network import Network
 from tulle.networks.note_numbers import BLOCK_SIZE
 
-MAX_VERSION = 1 << 53
-"""Versions up to 0.5 refuse messages with a higher note version."""
-
 MAX_NOTES = 4096
 """Maximum number of notes of one host, without empty notes."""
 

@@ -12,8 +12,8 @@ import pytest
 from lab import Lab, wait_until
 from netns.support import summed
 from netns.vxlan_lab import BRIDGE, Node, full_mesh, make_nodes
+from testlib.multicast_groups import group_of
 from tulle.datapath.multicast.pruning import Branch, GroupTables, TreeChild
-from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
 from tulle.host.bpf.layout import Counter
 from tulle.host.maps.multicast import GroupMaps

@@ -12,7 +12,8 @@ from lab import wait_until
 from lab.container import Container
 from lab.namespace import Namespace
 from netns.support import Run
-from tulle.datapath.multicast.record import Group, group_of, prunable_groups
+from testlib.multicast_groups import group_of
+from tulle.datapath.multicast.record import Group, prunable_groups
 from tulle.host.concurrency.tasks import Tasks
 from tulle.host.containers.bridge import add_port
 from tulle.host.containers.netns_lookup import find_container

@@ -4,8 +4,9 @@ know the channel."""
 from ipaddress import IPv4Address
 
 from sim.mesh.cluster import Cluster
+from testlib.multicast_groups import group_of
 from tulle.datapath.multicast.channel import GroupChannel
-from tulle.datapath.multicast.record import Group, Interest, group_of
+from tulle.datapath.multicast.record import Group, Interest
 from tulle.mesh.peername import PeerName
 
 GROUP = group_of(IPv4Address("239.1.2.3"))

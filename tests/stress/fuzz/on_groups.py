@@ -5,9 +5,10 @@ from ipaddress import IPv4Address, IPv6Address
 
 from source import Source
 
+from testlib.multicast_groups import group_of
 from tulle.datapath.multicast import wire
 from tulle.datapath.multicast.channel import GroupChannel
-from tulle.datapath.multicast.record import MAX_GROUPS, Interest, group_of
+from tulle.datapath.multicast.record import MAX_GROUPS, Interest
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.gossip.numbers import MAX_VERSION

@@ -18,7 +18,6 @@ from tulle.networks import channel as module
 from tulle.networks.channel import Entry, NetworkChannel
 from tulle.networks.host_advertisements import (
     FORMAT,
-    MAX_VERSION,
     Advertisement,
     has_ipv6_beside,
     has_isolated_address,
@@ -311,6 +310,10 @@ def test_a_restarted_daemon_supersedes_its_earlier_advertisement() -> None:
     describe(again, [], [])
     exchange(again, two)
     assert two.hosts.users(made) == []
+
+
+MAX_VERSION = 1 << 53
+"""Versions up to 0.5 refuse messages with a higher note version."""
 
 
 @pytest.mark.parametrize("version", [MAX_VERSION, MAX_VERSION - 1, 1 << 32, (1 << 64) - 1, -1, 0])

@@ -3,8 +3,9 @@
 from ipaddress import IPv4Address
 
 from node.world import Member, World
+from testlib.multicast_groups import group_of
 from tulle.datapath.multicast.pruning import TreeChild
-from tulle.datapath.multicast.record import Group, group_of
+from tulle.datapath.multicast.record import Group
 from tulle.datapath.tables import ShortId
 from tulle.mesh.peername import PeerName
 

@@ -8,7 +8,6 @@ is their digest.
 """
 
 import asyncio
-import logging
 import secrets
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -45,8 +44,6 @@ from tulle.networks.subnets import PREFIX, check_apart
 from tulle.networks.zones import zone_of
 from tulle.node.node_events import AddressesGiven, HostsChanged, NetworksChanged
 from tulle.problems import Problem
-
-log = logging.getLogger(__name__)
 
 RESTART_TIME = 5.0
 """Seconds for which a network still counts as used here after its last container has exited. A container that

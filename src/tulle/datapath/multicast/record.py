@@ -32,13 +32,6 @@ class Interest(NamedTuple):
         return self.version, self.everything, sorted(self.groups)
 
 
-def group_of(address: IPv4Address | IPv6Address) -> Group:
-    """The group with this address. Raises ValueError if it is not a multicast address."""
-    if not address.is_multicast:
-        raise ValueError(f"{address} is no multicast address")
-    return Group(_MAPPED + address.packed if address.version == 4 else address.packed)
-
-
 def parse_group(packed: bytes) -> Group:
     """The group in four or sixteen bytes. Raises BadMessage if it is not a multicast address."""
     if len(packed) == 4 and packed[0] >> 4 == 0xE:

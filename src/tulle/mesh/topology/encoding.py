@@ -31,7 +31,6 @@ from tulle.mesh.topology.topology import MAX_CONNECTIONS, MAX_PEERS, supersedes
 CHANNEL = "tulle-peers"
 
 MAX_NICKNAME = 255
-MAX_ADDRESS = 255
 _HEAD = Struct(">6sQQHBHI")
 _IPV4 = Struct(">QIH")
 _NAME = Struct(">Q")

@@ -5,8 +5,8 @@ from typing import Any, cast
 
 from node.world import RANGE, Member, World
 
+from testlib.multicast_groups import group_of
 from tulle.daemon.status.sections import dns_report, ipam_report, mac_reports, router_report, timestamp
-from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TransportState, TransportStatus
 from tulle.host.bpf.layout import Counter, Traffic

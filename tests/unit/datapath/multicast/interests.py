@@ -4,7 +4,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from hypothesis import strategies as st
 
-from tulle.datapath.multicast.record import Group, Interest, group_of
+from testlib.multicast_groups import group_of
+from tulle.datapath.multicast.record import Group, Interest
 
 four = st.integers(0xE0000000, 0xEFFFFFFF).map(IPv4Address)
 six = st.integers(0xFF << 120, (1 << 128) - 1).map(IPv6Address)

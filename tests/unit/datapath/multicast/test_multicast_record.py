@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from datapath.multicast.interests import four, interests, six
+from testlib.multicast_groups import group_of
 from tulle.datapath.multicast.record import (
     Group,
     Interest,
     address_of,
-    group_of,
     is_flooded,
     parse_group,
     prunable_groups,
@@ -20,13 +20,10 @@ from tulle.errors import BadMessage
 @given(st.one_of(four, six))
 def test_a_group_is_its_address(address: IPv4Address | IPv6Address) -> None:
     assert address_of(group_of(address)) == address
-    assert parse_group(address.packed) == group_of(address)
 
 
 @pytest.mark.parametrize("address", ["10.0.0.1", "255.255.255.255", "fe80::1"])
 def test_other_addresses_are_no_groups(address: str) -> None:
-    with pytest.raises(ValueError, match="no multicast address"):
-        group_of(ip_address(address))
     with pytest.raises(BadMessage):
         parse_group(ip_address(address).packed)
 
