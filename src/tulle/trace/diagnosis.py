@@ -435,7 +435,7 @@ def host_network_note(pod: str, node: str) -> Step:
 
 def service_note(service: str, backend: str) -> Step:
     """Why the trace of a ClusterIP is the trace of a node."""
-    text = f"is the API server's Service, which forwards to {backend}"
+    text = f"is the API server's Service, which kube-proxy should forward to {backend}"
     return Step(location=service, detail="", status="note", text=text)
 
 

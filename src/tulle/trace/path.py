@@ -105,6 +105,7 @@ class TracedPath:
     between the hosts. ``join``: the next command to connect both ends to one network, if an engine has
     reported it; see ``joining``. ``version``: the IP version that is tested; locations always have IPv4
     addresses.
+    ``via_service``: the port is tested at the Kubernetes API server's ClusterIP.
     """
 
     start: End
@@ -112,6 +113,7 @@ class TracedPath:
     port: int | None = None
     udp: bool = False
     version: Literal[4, 6] = 4
+    via_service: bool = False
     wanted_name: str = ""
     replies: Replies | None = None
     returned: bool = False

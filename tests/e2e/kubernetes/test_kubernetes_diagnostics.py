@@ -44,6 +44,12 @@ def put_api_endpoint(node: SmallNode, address: object) -> None:
     node.api.put(("endpointslices", "default", "kubernetes"), ports=[{"port": API_PORT}], endpoints=endpoints)
 
 
+def forward_cluster_ip(node: SmallNode) -> None:
+    """As kube-proxy does."""
+    service = f"ip daddr {API_CLUSTER_IP} tcp dport 443 dnat to {node.address}:{API_PORT}"
+    node.nft(f"table ip proxy {{ chain services {{ type nat hook prerouting priority -100; {service}; }}; }}")
+
+
 def problem_codes(node: SmallNode) -> set[str]:
     return {problem["Code"] for problem in node.report()["Problems"]}
 
@@ -67,12 +73,12 @@ def test_trace_applies_policies_in_the_family_of_the_address(
 def test_ufw_on_the_control_plane_node_is_reported(node: SmallNode, cleanup: contextlib.ExitStack) -> None:
     web, _ = node.pod("web")
     serve(cleanup, node, API_PORT)
-    service = f"ip daddr {API_CLUSTER_IP} tcp dport 443 dnat to {node.address}:{API_PORT}"
-    node.nft(f"table ip proxy {{ chain services {{ type nat hook prerouting priority -100; {service}; }}; }}")
+    forward_cluster_ip(node)
     wait_until(partial(ask, web, API_CLUSTER_IP, 443))
     put_api_endpoint(node, node.api.host.address)
     firewalls.start_ufw(node, firewalls.unpack())
     firewalls.ufw(node, "allow", "from", "10.99.0.0/24")  # the other nodes
+    firewalls.ufw(node, "deny", f"{API_PORT}/tcp")
     wait_until(lambda: "tulle" in node.run("iptables", "-S", "FORWARD").stdout)
     assert not is_open(web, API_CLUSTER_IP, 443)
     assert "kube-api-blocked" not in problem_codes(node), "the API server is on another machine"
@@ -81,7 +87,7 @@ def test_ufw_on_the_control_plane_node_is_reported(node: SmallNode, cleanup: con
     wait_for_trace(node.refuses, f"{API_CLUSTER_IP}:443", "is the API server's Service", "ip filter INPUT")
     with followed(Code.KUBE_API_BLOCKED, node.report, "ip filter INPUT") as advice:
         assert not is_open(web, API_CLUSTER_IP, 443), "the firewall stays as it is"
-        advice.run(lambda command: firewalls.ufw(node, *shlex.split(command)[1:]), "ufw allow")
+        advice.run(lambda command: firewalls.ufw(node, *shlex.split(command)[1:]), "ufw ")
     assert wait_until(partial(ask, web, API_CLUSTER_IP, 443))
 
     # The usual policy for a controller, which does not allow the node's address on the pod network.
@@ -89,6 +95,27 @@ def test_ufw_on_the_control_plane_node_is_reported(node: SmallNode, cleanup: con
     spec = {"podSelector": {}, "policyTypes": ["Egress"], "egress": egress}
     node.api.put(("networkpolicies", "default", "api"), spec=spec)
     wait_for_trace(node.tulle, f"{API_CLUSTER_IP}:443", "default/api allows", f"port {API_PORT} is open")
+
+
+def test_firewalld_accepts_only_the_cluster_ip(node: SmallNode, cleanup: contextlib.ExitStack) -> None:
+    web, _ = node.pod("web")
+    serve(cleanup, node, API_PORT)
+    put_api_endpoint(node, node.address)
+    forward_cluster_ip(node)
+    firewalls.start_firewalld(node, firewalls.unpack())
+    wait_until(lambda: not is_open(web, node.address, API_PORT))
+    assert wait_until(partial(ask, web, API_CLUSTER_IP, 443))
+    wait_for_trace(node.tulle, f"{API_CLUSTER_IP}:443", f"port {API_PORT} is open")
+    assert "kube-api-blocked" not in problem_codes(node)
+
+
+def test_a_cluster_ip_without_kube_proxy_is_unreachable(
+    node: SmallNode, cleanup: contextlib.ExitStack
+) -> None:
+    node.pod("web")
+    serve(cleanup, node, API_PORT)
+    put_api_endpoint(node, node.address)
+    wait_for_trace(node.refuses, f"{API_CLUSTER_IP}:443", "kube-proxy should forward", "is unreachable")
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ control-plane node arrive at its input hook with their own address. tulle leaves
 node's services pods may use is the administrator's decision.
 """
 
-import os
 from collections.abc import Callable
 
 from tulle.features.kubernetes.client import Client, Watch
@@ -37,10 +36,6 @@ class ApiEndpoints:
         own = all_addresses() & listed
         return (own.pop(), found.ports[0].port) if own and found.ports else None
 
-    def local_backend_of(self, target: str) -> tuple[Address, int] | None:
-        """``local``, if ``target`` is the Service's ClusterIP and port, which kubelet gives to each pod."""
-        return self.local() if f"tcp://{target}" == os.environ.get("KUBERNETES_PORT") else None
-
     def problems(self) -> list[Problem]:
         gateway = self._firewall.config.gateway
         if gateway is None or gateway.inside is None or (local := self.local()) is None:
@@ -56,7 +51,7 @@ class ApiEndpoints:
                     remedy = f"accept TCP port {port} from {pods} on the interface {gateway.bridge} there"
                     if any(chain.startswith("ufw") for chain in table.chains):
                         rule = f"in on {gateway.bridge} from {pods} to any port {port} proto tcp"
-                        remedy = f"run `ufw allow {rule}` on this node"
+                        remedy = f"run `ufw prepend allow {rule}` on this node"  # before any deny rule
                     facts = f"{table.chain_name(base.name)} blocks this node's pods from its API server"
                     problems.append(Problem(Code.KUBE_API_BLOCKED, facts, remedy))
         return problems

@@ -248,10 +248,10 @@ class Kubernetes(Feature):
         pod = self._policies.pod(msgspec.convert(body, str)) if self._policies is not None else None
         return pod.spec.node_name if pod is not None and pod.spec.host_network else ""
 
-    async def _local_backend(self, body: object) -> tuple[str, int] | None:
-        """For ``tulle trace``: see ``ApiEndpoints.local_backend_of``."""
-        found = await asyncio.to_thread(self._api_server.local_backend_of, msgspec.convert(body, str))
-        return found and (str(found[0]), found[1])
+    async def _local_backend(self, _: object) -> tuple[str, int, bool] | None:
+        """For ``tulle trace``: this node's API server, and whether a firewall blocks its pods from it."""
+        found = await asyncio.to_thread(self._api_server.local)
+        return found and (str(found[0]), found[1], bool(await asyncio.to_thread(self._api_server.problems)))
 
     async def _denied(self, body: object) -> list[DeniedConnection]:
         """For ``tulle policy ls``."""

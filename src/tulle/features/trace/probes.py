@@ -1,15 +1,16 @@
 """Reports what only this host knows about its containers, for traces started on any host.
 
 Every response is about one address of this host. Packets are only sent to other containers, and from a
-pod to its node.
+pod to its node and to the API server.
 """
 
 import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable
-from ipaddress import IPv4Address, IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface, ip_address
 from typing import Annotated, Literal, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -51,6 +52,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
     A name outside the cluster ends with a dot. ``ipv6``: both have IPv6 addresses, so test these, too.
     ``outside``: the packets of the other end come from a host. ``version``: the IP version to test; the
     addresses in a request are always IPv4.
+    ``via_service``: connect to ``api_service`` instead of the port.
     """
 
     address: str
@@ -62,6 +64,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
     ipv6: bool = False
     outside: bool = False
     version: Literal[4, 6] = 4
+    via_service: bool = False
 
 
 class Probes:
@@ -195,9 +198,9 @@ class Probes:
             await asyncio.wait([pinging], timeout=probe.seconds / 4)
         if probe.port is not None or not (pinging.done() and pinging.result().answered):
             port, udp = probe.port or packets.DISCARD, probe.udp and probe.port is not None
-            state = await self._inside(
-                probe.address, lambda: packets.connect(target, port, udp, probe.seconds / 2)
-            )
+            service = api_service() if probe.via_service else None
+            to = (ip_address(service[0]), service[1]) if service else (target, port)
+            state = await self._inside(probe.address, lambda: packets.connect(*to, udp, probe.seconds / 2))
         if state in ("open", "closed"):
             await asyncio.wait([pinging], timeout=PING_TIMEOUT)
         found = packets.Pinged(False)
@@ -279,7 +282,14 @@ class Probes:
             received=sorted(location for source, location in seen if source == other),
             rules=rules if endpoint is not None else [],
             host_rules=host_rules,
+            version=probe.version,
         )
+
+
+def api_service() -> tuple[str, int] | None:
+    """The ClusterIP and port of Kubernetes' API server, which kubelet gives to each pod."""
+    url = urlsplit(os.environ.get("KUBERNETES_PORT", ""))
+    return (url.hostname, url.port) if url.hostname and url.port else None
 
 
 def _answers_ipv6(target: IPv4Address) -> bool:

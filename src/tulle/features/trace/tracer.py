@@ -25,7 +25,7 @@ from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.published_ports.port_status import PortStatus
 from tulle.features.trace.external_tracer import ExternalTracer
-from tulle.features.trace.probes import Probe
+from tulle.features.trace.probes import Probe, api_service
 from tulle.features.trace.rpc import QUERY_TIMEOUT, TraceRpc
 from tulle.features.trace.search import Search, ip_version, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
@@ -124,8 +124,8 @@ class Tracer:
             ends = await search.find(end)
             if starts.locations and not (ends.locations or starts.locations[0].is_host):
                 return await self._look_up(report, starts.locations[0], record.name.rstrip("."))
-        is_unknown_tcp = starts.locations and starts.locations[0].is_pod and not ends.locations and not udp
-        if is_unknown_tcp and (trace := await self._to_service(report, starts.locations[0], f"{end}:{port}")):
+        is_api = starts.locations and starts.locations[0].is_pod and (end, port) == api_service() and not udp
+        if is_api and (trace := await self._to_service(report, starts.locations[0], f"{end}:{port}")):
             return trace
         if starts.locations and not ends.locations and _is_outside_name(report, end):
             return await self._look_up(report, starts.locations[0], end)
@@ -177,13 +177,18 @@ class Tracer:
         return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, location, sources)])
 
     async def _to_service(self, report: Report, start: Location, target: str) -> Trace | None:
-        """The trace from a pod to the API server's ClusterIP, if the pod's own node is a backend."""
-        backend, _ = await self._rpc.try_call(start.peer, "service", target, tuple[str, int])
+        """The trace from a pod to the API server's ClusterIP, if the pod's own node is a backend.
+
+        Only a connection to the ClusterIP shows that it works: firewalld accepts it because of the DNAT. But
+        a blocked backend is tested directly, because other backends would hide it.
+        """
+        backend, _ = await self._rpc.try_call(start.peer, "service", None, tuple[str, int, bool])
         if backend is None or ":" in backend[0]:  # a probe's addresses are IPv4
             return None
-        address, port = backend
+        address, port, is_blocked = backend
         node = Location(peer=start.peer, host=start.host, name=start.host, address=address)
-        trace = await self._follow(report.router.name, TracedPath(start=End(start), end=End(node), port=port))
+        path = TracedPath(start=End(start), end=End(node), port=port, via_service=not is_blocked)
+        trace = await self._follow(report.router.name, path)
         return msgspec.structs.replace(trace, steps=[service_note(target, f"{address}:{port}"), *trace.steps])
 
     async def _nearest(self, search: Search, start: Location, name: str) -> str:
@@ -354,7 +359,7 @@ class Tracer:
             probe = msgspec.structs.replace(back, port=None, udp=False)
             return replace(path, replies=await self._sent(end.location, probe), returned=True)
         ipv6 = path.version == 4 and start.interface.ipv6 and end.interface is not None and end.interface.ipv6
-        there = msgspec.structs.replace(there, ipv6=ipv6)
+        there = msgspec.structs.replace(there, ipv6=ipv6, via_service=path.via_service)
         replies, names = await asyncio.gather(self._sent(start.location, there), self._names(path, there))
         path = replace(path, replies=replies, names=names)
         path = replace(path, namesakes=await self._namesakes(path, there))
@@ -375,9 +380,8 @@ class Tracer:
     async def _watch(self, location: Location, probe: Probe) -> Sightings | None:
         """Where the host of one end sees further packets."""
         probe = msgspec.structs.replace(probe, seconds=WATCHING)
-        return (await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + QUERY_TIMEOUT))[
-            0
-        ]
+        seen, _ = await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + QUERY_TIMEOUT)
+        return seen if seen is not None and seen.version == probe.version else None
 
     async def _sent(self, location: Location, probe: Probe, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
