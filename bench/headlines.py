@@ -39,7 +39,7 @@ def _one_host(measured: Figures) -> Iterator[str]:
 
 def _between_hosts(measured: Figures) -> Iterator[str]:
     if wireguard := measured.get("wireguard"):
-        condition = ", on an emulated CPU" if wireguard["emulated"] else ""
+        condition = " (measured on an emulated CPU)" if wireguard["emulated"] else ""
         routed, hosts = (_compared(wireguard[rival]["stream"]) for rival in ("routed", "hosts"))
         yield f"**Between hosts**, encrypted traffic is {routed} routing containers over WireGuard,"
         yield f"and {hosts} WireGuard alone{condition}."
@@ -57,9 +57,9 @@ def _through_the_host(measured: Figures) -> Iterator[str]:
         )
         shares = (f"{100 * added / REQUEST_MICROSECONDS:.0f} %" for added in (request, connection))
         ratio, megabytes = (min(path["stream"][key].median for path in paths) for key in ("ratio", "tulle"))
-        yield f"**Egress, `ports:` and published ports** cost {request:.0f} µs more per request than on a"
-        yield f"bridge, or {connection:.0f} µs with a new connection. That is {' or '.join(shares)} for an"
-        yield f"application that needs {REQUEST_MICROSECONDS / 1000:g} ms per request."
+        yield f"**Egress and inbound ports** (Docker's or tulle's) cost {request:.0f} µs more per request"
+        yield f"than on a bridge, or {connection:.0f} µs with a new connection. That is {' or '.join(shares)}"
+        yield f"for an application that needs {REQUEST_MICROSECONDS / 1000:g} ms per request."
         yield f"Peak throughput is up to {100 * (1 - ratio):.0f} % lower, at {megabytes * 8e-3:.0f} Gbit/s."
 
 
@@ -68,7 +68,7 @@ def _other_costs(measured: Figures) -> Iterator[str]:
         added = added_microseconds(host["loopback"]["round_trips"]).median
         loss = 100 * (1 - host["loopback"]["stream"]["ratio"].median)
         yield f"**The host's own loopback** costs {added:.0f} µs more per request,"
-        yield f"and loses {loss:.0f} % of its peak throughput."
+        yield f"and loses {loss:.0f} % of its peak throughput, because it passes tulle's nftables chains too."
     if projects := measured.get("compose", {}).get("projects"):
         worst = max(each[host]["up"]["ratio"].median for each in projects for host in ("creating", "joining"))
         yield f"`docker compose up` takes about {100 * (worst - 1):.0f} % longer."
