@@ -19,7 +19,7 @@ from tulle.membership.member_events import Event
 from tulle.membership.members import View
 from tulle.membership.password_requests import decode as decode_request
 from tulle.membership.seniority_exchange import SeniorityExchange
-from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, Slot, decode
+from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, Place, decode
 from tulle.membership.statement_contents import MAX_TEXT, MAX_VALUE, MAX_VALUES, Host, write
 from tulle.mesh.channel import Keys, Merged, Outgoing
 from tulle.mesh.peername import PeerName
@@ -165,7 +165,7 @@ class MembersChannel(MemberCommands):
             made = {statement.place for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
         # A description with our key that we did not have: another host may use that key.
-        if Slot(HOST, self.own.public, b"") in fresh:
+        if Place(HOST, self.own.public, b"") in fresh:
             self._interval = min(2 * self._interval, MAX_INTERVAL)
         return Merged(self._store.known(received), fresh)
 

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Set
 
 from tulle.membership.members import contents
-from tulle.membership.statement import ADMISSION, HOST, INVITATION, REMOVAL, Slot, Statements
+from tulle.membership.statement import ADMISSION, HOST, INVITATION, REMOVAL, Place, Statements
 from tulle.membership.statement_contents import Removal
 
 DAY = 86_400.0
@@ -55,7 +55,7 @@ def with_one_partner(statements: Statements, removed: Set[bytes]) -> set[bytes]:
     return {host for host, others in partners.items() if len(others) <= 1}
 
 
-def places_of(statements: Statements, hosts: Set[bytes]) -> set[Slot]:
+def places_of(statements: Statements, hosts: Set[bytes]) -> set[Place]:
     """What is dropped when these hosts are forgotten: their statements, and their admissions."""
     return {
         place

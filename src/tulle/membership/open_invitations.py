@@ -22,7 +22,14 @@ from tulle.instant import Instant
 from tulle.membership.invitation import SECRET_SIZE, Invitation
 from tulle.membership.members import T, contents
 from tulle.membership.records import received_record, restored_received
-from tulle.membership.statement import ADMISSION, EPHEMERAL_INVITATION, INVITATION, TOKEN_END, Slot, Statement
+from tulle.membership.statement import (
+    ADMISSION,
+    EPHEMERAL_INVITATION,
+    INVITATION,
+    TOKEN_END,
+    Place,
+    Statement,
+)
 from tulle.membership.statement_contents import Admission, Offer, TokenEnd, known_revocations, marks, write
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName
@@ -63,7 +70,7 @@ class OpenInvitations:
         self._ends: Mapping[bytes, float] = {}
         """When each expires, by the monotonic clock. Expired tokens stay as long as their statements."""
         self._now = -math.inf
-        self.just_made: set[Slot] = set()
+        self.just_made: set[Place] = set()
         """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
         clocks say."""
 
@@ -81,7 +88,7 @@ class OpenInvitations:
         offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable, lease)
         # The time as the version: after a restore, a counter would lose against this host's earlier tokens.
         store.make_statement(kind, slot, write(offer), version=int(now.wall))
-        self.just_made.add(Slot(kind, store.own.public, slot))
+        self.just_made.add(Place(kind, store.own.public, slot))
         self.update(now)
         return invitation
 

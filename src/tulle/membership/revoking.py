@@ -30,7 +30,7 @@ from tulle.membership.statement import (
     REMOVAL,
     REVOCATION,
     TOKEN_END,
-    Slot,
+    Place,
     Statement,
     Statements,
 )
@@ -212,7 +212,7 @@ def _undo_revocations(
         undone |= more  # without these, others may be valid that were void
 
 
-def _removals_by(key: bytes, since: float, statements: Statements, seniority: Seniority) -> set[Slot]:
+def _removals_by(key: bytes, since: float, statements: Statements, seniority: Seniority) -> set[Place]:
     """The removals of other hosts that this host has published after a time."""
     return {
         removal.place
@@ -221,14 +221,14 @@ def _removals_by(key: bytes, since: float, statements: Statements, seniority: Se
     }
 
 
-def _has_expelled_us(terms: Terms, undone: Set[Revoked], removals: Set[Slot], before: MemberSets) -> bool:
+def _has_expelled_us(terms: Terms, undone: Set[Revoked], removals: Set[Place], before: MemberSets) -> bool:
     """Whether the revoked host has expelled or removed this host, and that is undone now."""
     return any(place.slot == terms.own for place in removals) or any(
         revocation.by == terms.key and _expels(revocation, terms.own, before) for revocation in undone
     )
 
 
-def _with_new_key(removals: Set[Slot], revoked: bytes, view: View) -> set[bytes]:
+def _with_new_key(removals: Set[Place], revoked: bytes, view: View) -> set[bytes]:
     """The removed hosts whose peer ID now belongs to another key, so that they cannot be restored."""
     removed = {place.slot for place in removals} & view.hosts.keys()
     return {key for key in removed if view.keys.get(view.hosts[key].name, key) not in (revoked, key)}
@@ -296,7 +296,7 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
     for key in sorted(admitters.keys() & after.present - {signer}):
         # Only the revocations before it joined: repeating a later one with ``since`` must still exclude it.
         if knew := revocation_ids(one for one in after.sets.standing if mark(key) not in one.stay):
-            existing = store.statements.all.get(Slot(ADMISSION, signer, key))
+            existing = store.statements.all.get(Place(ADMISSION, signer, key))
             new = Admission(int(after.hosts[key].name), at=int(store.now.wall), inviter=admitters[key])
             admission = replace((existing and read(existing, Admission)) or new, knew=knew)
             readmissions.append(Statement(ADMISSION, signer, key, 0, write(admission)))

@@ -23,7 +23,7 @@ from tulle.events import Save
 from tulle.instant import Instant
 from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.membership.records import JOINED, joined_record, restored_joined
-from tulle.membership.statement import Slot
+from tulle.membership.statement import Place
 from tulle.membership.statement_contents import Host, action_id
 
 FINAL_AFTER = 600_000
@@ -167,7 +167,7 @@ class Seniority:
     def _after(self, hosts: Iterable[bytes]) -> int:
         return min(max((self._joined[key] for key in hosts), default=0) + 1, LATEST)
 
-    def learn_action(self, place: Slot, wall: float) -> None:
+    def learn_action(self, place: Place, wall: float) -> None:
         """Remember when this revocation or removal arrived first."""
         if action_id(place) not in self._joined:
             self._remember(action_id(place), int(wall * 1000))

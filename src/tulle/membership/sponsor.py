@@ -12,7 +12,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from tulle.membership.ephemeral_hosts import awaiting_adoption, description_of, order_of
-from tulle.membership.statement import ADOPTION, LEASE, OVERDUE, TOKEN_END, Slot, Statement
+from tulle.membership.statement import ADOPTION, LEASE, OVERDUE, TOKEN_END, Place, Statement
 from tulle.membership.statement_contents import Lease, Overdue, TokenEnd, read, write
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName
@@ -41,7 +41,7 @@ class Sponsor:
             return "the peer ID or the key of this ephemeral host belongs to another host"
         return ""
 
-    def places(self) -> dict[PeerName, Slot]:
+    def places(self) -> dict[PeerName, Place]:
         """Where this host has published each of its leases."""
         own = self._store.own.public
         return {
@@ -72,7 +72,7 @@ class Sponsor:
         """End every lease with this join token or host key, including leases that are not known here yet."""
         self._state(TOKEN_END, public, write(TokenEnd(public, revokes=True)))
 
-    def withdraw(self, place: Slot) -> None:
+    def withdraw(self, place: Place) -> None:
         """Empty the slot of a lease, so that it can be reused."""
         self._state(LEASE, place.slot, b"")
 
@@ -91,7 +91,7 @@ class Sponsor:
             self._state(OVERDUE, b"", write(overdue))
 
     def report_of(self, key: bytes) -> Overdue:
-        statement = self._store.statements.all.get(Slot(OVERDUE, key, b""))
+        statement = self._store.statements.all.get(Place(OVERDUE, key, b""))
         return (statement and read(statement, Overdue)) or Overdue()
 
     def _state(self, kind: int, slot: bytes, body: bytes) -> None:
@@ -99,6 +99,6 @@ class Sponsor:
         a counter would lose against earlier statements.
         """
         store = self._store
-        current = store.statements.all.get(Slot(kind, store.own.public, slot))
+        current = store.statements.all.get(Place(kind, store.own.public, slot))
         if current is None or current.body != body:
             store.make_statement(kind, slot, body, version=int(store.now.wall))

@@ -1,6 +1,6 @@
 """Signed statements of hosts about the members of the cluster.
 
-Only its signer can create or replace a statement: of two for the same ``slot``, the later version is valid.
+Only its signer can create or replace a statement: of two in the same ``Place``, the later version is valid.
 So statements merge in any order, and replayed old statements have no effect. Unknown kinds of statements are
 stored and forwarded too.
 """
@@ -33,13 +33,13 @@ its removals: they stay for ever, and must not keep it from admitting new hosts.
 
 _FORMAT = 1
 _CONTEXT = b"tulle statement 1"
-_PIECE = 256 * 1024
+_MESSAGE_SIZE = 256 * 1024
 _OVERHEAD = 200
 """Approximate bytes of a statement besides its body."""
 
 
-class Slot(NamedTuple):
-    """A statement's place. A later statement with the same kind, signer and slot replaces it."""
+class Place(NamedTuple):
+    """A later statement in the same place replaces the earlier one. ``slot``: what it is about."""
 
     kind: int
     signer: bytes
@@ -57,13 +57,12 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
     signature: bytes = b""
 
     @property
-    def place(self) -> Slot:
-        """See ``Slot``."""
-        return Slot(self.kind, self.signer, self.slot)
+    def place(self) -> Place:
+        return Place(self.kind, self.signer, self.slot)
 
     @property
     def order(self) -> tuple[int, bytes]:
-        """Of two statements for the same ``place``, the statement with the greater key is valid."""
+        """Of two statements for the same ``place``, the statement with the greater order is valid."""
         return self.version, self.body
 
     @property
@@ -90,7 +89,7 @@ def encode(statements: Iterable[Statement]) -> list[bytes]:
         size = statement.size
         if size > room or not pieces:
             pieces.append([])
-            room = _PIECE
+            room = _MESSAGE_SIZE
         pieces[-1].append(statement)
         room -= size
     return [pack(_FORMAT, piece) for piece in pieces]
@@ -108,13 +107,11 @@ def decode(payload: bytes) -> list[Statement]:
 
 
 class Statements:
-    """A collection of statements that keeps only the latest one for each ``Slot``, and counts each signer's
-    bytes.
-    """
+    """Keeps the latest statement of each ``Place``, and counts each signer's bytes."""
 
     def __init__(self) -> None:
-        self.all: dict[Slot, Statement] = {}
-        self._by_kind: dict[int, dict[Slot, Statement]] = {}
+        self.all: dict[Place, Statement] = {}
+        self._by_kind: dict[int, dict[Place, Statement]] = {}
         self.bytes_of: dict[bytes, int] = {}
         """The bytes of the statements of each signer."""
         self._removal_bytes_of: Counter[bytes] = Counter()
@@ -136,7 +133,7 @@ class Statements:
         removals = self._removal_bytes_of[statement.signer]
         return removals if statement.kind == REMOVAL else self.bytes_of.get(statement.signer, 0) - removals
 
-    def without(self, places: Set[Slot]) -> "Statements":
+    def without(self, places: Set[Place]) -> "Statements":
         """A copy without these."""
         copy = Statements()
         for place, statement in self.all.items():
@@ -151,8 +148,7 @@ class Statements:
         self.all[place] = self._by_kind.setdefault(place.kind, {})[place] = statement
         self._count(statement, statement.size)
 
-    def drop(self, place: Slot) -> None:
-        """Remove the statement for this slot."""
+    def drop(self, place: Place) -> None:
         old = self.all.pop(place, None)
         if old is not None:
             del self._by_kind[place.kind][place]

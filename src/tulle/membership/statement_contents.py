@@ -13,7 +13,7 @@ import msgspec
 
 from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.membership.invitation import MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
-from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Slot, Statement
+from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Place, Statement
 from tulle.mesh.gossip.numbers import is_time
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
@@ -234,7 +234,7 @@ def marks(keys: Iterable[bytes]) -> bytes:
     return b"".join(sorted(map(mark, keys)))
 
 
-def action_id(place: Slot) -> bytes:
+def action_id(place: Place) -> bytes:
     """Identifies a revocation or removal, with the size of a mark."""
     purpose = b"removal" if place.kind == REMOVAL else b""
     return blake2b(purpose + place.signer + place.slot, digest_size=MARK_SIZE).digest()

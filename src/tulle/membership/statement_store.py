@@ -33,7 +33,7 @@ from tulle.membership.statement import (
     PASSWORD,
     REMOVAL,
     REVOCATION,
-    Slot,
+    Place,
     Statement,
     Statements,
     encode,
@@ -77,7 +77,7 @@ class StatementStore:
             if statement.is_genuine():
                 self._statements.put(statement)
         self.seniority = Seniority(own.public, joins, saved)
-        self._early: dict[Slot, Statement] = {}
+        self._early: dict[Place, Statement] = {}
         self._sets: MemberSets | None = None
         self._admitted: Set[bytes] = frozenset()
         """The last computed ``sets.known``. New admissions only add to it, so ``receive`` can use it without
@@ -135,7 +135,7 @@ class StatementStore:
     def receive(self, statements: Iterable[Statement]) -> Keys:
         """Store received statements. Returns the keys of the statements that are new and must be
         forwarded."""
-        fresh: set[Slot] = set()
+        fresh: set[Place] = set()
         waiting = [*self._early.values(), *statements]
         signers = {statement.signer for statement in waiting}
         # A large state arrives in many messages. Computing all members for each would take quadratic time.
@@ -216,7 +216,7 @@ class StatementStore:
         ``version``: the minimum version. ``signer``: this host by default.
         """
         signer = signer or self.own
-        version = max(version, self.next_version(Slot(kind, signer.public, slot)))
+        version = max(version, self.next_version(Place(kind, signer.public, slot)))
         self.broadcast(sign(signer, kind, slot, min(version, MAX_VERSION), body))
 
     def broadcast(self, statement: Statement) -> None:
@@ -224,7 +224,7 @@ class StatementStore:
         self.put(statement)
         self.outbox.append(Broadcast(frozenset((statement.place,))))
 
-    def next_version(self, place: Slot) -> int:
+    def next_version(self, place: Place) -> int:
         """The version for the next statement there."""
         old = self._statements.all.get(place)
         return 1 if old is None else old.version + 1
@@ -300,7 +300,7 @@ class StatementStore:
         known = self.view.password if statement.kind == PASSWORD else None
         return known is not None and statement.version < known[0]
 
-    def _drop(self, place: Slot) -> None:
+    def _drop(self, place: Place) -> None:
         self._statements.drop(place)
         self._admitted = frozenset()
         self.events.append(statement_record(place, None))

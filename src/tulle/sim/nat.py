@@ -80,21 +80,18 @@ class Nat:
 
     def inward(self, source: UdpAddress, port: int, now: float) -> UdpAddress | None:
         """The host to which an inbound datagram goes; None if it is dropped."""
-        self._expire(now)
-        mapping = self._mappings.get(port)
-        if mapping is None or not self._admits(mapping, source):
-            return None
-        mapping.used = now
-        return mapping.inside[0]
+        if (inside := self.forwards_to(source, port, now)) is not None:
+            self._mappings[port].used = now
+        return inside
 
     def seen_as(self, source: UdpAddress, target: UdpAddress, now: float) -> UdpAddress | None:
-        """The result of ``outward`` if the mapping exists; changes nothing."""
+        """The result of ``outward`` if the mapping exists; creates and renews no mapping."""
         self._expire(now)
         port = self._port_of(source, target)
         return None if port is None else UdpAddress(self.outside, port)
 
     def forwards_to(self, source: UdpAddress, port: int, now: float) -> UdpAddress | None:
-        """The result of ``inward``; changes nothing."""
+        """The result of ``inward``; creates and renews no mapping."""
         self._expire(now)
         mapping = self._mappings.get(port)
         return mapping.inside[0] if mapping is not None and self._admits(mapping, source) else None

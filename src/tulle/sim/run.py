@@ -38,7 +38,7 @@ class Outcome:
     log: tuple[Line, ...]
 
 
-MEETING = 20.0
+RECONNECT_TIME = 20.0
 """Seconds after which all hosts have connected again, and hosts that bootstrapped IPAM separately are
 known."""
 
@@ -58,14 +58,14 @@ def run(
     observe: Callable[[World], None] = lambda world: None,
 ) -> Outcome:
     """Run a scenario; ``steps`` replace its schedule, ``logged`` keeps a log, ``observe`` gets the world."""
-    settings, own = planned(scenario, seed)
+    settings, planned_steps = planned(scenario, seed)
     world = World(settings, f"{scenario.name}/{seed}", logged)
     observe(world)
     failure = ""
     try:
-        play(world, own if steps is None else steps)
+        play(world, planned_steps if steps is None else steps)
         if scenario.recovers:
-            recover(world, scenario.recovers)
+            recover(world, within=scenario.recovers)
     except Violation as violation:
         failure = str(violation)
     except Exception as error:
@@ -105,6 +105,16 @@ def play(world: World, steps: Sequence[Step]) -> None:
 def recover(world: World, within: float) -> None:
     """End all faults, and check that all hosts agree and that requests complete once the ranges of lost hosts
     were taken over. Raises Violation."""
+    _end_faults(world)
+    _reunite(world, within)
+    operator = min(world.machines.keys() - world.revoked)
+    for name in world.lost_owners():
+        world.machines[operator].rmpeer(name, force=True)
+    if difference := await_one_state(world, within, answered=True):
+        raise Violation(f"no one state after {within:g} s: {difference}")
+
+
+def _end_faults(world: World) -> None:
     world.network.paths.set_quality(world.settings.quality)
     for machine in world.machines.values():
         DiskFull(machine.number, False).apply(world)
@@ -112,17 +122,15 @@ def recover(world: World, within: float) -> None:
         missing = [target for target in world.first_targets(machine.number) if target not in machine.targets]
         machine.connect(missing, False)
     Heal().apply(world)
-    healed = world.clock.mono
-    difference = await_one_state(world, MEETING, answered=False)
-    united = world.clock.mono
-    world.clock.run_until(healed + MEETING)
+
+
+def _reunite(world: World, within: float) -> None:
+    """Wait until all hosts agree. Requests may still wait for the addresses of lost hosts."""
+    healed_at = world.clock.mono
+    agree_by_themselves = not await_one_state(world, RECONNECT_TIME, answered=False)
+    time_to_agree = world.clock.mono - healed_at
+    world.clock.run_until(healed_at + RECONNECT_TIME)
     world.reset_divided()  # as an operator would, for hosts that have bootstrapped IPAM separately
     Converge(within, answered=False).apply(world)
-    # If the hosts agreed without a reset, record that time, without the wait for ``MEETING``.
-    if not difference:
-        world.convergence_times[-1] = united - healed
-    operator = min(world.machines.keys() - world.revoked)
-    for name in world.lost_owners():
-        world.machines[operator].rmpeer(name, force=True)
-    if difference := await_one_state(world, within, answered=True):
-        raise Violation(f"no one state after {within:g} s: {difference}")
+    if agree_by_themselves:  # ``Converge`` began after they agreed
+        world.convergence_times[-1] = time_to_agree

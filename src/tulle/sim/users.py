@@ -23,9 +23,7 @@ class Container:
 
 @dataclass(frozen=True, slots=True)
 class UserRequest:
-    """A pending request: ``what`` was asked, such as "allocate", for the container ``ident``, at the time
-    ``at``.
-    """
+    """A pending request: ``what`` was asked, such as "allocate", for the container ``ident``, and when."""
 
     what: str
     ident: str

@@ -1,8 +1,8 @@
 """Tracks which DNS names belong to each Compose project and Nomad job of this host, including the names of
 its containers on other hosts.
 
-A container contributes words (``names.projects``), which its host advertises if the container uses tulle's
-networks.
+Each container contributes *words* to its project: its service name, its aliases, and a name that identifies
+its DNS records (``names.projects``). Its host advertises them if the container uses tulle's networks.
 """
 
 from collections.abc import Callable, Iterable
@@ -48,9 +48,9 @@ class ProjectNames:
         }
         """The words by project and host. A failed host's words stay: its services are only stopped."""
         self._projects: dict[str, Project] = {}
-        self._jobs: dict[str, str] = {}
+        self._job_of: dict[str, str] = {}
         """The project of each Nomad allocation, by container ID. They are not in the inventory."""
-        self._groups: dict[str, frozenset[str]] = {}
+        self._past_groups: dict[str, frozenset[str]] = {}
         """The groups that each job has had while it ran here. Nomad leaves no trace of a stopped group."""
 
     def start(self) -> None:
@@ -64,49 +64,57 @@ class ProjectNames:
         changed = after or before
         if changed is None or not (project := changed.labels.project):
             return []
-        words = words_for(project, changed.labels.service, changed.aliases, changed.name, changed.id)
-        is_advertised = after is not None and self._uses_tulle(after)
-        affected = self._set_words(project, changed.id, words if after is not None else None, is_advertised)
+        if after is None:
+            affected = self._remove(project, changed.id)
+        else:
+            words = words_for(project, after.labels.service, after.aliases, after.name, after.id)
+            affected = self._set_words(project, after.id, words, self._uses_tulle(after))
         return list(filter(None, map(self._inventory.get, affected)))
 
     def update_allocation(self, ident: str, is_connected: bool) -> list[str]:
         """Follow the allocations of Nomad. Returns the IDs of those whose ``project_of`` has changed."""
         if not is_connected:
-            project = self._jobs.pop(ident, "")
-            return self._set_words(project, ident, None, is_advertised=False) if project else []
-        for record in self._attachments.of(ident) if ident not in self._jobs else ():
-            if record.project:
-                self._jobs[ident] = record.project
-                self._groups.setdefault(record.project, frozenset())
+            project = self._job_of.pop(ident, "")
+            return self._remove(project, ident) if project else []
+        for record in self._attachments.of(ident):
+            if record.project and ident not in self._job_of:
+                self._job_of[ident] = record.project
+                self._past_groups.setdefault(record.project, frozenset())
                 return self._set_words(record.project, ident, words_for_allocation(record.names), True)
         return []
 
-    def _set_words(
-        self, project: str, ident: str, words: frozenset[str] | None, is_advertised: bool
-    ) -> list[str]:
-        """``words`` None: the container was removed. Returns the project's containers if it has changed."""
+    def _set_words(self, project: str, ident: str, words: frozenset[str], is_advertised: bool) -> list[str]:
         local = self._local.setdefault(project, {})
-        was_advertised = ident in self._advertised
-        if words is not None and words == local.get(ident) and is_advertised == was_advertised:
+        if words == local.get(ident) and is_advertised == (ident in self._advertised):
             return []
+        local[ident] = words
         if is_advertised:
             self._advertised.add(ident)
+            self._advertise(ident, [project_has(project, word) for word in words])
         else:
-            self._advertised.discard(ident)
-        if words is None:
-            local.pop(ident, None)
-        else:
-            local[ident] = words
-        if is_advertised or was_advertised:
-            self._advertise(ident, [project_has(project, word) for word in words or () if is_advertised])
-        known = self._projects.pop(project, None)
+            self._withdraw(ident)
+        return self._refresh(project)
+
+    def _remove(self, project: str, ident: str) -> list[str]:
+        self._local.setdefault(project, {}).pop(ident, None)
+        self._withdraw(ident)
+        return self._refresh(project)
+
+    def _withdraw(self, ident: str) -> None:
+        if ident in self._advertised:
+            self._advertised.remove(ident)
+            self._advertise(ident, [])
+
+    def _refresh(self, project: str) -> list[str]:
+        """Recompute or forget a project. Returns the IDs of its containers if it has changed."""
+        before, local = self._projects.pop(project, None), self._local[project]
         if not local:
             del self._local[project]
-            self._groups.pop(project, None)
+            self._past_groups.pop(project, None)
             self._set_remote(project, {})
             return []
         self._merge(project)
-        return [] if known == self._projects[project] else list(local)
+        return [] if before == self._projects[project] else list(local)
 
     def networks_changed(self) -> None:
         """Other hosts may have advertised other names."""
@@ -117,7 +125,7 @@ class ProjectNames:
         """The project of an endpoint's container, without that container's own aliases: it shares these on
         purpose, as in a database cluster.
         """
-        if (job := self._jobs.get(endpoint.container.id)) is not None:
+        if (job := self._job_of.get(endpoint.container.id)) is not None:
             return self._projects[job]
         client = self._inventory.of(endpoint)
         if client is None or (project := self._projects.get(client.labels.project)) is None:
@@ -132,10 +140,10 @@ class ProjectNames:
         advertised = channel.hosts.project_words(project) if channel is not None else {}
         remote = self._with_absent_hosts(advertised, self._remote.get(project, {}))
         self._set_remote(project, {host: words for host, words in remote.items() if words})
-        groups = self._groups.get(project, frozenset())
+        groups = self._past_groups.get(project, frozenset())
         self._projects[project] = Project.of(groups.union(*self._local[project].values(), *remote.values()))
-        if project in self._groups:
-            self._groups[project] = self._projects[project].names
+        if project in self._past_groups:
+            self._past_groups[project] = self._projects[project].names
 
     def _with_absent_hosts(self, advertised: WordsByHost, stored: WordsByHost) -> WordsByHost:
         """A host of the cluster keeps its words while it is absent. A former host keeps only the names that
@@ -148,9 +156,7 @@ class ProjectNames:
         return remote
 
     def _set_remote(self, project: str, remote: WordsByHost) -> None:
-        """Store other hosts' words, because this host may start again before them, as after a
-        power failure.
-        """
+        """Store other hosts' words, because this host may start before them, as after a power failure."""
         if self._remote.pop(project, {}) != remote:
             self._keep(Save(KIND, project, msgspec.json.encode(remote) if remote else None))
         if remote:

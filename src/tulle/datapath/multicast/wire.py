@@ -17,7 +17,7 @@ _EVERYTHING = 1
 
 
 def encode(interests: Mapping[PeerName, Interest]) -> bytes:
-    return bytes([FORMAT]) + b"".join(_record(*item) for item in sorted(interests.items(), key=_by_name))
+    return bytes([FORMAT]) + b"".join(_record(name, interests[name]) for name in sorted(interests))
 
 
 def decode(payload: bytes) -> dict[PeerName, Interest] | None:
@@ -25,10 +25,6 @@ def decode(payload: bytes) -> dict[PeerName, Interest] | None:
     if not payload:
         raise BadMessage("an empty message about multicast groups")
     return dict(_records(payload)) if payload[0] == FORMAT else None
-
-
-def _by_name(item: tuple[PeerName, Interest]) -> PeerName:
-    return item[0]
 
 
 def _record(name: PeerName, interest: Interest) -> bytes:

@@ -5,7 +5,7 @@
 ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects. ``migration`` runs tulle beside
 flannel, and reports the ``leftovers`` of other pod networks. ``node_routes`` reaches nodes ``behind_nat``.
 
-- The API server: ``client``, ``api_endpoints``, ``registry``, ``policy_peers``.
+- The API server: ``client``, ``api_endpoints``, ``registry``.
 - The node's runtime: ``runtime``, ``cni_files``, ``containerd_config``, ``namespace_mount``, ``bandwidth``.
 - Other nodes: ``underlay``, ``unreached``. ``feature`` connects all parts, and ``installation`` words their
   advice.

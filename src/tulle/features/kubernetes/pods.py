@@ -178,10 +178,10 @@ class Pods:
         while self._obstacle(request):
             if policies is not None and clock() >= doubt_at:
                 doubt_at = clock() + PATIENCE
-                if await policies.misses(request.pod, request.pod_uid):
+                if await policies.watch_missed_pod(request.pod, request.pod_uid):
                     self._refresh(f"the pod {request.pod}")
             await asyncio.sleep(_POLL)
-        while policies is not None and await policies.is_behind(request.pod):
+        while policies is not None and await policies.watch_missed_policy(request.pod):
             if clock() >= doubt_at:
                 self._refresh(f"a network policy for {request.pod}")
             await asyncio.sleep(_LIST_PAUSE)
@@ -225,7 +225,7 @@ class Pods:
     def _obstacle(self, request: ConnectRequest) -> str:
         if reason := self._node_obstacle():
             return reason
-        if self._policies is not None and not self._policies.knows(request.pod, request.pod_uid):
+        if self._policies is not None and not self._policies.knows_pod(request.pod, request.pod_uid):
             return f"the API server has not sent the pod {request.pod} and its network policies yet"
         return ""
 

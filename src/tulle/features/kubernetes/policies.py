@@ -7,8 +7,7 @@ previous daemon stay as they are.
 A pod's address reaches the API server only after the pod has started. So nodes gossip the addresses of their
 *starting pods*, and policies admit such a pod from its first packet.
 
-A new pod waits until ``knows`` is true and ``is_behind`` is false, and is then connected inside
-``protecting``. If it waits long, ``misses`` tells whether a watch is dead. A pod's ``key`` is NAMESPACE/NAME.
+A new pod waits until its policies are known, and is connected inside ``protecting``. Keys are NAMESPACE/NAME.
 """
 
 import asyncio
@@ -69,14 +68,14 @@ class Policies:
         self._client, self._node, self._sandboxes = client, node, sandboxes
         self._compiler, self._lock = PolicyCompiler(node, reserved), asyncio.Lock()
         self._support, self._tables = support, PolicyTables(bridge, support)
-        self._denials, self._stale = Denials(node, self._name_at), StaleConnections()
+        self._denials, self._stale_flows = Denials(node, self._name_at), StaleConnections()
         self._flannel_subnets: Sequence[IPv4Network] = ()
         self.node_names: Mapping[Address, str] = {}
         """By each of their addresses."""
-        self._pending: defaultdict[Setter, set[str]] = defaultdict(set)
-        """The keys of changed objects, by the compiler's method that takes their kind."""
-        self._starting: dict[int, Sandbox] = {}
-        self._gossiped: Mapping[tuple[str, str], StartingPod] = {}
+        self._changed_keys: defaultdict[Setter, set[str]] = defaultdict(set)
+        """By the compiler's method that takes their kind."""
+        self._being_connected: dict[int, Sandbox] = {}
+        self._starting_pods: Mapping[tuple[str, str], StartingPod] = {}
         self._node_addresses: NodeAddresses = {}
         self._own_ips: tuple[Address, ...] = ()
         self.awaits_peers = False
@@ -99,7 +98,7 @@ class Policies:
 
     def _watch(self, client: Client, path: str, kind: type[Object], setter: Setter) -> Watch[Any]:
         def changed(keys: Set[str]) -> None:
-            self._pending[setter] |= keys
+            self._changed_keys[setter] |= keys
             self.check.request()
 
         self._watch_of[setter] = Watch(client, path, kind, changed)
@@ -108,7 +107,7 @@ class Policies:
     async def run(self) -> None:
         sys.setswitchinterval(_SWITCH_INTERVAL)
         try:
-            await asyncio.gather(self.check.run(), self._stale.check.run(immediately=False))
+            await asyncio.gather(self.check.run(), self._stale_flows.check.run(immediately=False))
         finally:
             async with self._lock:
                 await asyncio.to_thread(self._tables.close)
@@ -118,14 +117,9 @@ class Policies:
         if self._write_error:
             found.append(Problem(Code.KUBE_POLICY_UNENFORCED, self._write_error))
         if self._isolates and interfaces.index_of(_IPVS_LINK) is not None:
-            found.append(
-                Problem(
-                    Code.KUBE_POLICY_UNENFORCED,
-                    "kube-proxy uses IPVS, with which network policies are not enforced correctly for"
-                    " Services",
-                    "switch it to iptables or nftables, and reboot this node",
-                )
-            )
+            text = "kube-proxy uses IPVS, with which network policies are not enforced correctly for Services"
+            remedy = "switch it to iptables or nftables, and reboot this node"
+            found.append(Problem(Code.KUBE_POLICY_UNENFORCED, text, remedy))
         return found
 
     def _kernel_problems(self) -> Iterator[Problem]:
@@ -173,11 +167,11 @@ class Policies:
     ) -> None:
         """``gossiped``: the starting pods of other nodes, by the name of the node and the key of the pod.
         ``own_ips``: the InternalIPs of this node."""
-        changed = {key for (_, key), _ in gossiped.items() ^ self._gossiped.items()}
+        changed = {key for (_, key), _ in gossiped.items() ^ self._starting_pods.items()}
         if changed or self.awaits_peers or (nodes, own_ips) != (self._node_addresses, self._own_ips):
-            self._gossiped, self._node_addresses, self._own_ips = gossiped, nodes, own_ips
+            self._starting_pods, self._node_addresses, self._own_ips = gossiped, nodes, own_ips
             self.awaits_peers = False
-            self._pending[self._compiler.set_pod] |= changed
+            self._changed_keys[self._compiler.set_pod] |= changed
             self.check.request()
 
     def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> None:
@@ -217,7 +211,7 @@ class Policies:
         """The keys of the pods to which other nodes attribute this address."""
         return self._compiler.listed_by(address)
 
-    def knows(self, key: str, uid: str) -> bool:
+    def knows_pod(self, key: str, uid: str) -> bool:
         """Whether the policies of a pod are known. A new pod needs current watches, because its policies may
         have been created with it. A pod that already has an address only gets another sandbox, and does not.
         """
@@ -228,7 +222,7 @@ class Policies:
             return False
         return bool(pod.addresses) or all(watch.is_current for watch in self.watches)
 
-    async def misses(self, key: str, uid: str) -> bool:
+    async def watch_missed_pod(self, key: str, uid: str) -> bool:
         """Whether the watches seem current, but lack a pod that the API server has. Raises ApiError."""
         if self.ruleset is None or not all(watch.is_current for watch in self.watches):
             return False
@@ -236,9 +230,9 @@ class Policies:
         path, query = f"/api/v1/namespaces/{namespace}/pods", {"fieldSelector": f"metadata.name={name}"}
         listed = [pod async for page, _ in self._client.pages(path, Pod, query) for pod in page]
         exists = any(pod.spec.node_name == self._node and uid in ("", pod.runtime_uid) for pod in listed)
-        return exists and not self.knows(key, uid)
+        return exists and not self.knows_pod(key, uid)
 
-    async def is_behind(self, key: str) -> bool:
+    async def watch_missed_policy(self, key: str) -> bool:
         """Whether the API server has a policy for a new pod's namespace that the watch has not sent yet.
 
         Watches are independent, and a dead one is noticed late. Raises ApiError.
@@ -253,13 +247,13 @@ class Policies:
     @asynccontextmanager
     async def protecting(self, key: str, address: IPv4Address) -> AsyncIterator[None]:
         """The policies of a pod are in force before it is connected inside this block. Raises OSError."""
-        self._starting[int(address)] = Sandbox(key)
+        self._being_connected[int(address)] = Sandbox(key)
         try:
             await self.reconcile()
             yield
             await self.reconcile()  # with its veth
         finally:
-            del self._starting[int(address)]
+            del self._being_connected[int(address)]
             self.check.request()
 
     async def reconcile(self, from_scratch: bool = False) -> None:
@@ -268,11 +262,11 @@ class Policies:
             if self.awaits_peers or not all(watch.is_complete for watch in self.watches):
                 return
             changes = {
-                setter: {key: self._completed(self._watch_of[setter].objects.get(key)) for key in keys}
-                for setter, keys in self._pending.items()
+                setter: {key: self._with_gossiped_ip(self._watch_of[setter].objects.get(key)) for key in keys}
+                for setter, keys in self._changed_keys.items()
             }
-            self._pending.clear()
-            sandboxes = {**self._starting, **self._sandboxes()}
+            self._changed_keys.clear()
+            sandboxes = {**self._being_connected, **self._sandboxes()}
             apply = partial(
                 self._apply, changes, sandboxes, self._node_addresses, self._own_ips, from_scratch
             )
@@ -294,13 +288,12 @@ class Policies:
         released, assigned = self._compiler.take_address_changes()
         self._denials.remember({address: pod.key for address, pod in released.items()})
         remote = [address for address, pod in released.items() if pod.spec.node_name != self._node]
-        self._stale.update(remote, assigned, self._isolates)
+        self._stale_flows.update(remote, assigned, self._isolates)
 
-    def _completed(self, found: Object | None) -> Object | None:
-        """A pod gets the address that its node has gossiped."""
+    def _with_gossiped_ip(self, found: Object | None) -> Object | None:
         if not isinstance(found, Pod):
             return found
-        starting = self._gossiped.get((found.spec.node_name, found.key))
+        starting = self._starting_pods.get((found.spec.node_name, found.key))
         if starting is None or starting.uid != found.metadata.uid:
             return found
         status = replace(found.status, addresses=(PodIp(str(IPv4Address(starting.address))),))

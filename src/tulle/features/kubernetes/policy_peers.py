@@ -61,16 +61,12 @@ class PolicyPeers:
             for pod in pods
             if peer in announced
         }
-        # Each node's InternalIPs, by its address on the pod network.
-        of_nodes = {
-            address: internal.get(node, ())
-            for peer, node in announced.items()
-            if (address := registry.node_address(found, peer)) is not None
-        }
+        # The name of each node, by its address on the pod network.
+        node_at = {ip: node for peer, node in announced.items() if (ip := registry.node_address(found, peer))}
+        internal_ips = {ip: internal.get(node, ()) for ip, node in node_at.items()}
         self._own_ips = internal.get(self._name, self._own_ips)  # pods outlive a deleted Node for a while
-        self._policies.set_peers(starting, of_nodes, self._own_ips)
+        self._policies.set_peers(starting, internal_ips, self._own_ips)
         names = {address: node for node, addresses in internal.items() for address in addresses}
-        for peer, node in announced.items():
-            if (address := registry.node_address(found, peer)) is not None:
-                names[address] = names[with_prefix(address)] = node
+        for ip, node in node_at.items():
+            names[ip] = names[with_prefix(ip)] = node
         self._policies.node_names = names

@@ -2,7 +2,7 @@
 
 ``differences`` compares both with their desired state, for ``host.reconcile``.
 
-``Wanted`` is the input of tulle's own table; each change replaces the whole table, except for the sets of
+``Wanted`` is the input of tulle's own table; a change of rules replaces the whole table, unlike a change of
 addresses. Foreign tables belong to other firewalls. tulle adds accept rules to those of their chains that
 drop by default, and only reports explicit rules that block it (*obstacles*). A *protected* table can only be
 changed by its owner, so firewalld is configured through D-Bus instead. The *check* counts packets, to notice
@@ -21,7 +21,7 @@ from typing import Any
 
 from tulle.errors import UserError
 from tulle.host.firewall import ruleset as rules
-from tulle.host.firewall import vpn as clients
+from tulle.host.firewall import vpn
 from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Routed
 from tulle.host.firewall.foreign import (
     docker_user,
@@ -97,7 +97,7 @@ class Firewall:
         """The kernel has refused the last change of the table."""
         self._docker_ports = False
         self.foreign = OtherFirewalls(config.bridge)
-        self._compared: Obstacles | None = None
+        self._last_clean: Obstacles | None = None
         """Stands for the kernel's tables at the last comparison without differences."""
         self._firewalld: tuple[ProtectedTable, firewalld.Settings] | None = None
         """firewalld's table when its settings were last read, and these settings."""
@@ -106,10 +106,9 @@ class Firewall:
         """Whether the bridge has no firewalld zone, and the default zone rejects containers' connections."""
         self.strict_forward_ports: list[range] | None = None
         """With StrictForwardPorts=yes, the only ports whose DNAT firewalld accepts; otherwise None."""
-        self._written: dict[str, list[ForeignRule]] = {}
+        self._written_accepts: dict[str, list[ForeignRule]] = {}
         """tulle's last rules in each foreign chain. Only the loss of one of these is reported as a repair."""
-        self._evaluated: object = None
-        """What the next three were computed from."""
+        self._obstacle_inputs: object = None
         self._blocking: list[Obstacle] = []
         self._blocked_traffic: list[Problem] = []
         self._allowlists: list[Problem] = []
@@ -123,16 +122,16 @@ class Firewall:
         Raises UserError if the kernel has no nftables or rejects it.
         """
         async with self._lock:
-            with _explained():
+            with _as_user_error():
                 self._peers, self._attached, routed = await asyncio.to_thread(self._read_sets)
                 await asyncio.to_thread(self.foreign.saved.search)
                 await asyncio.to_thread(self.foreign.read)
                 for chain in await asyncio.to_thread(self.foreign.changes, None):
-                    self._written[str(chain)] = [rule for rule in chain.actual if rule.is_ours]
+                    self._written_accepts[str(chain)] = [rule for rule in chain.actual if rule.is_ours]
                 can_reject = await asyncio.to_thread(nft.can_reject)
                 can_count = await asyncio.to_thread(nft.can_count)
             self._docker_ports = await asyncio.to_thread(nft.exists, docker_user.TABLE, "ip")
-            has_clients = await asyncio.to_thread(nft.exists, clients.TABLE)
+            has_clients = await asyncio.to_thread(nft.exists, vpn.TABLE)
             self._wanted = Wanted(
                 tuple(exposed),
                 routed,
@@ -156,7 +155,7 @@ class Firewall:
         """Remove the table, and tulle's rules in chains of other processes."""
         await self.stop()
         async with self._lock:
-            with _explained():
+            with _as_user_error():
                 await asyncio.to_thread(self._table.remove)
                 await asyncio.to_thread(self.foreign.apply_to_legacy, None)  # waits for their lock
                 await asyncio.to_thread(self.foreign.read)
@@ -208,13 +207,13 @@ class Firewall:
         """Accept the packets whose addresses ``docker_user`` replaces."""
         async with self._lock:
             if docker_ports != self._docker_ports or self._is_outdated:
-                self._docker_ports, self._compared = docker_ports, None
+                self._docker_ports, self._last_clean = docker_ports, None
                 await self._load()
 
     async def open_to_public(self) -> None:
         """End ``FirewallConfig.private_only``."""
         async with self._lock:
-            self.config, self._compared = replace(self.config, private_only=False), None
+            self.config, self._last_clean = replace(self.config, private_only=False), None
             await self._load()
 
     async def _want(self, **changes: Any) -> None:
@@ -259,7 +258,7 @@ class Firewall:
     async def default_denies(self) -> list[str]:
         """The chains of other processes that would refuse clients by default. Raises UserError."""
         async with self._lock:
-            with _explained():
+            with _as_user_error():
                 await asyncio.to_thread(self.foreign.read)
                 return await asyncio.to_thread(self.foreign.default_denies, "input", "forward")
 
@@ -320,26 +319,26 @@ class Firewall:
         """What the reconciler must repair or report. Unless ``complete``, nftables may not be reread."""
         if self.foreign.saved.files:
             await asyncio.to_thread(self.foreign.saved.search)
-        found = await self._own_differences(complete)
+        found = await self._rule_differences(complete)
         await self._find_obstacles()
         await self.count()
         return [*found, *self._blocked()]
 
     async def _find_obstacles(self) -> None:
-        obstacles, routes = self.foreign.obstacles, bool(self.routed.networks)
+        obstacles, is_gateway = self.foreign.obstacles, bool(self.routed.networks)
         hosts = self.needed_hosts() if obstacles.has_drop_rules else []
         has_ipv6 = obstacles.has_drop_rules and self.has_ipv6_containers()
-        if (state := (obstacles, hosts, routes, has_ipv6)) != self._evaluated:
+        if (state := (obstacles, hosts, is_gateway, has_ipv6)) != self._obstacle_inputs:
             self._blocking = await asyncio.to_thread(obstacles.between_containers, self.config, has_ipv6)
             self._blocked_traffic = await asyncio.to_thread(
-                obstacles.problems, self.config, hosts, routes and not self._blocking
+                obstacles.problems, self.config, hosts, is_gateway and not self._blocking
             )
-            self._allowlists = await asyncio.to_thread(self._find_allowlists, routes)
-            self._evaluated = state
+            self._allowlists = await asyncio.to_thread(self._find_allowlists, is_gateway)
+            self._obstacle_inputs = state
 
-    def _find_allowlists(self, routes: bool) -> list[Problem]:
+    def _find_allowlists(self, is_gateway: bool) -> list[Problem]:
         lists = Allowlists(self.foreign.tables, self.foreign.obstacles, self.config)
-        egress = lists.for_egress() if routes and not self.config.has_pods else []
+        egress = lists.for_egress() if is_gateway and not self.config.has_pods else []
         return [*lists.for_mesh_port(), *lists.for_http_port(), *egress]
 
     def _blocked(self) -> list[Difference]:
@@ -358,49 +357,40 @@ class Firewall:
             for chain, rule in blocking
         ]
 
-    async def _own_differences(self, complete: bool) -> list[Difference]:
-        """What is wrong with tulle's table, its rules in foreign chains, and firewalld's settings.
-
-        It returns early if no nftables table and no route has changed since a comparison without differences:
-        ``foreign.obstacles`` then is still the object in ``_compared``. Otherwise it compares tulle's table,
-        firewalld's settings, and the accept rules in foreign chains, in this order.
-
-        The last argument of a ``Difference``, if True, says that it is expected, and counts as no repair.
-        """
+    async def _rule_differences(self, complete: bool) -> list[Difference]:
+        """What is wrong with tulle's table, its accept rules in foreign chains, and firewalld's settings."""
         async with self._lock:
             if self._is_outdated:
-                return [Difference(_KIND, str(self._table), "lacked a change", self._restore, True)]
+                return [Difference(_KIND, str(self._table), "lacked a change", self._restore, expected=True)]
             has_other_hosts = self.forwards and self.others() != self._wanted.others
             if has_other_hosts or await self._machine_bridges(self.uplinks) != self._wanted.machine_bridges:
                 await self._load()
-            elif self._compared and not (complete or self._routes_changed or legacy_iptables.in_use()):
+            elif self._last_clean and not (complete or self._routes_changed or legacy_iptables.in_use()):
                 return []
-            with _explained():
+            with _as_user_error():
                 await asyncio.to_thread(self.foreign.read)
-                if self.foreign.obstacles is self._compared and not self._routes_changed:
-                    return []
-                wrong = await asyncio.to_thread(self._table.difference)
-                is_intact = not wrong  # then it only follows a change of the host, which is no repair
-                if not wrong and self._routes_changed:
-                    self._routes_changed = False
-                    wrong = "" if await self._uplinks() == self._wanted.uplinks else "named other bridges"
-                self.strict_forward_ports = await asyncio.to_thread(firewalld.strict_forward_ports)
-                protected = await asyncio.to_thread(protected_tables.read_all)
-                in_firewalld = await self._missing_in_firewalld(protected.get(firewalld.TABLE))
-                missing = [
-                    (chain, rule)
-                    for chain, rule in await self._missing_accepts()
-                    if not self._is_left_to_owner(chain, protected)
-                ]
-                unmarked = any(
-                    chain.hook == "output" and chain.table.family != "bridge" for chain, _ in missing
-                )
-                if not wrong and unmarked and not self._wanted.drops_output:
-                    wrong = "did not mark what an output chain drops"
-                table = Difference(_KIND, str(self._table), wrong, self._restore, is_intact)
-                found = [*([table] if wrong else []), *(rule for _, rule in missing), *in_firewalld]
-                self._compared = self.foreign.obstacles if self.foreign.is_current and not found else None
+                if self.foreign.obstacles is self._last_clean and not self._routes_changed:
+                    return []  # no nftables table and no route has changed
+                found = await self._compare()
+                self._last_clean = self.foreign.obstacles if self.foreign.is_current and not found else None
                 return found
+
+    async def _compare(self) -> list[Difference]:
+        wrong = await asyncio.to_thread(self._table.difference)
+        is_intact = not wrong  # then it only follows a change of the host, which is no repair
+        if not wrong and self._routes_changed:
+            self._routes_changed = False
+            wrong = "" if await self._uplinks() == self._wanted.uplinks else "named other bridges"
+        self.strict_forward_ports = await asyncio.to_thread(firewalld.strict_forward_ports)
+        protected = await asyncio.to_thread(protected_tables.read_all)
+        in_firewalld = await self._missing_in_firewalld(protected.get(firewalld.TABLE))
+        accepts = await self._missing_accepts()
+        missing = [(chain, rule) for chain, rule in accepts if not self._is_left_to_owner(chain, protected)]
+        drops_output = any(chain.hook == "output" and chain.table.family != "bridge" for chain, _ in missing)
+        if not wrong and drops_output and not self._wanted.drops_output:
+            wrong = "did not mark what an output chain drops"
+        table = Difference(_KIND, str(self._table), wrong, self._restore, expected=is_intact)
+        return [*([table] if wrong else []), *(rule for _, rule in missing), *in_firewalld]
 
     async def _restore(self) -> None:
         async with self._lock:
@@ -424,7 +414,7 @@ class Firewall:
         missing = []
         for chain in await asyncio.to_thread(self.foreign.changes, self._accepted()):
             what, restore = f"the rule for tulle in the chain {chain}", partial(self._accept_in, chain)
-            expected = chain.is_routine(self._written.get(str(chain), ()))
+            expected = chain.is_routine(self._written_accepts.get(str(chain), ()))
             missing.append((chain, Difference(_KIND, what, "was missing", restore, expected)))
         return missing
 
@@ -483,7 +473,7 @@ class Firewall:
     async def _accept_in(self, chain: ChainPlan) -> None:
         try:
             await asyncio.to_thread(self.foreign.apply, chain, self._accepted())
-            self._written[str(chain)] = [rule for rule in chain.rules if rule.is_ours]
+            self._written_accepts[str(chain)] = [rule for rule in chain.rules if rule.is_ours]
         except PermissionError:
             raise UserError(
                 f"only the process that made this table may change it; {self._command_for(chain)}"
@@ -513,7 +503,7 @@ class Firewall:
         tulle's table. The caller holds the lock. After an error, ``_is_outdated`` makes the reconciler retry.
         """
         self._is_outdated = True
-        with _explained():
+        with _as_user_error():
             await asyncio.to_thread(self.foreign.read)
             uplinks = await self._uplinks()
             self._wanted = replace(
@@ -552,7 +542,7 @@ def _plain(address: str) -> str:
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
+def _as_user_error() -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -11,10 +11,10 @@ from tulle.host.sockets.socket_buffers import set_buffer_size
 
 ROUTING, NETFILTER = 0, 12
 """Netlink families: routing (links, addresses, bridges) and nftables."""
-LINKS, PROGRAMS, ADDRESSES, ROUTES, RULES, IPV6_ADDRESSES, SETTINGS, MEMBERSHIPS = 1, 4, 5, 7, 8, 9, 24, 26
-IPV6_ROUTES, IPV6_RULES = 11, 19
-"""Groups of ``ROUTING``: links; tc programs; addresses, routes and routing rules of IPv4; addresses of IPv6;
-settings of IPv4; members of multicast groups behind a bridge; routes and routing rules of IPv6."""
+LINKS, PROGRAMS, MEMBERSHIPS = 1, 4, 26
+"""Groups of ``ROUTING``: links, tc programs, and the members of multicast groups behind a bridge."""
+ADDRESSES, ROUTES, RULES, SETTINGS = 5, 7, 8, 24  # its groups for IPv4
+IPV6_ADDRESSES, IPV6_ROUTES, IPV6_RULES = 9, 11, 19
 NFTABLES = 7
 """The group of ``NETFILTER``."""
 

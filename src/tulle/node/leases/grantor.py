@@ -1,6 +1,6 @@
 """Responds on a permanent host when ephemeral hosts ask to renew their host leases.
 
-Permanent hosts publish the lease as a statement, which has a ``Slot`` as its key. It includes the ephemeral
+Permanent hosts publish the lease as a statement, which has a ``Place`` as its key. It includes the ephemeral
 host's description of itself, which each renewal repeats.
 """
 
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.membership.channel import MembersChannel
-from tulle.membership.statement import Slot
+from tulle.membership.statement import Place
 from tulle.mesh.channel import Outgoing, Unicast
 from tulle.mesh.peername import PeerName
 from tulle.node.leases.expiry import Expiry
@@ -25,7 +25,7 @@ class Grantor:
         ipam: Allocator,
         expiry: Expiry,
         outbox: list[Outgoing],
-        is_saved: Callable[[Slot], bool],
+        is_saved: Callable[[Place], bool],
     ) -> None:
         self._members, self._ipam, self._expiry = members, ipam, expiry
         self._outbox, self._is_saved = outbox, is_saved

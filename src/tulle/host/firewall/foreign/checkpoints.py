@@ -10,8 +10,7 @@ The tables have their own base chains, so they exist only while ``firewall_check
 `nft list counters table ip tulle-check` shows the counters.
 
 The host has no plain routes to containers: tulle routes their packets by marks, so a firewall that overwrites
-a mark also loses the packet. The sets ``routed`` and ``unrouted`` have the container subnets with and without
-egress.
+a mark also loses the packet.
 """
 
 from collections.abc import Iterator, Sequence
@@ -139,7 +138,7 @@ _IS_REQUEST, _IS_REPLY = (match(connection("direction"), direction) for directio
 _HAS_NO_SNAT = match(HAS_SNAT["match"]["left"], 0)
 _HAS_ROUTE = match(route("oif"), 0, "!="), match(route("type"), "local", "!=")
 _LACKS_CONNECTION_MARK = marks.has(marks.CONNECTION, marks.ROUTED, "!=")
-_ROUTED, _UNROUTED, _CONTAINERS = "@routed", "@unrouted", "@containers"
+_EGRESS_SET, _NO_EGRESS_SET, _CONTAINERS = "@routed", "@unrouted", "@containers"
 
 
 def table(
@@ -150,12 +149,11 @@ def table(
     ``exposed``: the subnets that this host has routes to, so that their packets need no mark.
     """
     containers = collapse_addresses([*routed.networks, *filter(None, [gateway.inside])])
-    subnets: dict[str, list[IPv4Network] | list[IPv6Network]]
-    if version == 4:
-        subnets = {_ROUTED: [*routed.networks], _UNROUTED: [*routed.without], _CONTAINERS: [*containers]}
-    else:
-        with_ipv6 = ([*map(subnet_with_prefix, some)] for some in (routed.networks, routed.without))
-        subnets = dict(zip((_ROUTED, _UNROUTED, _CONTAINERS), (*with_ipv6, [PREFIX]), strict=True))
+    subnets: dict[str, Sequence[IPv4Network] | Sequence[IPv6Network]] = {
+        name: [*networks] if version == 4 else [*map(subnet_with_prefix, networks)]
+        for name, networks in ((_EGRESS_SET, routed.networks), (_NO_EGRESS_SET, routed.without))
+    }
+    subnets[_CONTAINERS] = [*containers] if version == 4 else [PREFIX]
     sets = [
         nft.Set(name[1:], f"ipv{version}_addr", list(map(prefix, members)), {"flags": ["interval"]})
         for name, members in subnets.items()
@@ -165,7 +163,7 @@ def table(
 
 
 class _Rules:
-    """Builds the counting rules of one IP version, with a method for each kind of traffic."""
+    """Builds the counting rules of one IP version, with a method for each passage."""
 
     def __init__(self, version: int, gateway: Gateway, exposed: Sequence[IPv4Network]) -> None:
         self._version, self._protocol, self._exposed = version, FAMILIES[version], exposed
@@ -181,12 +179,15 @@ class _Rules:
         self._to_gateway = self._from_bridge, match(field("ether", "daddr"), gateway.mac)
         self._to_elsewhere = match(self._destination, _CONTAINERS, "!="), *_HAS_ROUTE
         self._host_sources = prefix(HOST_SOURCES if version == 4 else HOST_SOURCES_6)
+        self._has_egress = match(self._source, _EGRESS_SET), match(self._source, _NO_EGRESS_SET, "!=")
+        # The raw table precedes conntrack, so headers must tell which packets begin a connection.
+        is_ping = match(meta("l4proto"), "icmp" if version == 4 else "ipv6-icmp")
+        self._openers = _IS_SYN, match(field("udp", "dport"), 53), is_ping
 
     def all(self) -> Iterator[Rule]:
-        yield from self._egress()
-        yield from self._egress_replies()
-        yield from self._published()
-        yield from self._of_host()
+        yield from (*self._egress_arrives(), *self._egress_bridged(), *self._egress_leaves())
+        yield from (*self._egress_reply(), *self._client(), *self._backend())
+        yield from (*self._host(), *self._host_reply())
 
     def _counters(self, passage: Passage) -> list[Expression]:
         """The statements that count ``entered``, ``left`` and ``unmarked``."""
@@ -195,41 +196,46 @@ class _Rules:
 
     def _needs_mark(self, address: Expression) -> list[Expression]:
         """Match if this address is a container's, to which the host has no route of its own."""
-        return [match(address, _ROUTED), *(match(address, prefix(subnet), "!=") for subnet in self._exposed)]
+        return [
+            match(address, _EGRESS_SET),
+            *(match(address, prefix(subnet), "!=") for subnet in self._exposed),
+        ]
 
-    def _egress(self) -> Iterator[Rule]:
+    def _egress_arrives(self) -> Iterator[Rule]:
         entered, left, _ = self._counters(EGRESS_ARRIVES)
-        has_egress = match(self._source, _ROUTED), match(self._source, _UNROUTED, "!=")
-        # The raw table precedes conntrack, so headers must tell which packets begin a connection.
-        is_ping = match(meta("l4proto"), "icmp" if self._version == 4 else "ipv6-icmp")
-        openers = _IS_SYN, match(field("udp", "dport"), 53), is_ping
-        for begins in openers:
-            yield "arrived", "", [begins, *self._to_gateway, *has_egress, *self._to_elsewhere, entered]
-            yield "routed", "", [begins, *self._to_gateway, left]
+        for opener in self._openers:
+            yield "arrived", "", [opener, *self._to_gateway, *self._has_egress, *self._to_elsewhere, entered]
+            yield "routed", "", [opener, *self._to_gateway, left]
         yield "translated", "redirected, as by a proxy", [TRANSLATED, _IS_REQUEST, self._from_bridge, left]
 
+    def _egress_bridged(self) -> Iterator[Rule]:
         entered, left, _ = self._counters(_EGRESS_BRIDGED)
         internal = _CONTAINERS, self._own_address, self._host_sources
-        bridged = [self._to_bridge, *has_egress, *(match(self._destination, own, "!=") for own in internal)]
+        bridged = [
+            self._to_bridge,
+            *self._has_egress,
+            *(match(self._destination, own, "!=") for own in internal),
+        ]
         to_any_gateway = match(field("ether", "daddr"), GATEWAY_MAC)
-        for begins in openers:
-            yield "allowed", "", [begins, to_any_gateway, *bridged, entered]
+        for opener in self._openers:
+            yield "allowed", "", [opener, to_any_gateway, *bridged, entered]
         yield "leaving", "", [*bridged, match(meta("pkttype"), "multicast", "!="), left]
 
+    def _egress_leaves(self) -> Iterator[Rule]:
         entered, left, unmarked = self._counters(_EGRESS_LEAVES)
-        first = IS_FIRST, self._from_bridge, self._outwards
+        new_outbound = IS_FIRST, self._from_bridge, self._outwards
         is_marked, lacks_mark = (marks.has(marks.PACKET, marks.ROUTED, op) for op in ("==", "!="))
-        needs_mark = *first, NOT_TRANSLATED, *has_egress, *self._needs_mark(self._source)
+        needs_mark = *new_outbound, NOT_TRANSLATED, *self._has_egress, *self._needs_mark(self._source)
         yield "routed", "lost unless tulle restores the mark", [*needs_mark, lacks_mark, entered, unmarked]
-        yield "allowed", "", [*first, NOT_TRANSLATED, is_marked, entered]
+        yield "allowed", "", [*new_outbound, NOT_TRANSLATED, is_marked, entered]
         not_masqueraded = _LACKS_CONNECTION_MARK, _HAS_NO_SNAT
         yield "leaving", "no reply could return", [*needs_mark, *not_masqueraded, unmarked, RETURN]
-        yield "leaving", "", [*first, NOT_TRANSLATED, left]
+        yield "leaving", "", [*new_outbound, NOT_TRANSLATED, left]
 
-    def _egress_replies(self) -> Iterator[Rule]:
+    def _egress_reply(self) -> Iterator[Rule]:
         entered, left, unmarked = self._counters(_EGRESS_REPLY)
         reply = _IS_SYN_ACK, _IS_REPLY, HAS_SNAT, NOT_TRANSLATED, self._external
-        to_container = match(self._destination, _ROUTED)
+        to_container = match(self._destination, _EGRESS_SET)
         yield "translated", "", [*reply, to_container, entered]
         has_lost_mark = *reply, *self._needs_mark(self._destination), _LACKS_CONNECTION_MARK
         yield "translated", "", [*has_lost_mark, unmarked]
@@ -237,31 +243,30 @@ class _Rules:
         to_any_bridge = match(meta("oifkind"), "bridge")  # Docker's bridges can have the same subnets
         yield "leaving", "", [*reply, to_container, to_any_bridge, left]
 
-    def _published(self) -> Iterator[Rule]:
+    def _client(self) -> Iterator[Rule]:
         entered, left, _ = self._counters(_CLIENT)
         yield "translated", "", [IS_FIRST, marks.has(marks.PACKET, marks.AWAITS_ROUTING), entered]
         forwarded = match(meta("iif"), 0, "!="), self._external, self._to_bridge
         yield "leaving", "", [IS_FIRST, TRANSLATED, *forwarded, left]
 
+    def _backend(self) -> Iterator[Rule]:
         entered, left, _ = self._counters(_BACKEND)
         to_client = match(self._destination, self._host_sources, "!="), *self._to_elsewhere
         yield "arrived", "", [_IS_SYN_ACK, *self._to_gateway, *to_client, entered]
         yield "leaving", "", [_IS_SYN_ACK, self._from_bridge, left]
 
-    def _of_host(self) -> Iterator[Rule]:
+    def _host(self) -> Iterator[Rule]:
         entered, left, unmarked = self._counters(_HOST)
         yield "sent", "", [_IS_SYN, match(self._destination, _CONTAINERS), entered]
         sent = _IS_SYN, match(meta("iif"), 0)
-        from_uplink = (match(self._source, own, "!=") for own in (_ROUTED, self._own_address))
+        from_uplink = (match(self._source, own, "!=") for own in (_EGRESS_SET, self._own_address))
         missed_snat = match(marks.CONNECTION, 0, "!="), _HAS_NO_SNAT, NOT_TRANSLATED, *from_uplink
         to_container = self._to_bridge, *self._needs_mark(self._destination)
         yield "leaving", "no reply could return", [*sent, *to_container, *missed_snat, unmarked, RETURN]
-        yield (
-            "leaving",
-            "",
-            [*sent, match(tracked_destination(self._protocol, "original"), _CONTAINERS), left],
-        )
+        was_to_container = match(tracked_destination(self._protocol, "original"), _CONTAINERS)
+        yield "leaving", "", [*sent, was_to_container, left]
 
+    def _host_reply(self) -> Iterator[Rule]:
         # Replies to the gateway's own address pass reverse-path checks, and would hide the others' loss.
         entered, left, _ = self._counters(_HOST_REPLY)
         not_to_own = match(self._destination, self._own_address, "!=")

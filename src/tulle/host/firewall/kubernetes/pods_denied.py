@@ -33,15 +33,16 @@ NEW_FLOWS_PER_MINUTE, NEW_FLOWS_BURST = 20, 100
 PROTOCOLS = {4: "ip", 6: "ip6"}
 SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
 """The field with the address of the isolated pod."""
-WITH_COUNTERS = nested(17, stateful({"counter": None}))
+_SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN, _SET_DESC, _SET_TIMEOUT, _SET_EXPR = 3, 4, 5, 9, 11, 17
+_DESC_SIZE, _ELEM_EXPIRATION, _ELEM_EXPR, _EXPR_NAME, _EXPR_DATA, _COUNTER_PACKETS = 1, 5, 7, 1, 2, 2
+"""Netlink attributes, as ``NFTA_*`` in linux/netfilter/nf_tables.h."""
+WITH_COUNTERS = nested(_SET_EXPR, stateful({"counter": None}))
 """The attribute of a set that counts the lookups of each member."""
 
 _INET = nfnetlink.FAMILIES["inet"]
 _ADDRESS_TYPES = {4: IPV4, 6: IPV6}
 _PROTOCOL_TYPE = 12
 _TIMEOUT_AND_DYNAMIC = 0x30
-_EXPIRATION, _EXPRESSION = 5, 7
-"""Attributes of a member."""
 
 
 class DeniedFlow(NamedTuple):
@@ -56,16 +57,16 @@ class DeniedFlow(NamedTuple):
     age: float
 
 
-def name_for(direction: Direction) -> str:
+def chain_for(direction: Direction) -> str:
     """The chain that records packets. With an IP version, the set that counts them for each isolated pod."""
     return f"denied-{direction}"
 
 
-def recording(table: str = POLICY_TABLE) -> list[Message]:
+def create_requests(table: str = POLICY_TABLE) -> list[Message]:
     """The requests that create the chains, and the sets of flows."""
     sets, rules = [], list[nft.Rule]()
     for direction, (version, protocol) in product(DIRECTIONS, PROTOCOLS.items()):
-        chain, address = name_for(direction), _ADDRESS_TYPES[version]
+        chain, address = chain_for(direction), _ADDRESS_TYPES[version]
         rates = f"denied-rates-{direction}-v{version}"
         sets.append(_dynamic_set(table, rates, [address.number], address.length))
         limit = {"limit": {"rate": NEW_FLOWS_PER_MINUTE, "per": "minute", "burst": NEW_FLOWS_BURST}}
@@ -84,7 +85,7 @@ def recording(table: str = POLICY_TABLE) -> list[Message]:
             count = _update(flows, key, {"counter": None})
             rules.append((chain, "known flow", [applies, match(key, f"@{flows}"), count, RETURN]))
             rules.append((chain, "new flow", [applies, is_within_rate, count, RETURN]))
-    chains = [nft.Chain(name_for(direction)) for direction in DIRECTIONS]
+    chains = [nft.Chain(chain_for(direction)) for direction in DIRECTIONS]
     return [*sets, *nft.encode(nft.contents(table, chains, rules))]
 
 
@@ -110,8 +111,8 @@ def copy_flows(kernel: NftSocket) -> list[Message]:
         name = _flow_set(direction, version, has_port)
         members = [
             nfnetlink.element(key)
-            + attribute(_EXPIRATION, int(expiration * 1000).to_bytes(8))
-            + nested(_EXPRESSION, text(1, "counter") + nested(2, attribute(2, count.to_bytes(8))))
+            + attribute(_ELEM_EXPIRATION, int(expiration * 1000).to_bytes(8))
+            + nested(_ELEM_EXPR, _counter(count))
             for key, count, expiration in _members(kernel, name)
             if expiration >= 1  # Linux's ``nft_set_elem_init`` would take 0 for the whole timeout
         ]
@@ -125,13 +126,17 @@ def read_counts(kernel: NftSocket) -> Counter[tuple[Direction, int]]:
     """All dropped packets of each isolated pod, by its IPv4 address. Blocking. Raises OSError."""
     counts = Counter[tuple[Direction, int]]()
     for direction, version in product(DIRECTIONS, PROTOCOLS):
-        for key, count, _ in _members(kernel, f"{name_for(direction)}-v{version}"):
+        for key, count, _ in _members(kernel, f"{chain_for(direction)}-v{version}"):
             counts[direction, int.from_bytes(key[-4:])] += count
     return counts
 
 
 def _flow_set(direction: Direction, version: int, has_port: bool) -> str:
     return f"denied-{'ports' if has_port else 'protocols'}-{direction}-v{version}"
+
+
+def _counter(packets: int) -> bytes:
+    return text(_EXPR_NAME, "counter") + nested(_EXPR_DATA, attribute(_COUNTER_PACKETS, packets.to_bytes(8)))
 
 
 def _update(name: str, key: Expression, statement: Expression) -> Expression:
@@ -142,17 +147,17 @@ def _dynamic_set(table: str, name: str, types: list[int], length: int) -> Messag
     key_type = 0
     for part in types:  # nft describes a concatenation by six bits for each type
         key_type = key_type << 6 | part
-    description = number(3, _TIMEOUT_AND_DYNAMIC) + number(4, key_type) + number(5, length)
-    limits = nested(9, number(1, MAX_FLOWS)) + attribute(11, (RETENTION * 1000).to_bytes(8))
-    return Message(
-        NEWSET, _INET, nfnetlink.named_set(table, name) + description + limits + number(nfnetlink.SET_ID, 0)
-    )
+    head = nfnetlink.named_set(table, name) + number(_SET_FLAGS, _TIMEOUT_AND_DYNAMIC)
+    key = number(_SET_KEY_TYPE, key_type) + number(_SET_KEY_LEN, length)
+    size = nested(_SET_DESC, number(_DESC_SIZE, MAX_FLOWS))
+    timeout = attribute(_SET_TIMEOUT, (RETENTION * 1000).to_bytes(8))
+    return Message(NEWSET, _INET, head + key + size + timeout + number(nfnetlink.SET_ID, 0))
 
 
 def _members(kernel: NftSocket, name: str) -> Iterator[tuple[bytes, int, float]]:
     """The key of each member, its packet counter, and the seconds until it expires."""
     for member in kernel.members(_INET, POLICY_TABLE, name):
         fields = dict(attributes(member))
-        counter = dict(attributes(fields.get(_EXPRESSION, b""))).get(2, b"")
-        packets = int.from_bytes(dict(attributes(counter)).get(2, b""))
-        yield nfnetlink.key_of(member), packets, int.from_bytes(fields.get(_EXPIRATION, b"")) / 1000
+        counter = dict(attributes(fields.get(_ELEM_EXPR, b""))).get(_EXPR_DATA, b"")
+        packets = int.from_bytes(dict(attributes(counter)).get(_COUNTER_PACKETS, b""))
+        yield nfnetlink.key_of(member), packets, int.from_bytes(fields.get(_ELEM_EXPIRATION, b"")) / 1000

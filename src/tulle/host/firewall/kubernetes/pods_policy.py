@@ -150,7 +150,7 @@ def probe_kernel() -> KernelSupport:
     hook = _BRIDGE_HOOKS[0][0]
     on_bridge = nft.contents(_PROBE_TABLE, [hook], [(hook.name, "", [ACCEPT])], family="bridge")
     return KernelSupport(
-        _accepts("bridge", nft.encode(on_bridge)), _accepts("inet", pods_denied.recording(_PROBE_TABLE))
+        _accepts("bridge", nft.encode(on_bridge)), _accepts("inet", pods_denied.create_requests(_PROBE_TABLE))
     )
 
 
@@ -278,7 +278,7 @@ class PolicyTables:
         if flows:
             tables = [command for family in self._families for command in nft.removal(POLICY_TABLE, family)]
             tables.append(nft.table("add", POLICY_TABLE))
-            self._kernel.change([*nft.encode(tables), *pods_denied.recording()])
+            self._kernel.change([*nft.encode(tables), *pods_denied.create_requests()])
             self._restore_flows(flows)
         else:
             remove_policy_tables()
@@ -347,7 +347,9 @@ def _sets(ruleset: Ruleset, other: Ruleset | None) -> dict[str, _Set]:
     }
     for direction, pods in ruleset.isolated.items():
         for version, key in _POD_KEYS.items():
-            found[f"{pods_denied.name_for(direction)}-v{version}"] = _Set(_INET, key, pods, has_counters=True)
+            found[f"{pods_denied.chain_for(direction)}-v{version}"] = _Set(
+                _INET, key, pods, has_counters=True
+            )
     for direction, veths in ruleset.isolated_veths.items():
         found[f"isolated-{direction}"] = _Set(nfnetlink.FAMILIES["bridge"], _VETH_KEY, veths)
     return found
@@ -399,7 +401,7 @@ def _skeleton(bridge: str, support: KernelSupport) -> list[Message]:
         for isolated in _in_set(SUBJECT[direction], f"isolated-{direction}"):
             rules.append((chain.name, "", [isolated, _jump(direction)]))
     for direction in DIRECTIONS:
-        denied = pods_denied.name_for(direction)
+        denied = pods_denied.chain_for(direction)
         rules += [
             (direction, "count for the pod", [lookup]) for lookup in _in_set(SUBJECT[direction], denied)
         ]
@@ -407,7 +409,7 @@ def _skeleton(bridge: str, support: KernelSupport) -> list[Message]:
             rules.append((direction, "", [_jump(denied)]))
         rules.append((direction, "no policy allows it", [{"counter": None}, DROP]))
     unicast = nft.contents(POLICY_TABLE, (chain for chain, _ in _HOOKS), rules)
-    recording = pods_denied.recording() if support.recording else []
+    recording = pods_denied.create_requests() if support.recording else []
     return [*recording, *nft.encode([*unicast, *_multicast(bridge, support)])]
 
 

@@ -271,7 +271,7 @@ class Driver:
         if name := str((request.options or {}).get(plugin_messages.INTERFACE_NAME) or ""):
             interface_names.check(name)
         address = plugin_messages.interface(given.address)
-        self.ipam.ipv6.has_started(address.ip)
+        self.ipam.ipv6.end_start(address.ip)
         if given.ipv6 and record.own_ipam:
             ipv6_addresses.check(address, given.ipv6)
         network = await self.network_sync.of(record)
@@ -538,7 +538,7 @@ class Driver:
     async def _conflict_remedy(self, record: NetworkRecord, network: Network) -> str:
         if not network.isolated:
             return "create the network with --ipam-driver tulle"
-        if (free := await self.ipam.free_address(network)) is None:
+        if (free := await self.ipam.find_free_address(network)) is None:
             return "remove containers that are not needed, because tulle has no other free address here"
         steps = "stop all containers of this network on this host for 10 seconds"
         if self.network_sync.is_pinned(record):

@@ -8,9 +8,6 @@ it stays allocated until its container is removed, or another container on this 
 A *pool* has a ``subnet``, and the ``part`` of it for automatic addresses (``--ip-range``). It belongs to the
 shared network or to an isolated network. A container's successor (``former_addresses``) gets the former
 address if it is free.
-
-A container's IPv6 address follows from its IPv4 address, but Docker requests it separately. So ``ipv6`` keeps
-the IPv4 addresses that may still get such a request: ``starts`` adds one, and ``has_started`` drops it.
 """
 
 import asyncio
@@ -50,7 +47,7 @@ CHOSEN = f"{DOCKER_HOLDER}chosen-"
 TIMEOUT = 15.0
 """Seconds for the allocation of an address. Docker blocks the container meanwhile."""
 
-FREE_TIMEOUT = 1.0
+SEARCH_TIMEOUT = 1.0
 """Seconds for the search for a free address that an error message recommends."""
 
 HOW_TO_FREE = "; `docker rm` frees it, even if that container is stopped"
@@ -62,7 +59,7 @@ a subnet, as after ``tulle daemon expose``, Docker asks for another one for ever
 
 
 class Ipam:
-    """``whole`` is the range of the cluster; None: tulle allocates no addresses.
+    """``cluster_range`` None: tulle allocates no addresses.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
     Without it such addresses are freed immediately. Without ``former`` and ``requester``, a restarted
@@ -72,14 +69,14 @@ class Ipam:
     def __init__(
         self,
         containers: Containers,
-        whole: IPv4Network | None,
+        cluster_range: IPv4Network | None,
         on_idle: Callable[[], None] | None = None,
         former: FormerAddresses | None = None,
         requester: Requester | None = None,
     ) -> None:
         self._addresses, self._names = containers.addresses, containers.names
         self._networks, self._veths = containers.networks, containers.veths
-        self._whole = whole
+        self._range = cluster_range
         self.creating: Network | None = None
         """The isolated network that we are creating in the engine, which requests its pool."""
         self.idle: set[IPv4Address] = set()
@@ -91,18 +88,18 @@ class Ipam:
 
     def covers(self, subnet: IPv4Network, network: Network = SHARED) -> bool:
         """Whether tulle allocates the addresses of a subnet on this network."""
-        return self._whole is not None and (network.isolated or subnet.subnet_of(self._whole))
+        return self._range is not None and (network.isolated or subnet.subnet_of(self._range))
 
     async def request_pool(self, request: PoolRequest) -> Response:
         """Choose a subnet for a new network. Its network address stands for "no gateway"."""
         if request.v6:
             return self.ipv6.request_pool(request.pool or "")
-        pool = choose_pool(request, self._addresses.default_subnet, self._whole, self.creating)
+        pool = choose_pool(request, self._addresses.default_subnet, self._range, self.creating)
         if not request.pool:
             self._count_offer(pool)
         await self.ipv6.begin_creation(pool)
-        nobody = f"{pool.subnet.network_address}/{pool.subnet.prefixlen}"
-        return {"PoolID": pool.ident, "Pool": str(pool.subnet), "Data": {plugin_messages.GATEWAY: nobody}}
+        no_gateway = {plugin_messages.GATEWAY: f"{pool.subnet.network_address}/{pool.subnet.prefixlen}"}
+        return {"PoolID": pool.ident, "Pool": str(pool.subnet), "Data": no_gateway}
 
     def _count_offer(self, pool: Pool) -> None:
         self._offers += 1
@@ -118,7 +115,7 @@ class Ipam:
         """Docker has accepted a pool. The ``reserved`` addresses that it requested belong to no container."""
         self._offers = 0
         for address in reserved:
-            self.ipv6.has_started(address)
+            self.ipv6.end_start(address)
 
     async def request_address(self, request: AddressRequest) -> Response:
         """Allocate an address for a container, or one that a network reserves."""
@@ -129,11 +126,11 @@ class Ipam:
         options = request.options or {}
         if options.get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return _address(await self._gateway(wanted, pool), pool)
-        copy = self.creating
-        if wanted and copy is not None and copy.id == pool.isolated and wanted in copy.shared_addresses:
+        new = self.creating
+        if wanted and new is not None and new.id == pool.isolated and wanted in new.shared_addresses:
             return _address(wanted, pool)  # any container may use it, so no host allocates it
         address = await self._allocate(pool, wanted, options.get(plugin_messages.ENDPOINT_NAME, ""))
-        self.ipv6.starts(pool, address)
+        self.ipv6.begin_start(pool, address)
         return _address(address, pool)
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None, container_name: str) -> IPv4Address:
@@ -168,14 +165,13 @@ class Ipam:
     async def _allocate_former(self, network: Network, pool: Pool, container_name: str) -> IPv4Address | None:
         """The address of the container that the requester succeeds; None if there is none, or it is taken.
 
-        ``holders`` describe the last container at each address. An engine that is starting responds to no
-        request, so the predecessor is only a ``guess`` then. A guess is not recorded as a successor, so that
-        the container can still be quarantined until other hosts have dropped the former container's names.
+        A starting engine responds to no request, so the predecessor is only a ``guess``. That is not recorded
+        as a succession, so the container can be quarantined until other hosts have dropped the former names.
         """
         if self._former is None or self._requester is None:
             return None
-        holders = self._former.holders(network, pool.part)
-        released = [holder for holder in holders if not self._addresses.holder(IPv4Address(holder.address))]
+        last_users = self._former.holders(network, pool.part)
+        released = [user for user in last_users if not self._addresses.holder(IPv4Address(user.address))]
         guess = await self._requester.starting_with_engine(released, container_name)
         predecessor = guess or await self._requester.predecessor(network, released, container_name)
         if predecessor is None:
@@ -186,11 +182,11 @@ class Ipam:
         self._former.allocated(network, wanted.ip, to_successor=guess is None)
         return wanted.ip
 
-    async def free_address(self, network: Network) -> IPv4Address | None:
+    async def find_free_address(self, network: Network) -> IPv4Address | None:
         """An address of an isolated network that a user can choose now; None if this host has none."""
         ident = _new_ident()
         with suppress(UserError, TimeoutError):
-            async with asyncio.timeout(FREE_TIMEOUT):
+            async with asyncio.timeout(SEARCH_TIMEOUT):
                 found = await self._networks.addresses.allocate(network, ident)
             self._addresses.release(ident, None)
             return found.ip
@@ -214,16 +210,16 @@ class Ipam:
         except UserError as error:
             if error.status != 409 or error.kind is Kind.OUT_OF_REACH:
                 raise
-            raise UserError(f"{self._describe_user(address, network) or error}{HOW_TO_FREE}", 409) from None
+            raise UserError(f"{self._describe_owner(address, network) or error}{HOW_TO_FREE}", 409) from None
 
-    def _describe_user(self, address: IPv4Address, network: Network) -> str:
+    def _describe_owner(self, address: IPv4Address, network: Network) -> str:
         """Which container has an address, by its DNS name; empty if that is unknown."""
         held = self._networks.addresses.held().values()
         is_here = any(address == interface.ip for interfaces in held for interface in interfaces)
-        holder = self._names.last_holder(address, self._networks.zone(network))
-        if holder is None and not is_here:
+        name_and_host = self._names.last_holder(address, self._networks.zone(network))
+        if name_and_host is None and not is_here:
             return ""
-        name, host = holder or ("another container", "")
+        name, host = name_and_host or ("another container", "")
         return f"{address} belongs to {name} on {'this host' if is_here else host}"
 
     def adopt(self, endpoint: Endpoint) -> None:
@@ -242,18 +238,17 @@ class Ipam:
         return {}
 
     async def free(self, address: IPv4Address, pool: Pool | None = None) -> None:
-        """Free an address of Docker's, and remove its names.
+        """Free an address of Docker's, or make a chosen address idle, and remove its names.
 
-        A chosen address may belong to a container that will start again; ``free_idle`` decides. Docker also
-        releases the gateway of a network that is refused or removed, although a container may have it. So an
-        address stays if a container runs with it, or if it was allocated from another ``pool``.
+        Docker also releases the gateway of a network that is refused or removed, although a container may
+        have it. So an address stays if a container runs with it, or if it is from another ``pool``.
         """
         ident = self.holder(address)
         if ident is not None and pool is not None:
             subnets = {held.network for held in self._addresses.held_by(ident) if held.ip == address}
             if subnets.isdisjoint((pool.subnet, pool.part)):
                 return
-        self.ipv6.has_started(address)
+        self.ipv6.end_start(address)
         if await self._is_in_container(address) or ident is None or ident != self.holder(address):
             return
         if self._on_idle is not None and ident.startswith(CHOSEN):
@@ -265,8 +260,8 @@ class Ipam:
             self._addresses.release(ident, None)
 
     async def _is_in_container(self, address: IPv4Address) -> bool:
-        ports = {endpoint.veth for endpoint in self._veths.endpoints.with_address(address)}
-        return bool(ports) and not ports.isdisjoint(await self._veths.in_containers())
+        veths = {endpoint.veth for endpoint in self._veths.endpoints.with_address(address)}
+        return bool(veths) and not veths.isdisjoint(await self._veths.in_containers())
 
     async def confirm(self, address: IPv4Address, subnet: IPv4Network, network: Network) -> None:
         """An endpoint gets an address that Docker has requested. Raises UserError if it is in use by now.
@@ -337,9 +332,7 @@ class Ipam:
         """The address that Docker knows. On an isolated network, the ident has a second address in the range
         of the cluster.
         """
-        outside = (
-            address.ip for address in held if self._whole is not None and address.ip not in self._whole
-        )
+        outside = (each.ip for each in held if self._range is not None and each.ip not in self._range)
         return next(outside, held[0].ip)
 
     async def _gateway(self, wanted: IPv4Address | None, pool: Pool) -> IPv4Address:

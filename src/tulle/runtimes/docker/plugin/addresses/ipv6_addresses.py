@@ -9,7 +9,7 @@ When tulle copies a user's network into another host's engine, the copy gets a s
 that the network has in the engine where it was created. That pool is only for fixed addresses (``--ip6``).
 
 So requests are matched by their order. ``begin_creation`` and ``end_creation`` bracket the creation of a
-network, and an IPv6 pool request in between belongs to it. ``starts`` and ``has_started`` bracket the
+network, and an IPv6 pool request in between belongs to it. ``begin_start`` and ``end_start`` bracket the
 start of a container. An IPv6 address request waits until only one container of its pool is starting, or
 takes the newest after a timeout.
 """
@@ -109,11 +109,11 @@ class Ipv6Addresses:
     def _starting_in(self, pool: Pool) -> list[IPv4Address]:
         return [address for address, ident in self._starting.items() if ident == pool.ident]
 
-    def starts(self, pool: Pool, address: IPv4Address) -> None:
+    def begin_start(self, pool: Pool, address: IPv4Address) -> None:
         """Docker has got an IPv4 address for a container."""
         self._starting[address] = pool.ident
 
-    def has_started(self, address: IPv4Address) -> None:
+    def end_start(self, address: IPv4Address) -> None:
         """A container has this IPv4 address, or none will get it."""
         self._starting.pop(address, None)
 

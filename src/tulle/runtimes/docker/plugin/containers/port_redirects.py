@@ -3,13 +3,6 @@ clients of these ports at its tulle address (``host/containers/port_redirect.py`
 
 Containers that an earlier version has connected stay as they are until they join a network: their processes
 may have chosen interfaces and addresses already.
-
-The life of a redirect:
-
-1. ``join``, or ``follow`` for a container that runs already, enters its host-side veth into ``_since``.
-2. While the veth is ``_joining``, ``_check`` waits for Docker's default route and takes it over (``set_up``).
-   ``wait_for`` delays the container's first process until then.
-3. After that, ``_check`` restores what the container has removed (``reconcile``), until the endpoint is gone.
 """
 
 import asyncio
@@ -19,6 +12,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
+
+import msgspec
 
 from tulle.core.containers import Containers
 from tulle.errors import UserError
@@ -50,6 +45,16 @@ _SWARM_ID_LENGTH = 25
 log = logging.getLogger(__name__)
 
 
+class _Redirect(msgspec.Struct):
+    """The state of one endpoint with ports, which was joined or found at the time ``since``."""
+
+    since: float
+    ports: PortRanges
+    is_joining: bool = False
+    """Docker is still setting up the container's interfaces."""
+    lacks_default_route: bool = False
+
+
 class PortRedirects:
     """Has one retry loop for each container. ``resolver``: the host's address on the bridge."""
 
@@ -62,18 +67,13 @@ class PortRedirects:
         self._endpoints, self._inventory = containers.endpoints, containers.inventory
         self._veths, self._resolver = containers.veths, resolver
         self._gwbridge, self._default_route_moved = containers.gwbridge, default_route_moved
-        self._without_route: set[str] = set()
-        """The host-side veths that are new, or did not have the default route at their last check."""
         self._rechecks = Rechecks("the port redirection of")
-        self._since: dict[str, float] = {}
-        """When each endpoint with ports was joined or found, by host-side veth."""
-        self._ports: dict[str, PortRanges] = {}
-        self._joining: set[str] = set()
-        """The host-side veths whose interfaces Docker is setting up."""
+        self._redirects: dict[str, _Redirect] = {}
+        """By host-side veth."""
         self._ready: dict[str, asyncio.Event] = {}
-        """Set when the redirect of such a veth is in place, or has failed."""
-        self._lost_at: float | None = None
-        """When the engine has exited, unless it responds again. It starts containers before it responds."""
+        """Set when the redirect of a joining veth is in place, or has failed."""
+        self._engine_exited_at: float | None = None
+        """None once the engine responds again. It starts containers before it responds."""
         containers.veths.events.disturbed.subscribe(Subscriber.DOCKER_PORTS, self._request)
         containers.veths.events.changed.subscribe(Subscriber.DOCKER_PORTS, self._endpoint_changed)
 
@@ -82,10 +82,7 @@ class PortRedirects:
 
     def join(self, veth: str, ports: PortRanges) -> None:
         """Docker is about to connect this endpoint's container to docker_gwbridge."""
-        self._since[veth] = time.monotonic()
-        self._ports[veth] = ports
-        self._joining.add(veth)
-        self._without_route.add(veth)
+        self._redirects[veth] = _Redirect(time.monotonic(), ports, is_joining=True, lacks_default_route=True)
         self._ready[veth] = asyncio.Event()
         self._request(self._endpoints.at(veth))
 
@@ -105,16 +102,18 @@ class PortRedirects:
         """With ``live-restore``, the next engine recognizes interfaces by their addresses
         (``RestoreInterfaces`` in moby's libnetwork/osl). Without one, it would give that interface's name to
         the next network. So no address is hidden while it is down."""
-        self._lost_at = None if runs else time.monotonic()
-        for veth in self._since:
+        self._engine_exited_at = None if runs else time.monotonic()
+        for veth in self._redirects:
             self._request(self._endpoints.at(veth))
 
     async def reveal_addresses(self, has_live_restore: Callable[[], Awaitable[bool]]) -> None:
         """The daemon stops, and will miss a restart of the engine: see ``set_engine_runs``."""
         await self.stop()
-        endpoints = filter(None, map(self._endpoints.at, self._since))
+        endpoints = filter(None, map(self._endpoints.at, self._redirects))
         containers = {endpoint.container for endpoint in endpoints if endpoint.container.reference}
-        for container in containers if containers and await has_live_restore() else ():
+        if not containers or not await has_live_restore():
+            return
+        for container in containers:
             try:
                 await netns_lookup.run_with_netlink(container, _reveal_address)
             except (UserError, OSError) as error:  # mostly because it has exited
@@ -123,10 +122,8 @@ class PortRedirects:
     def _endpoint_changed(self, change: Change) -> None:
         for endpoint in change.endpoints:
             self._request(endpoint)
-        if change.before is not None and change.after is None and change.before.veth in self._since:
-            del self._since[change.before.veth], self._ports[change.before.veth]
-            self._joining.discard(change.before.veth)
-            self._without_route.discard(change.before.veth)
+        if change.before is not None and change.after is None and change.before.veth in self._redirects:
+            del self._redirects[change.before.veth]
             self._end_waits([change.before.veth])
             self._rechecks.request(_release_host_ports, change.before.addresses[0].ip)
 
@@ -136,67 +133,67 @@ class PortRedirects:
         container = container and self._inventory.network_owner(container)  # a sidecar may be privileged
         if container is not None and container.bound_ports:  # not in a record that 0.11 has stored
             for endpoint in filter(_can_have_route, self._inventory.endpoints_of(container)):
-                self._since.setdefault(endpoint.veth, time.monotonic())
-                self._ports.setdefault(endpoint.veth, container.bound_ports)
+                self._redirects.setdefault(endpoint.veth, _Redirect(time.monotonic(), container.bound_ports))
                 self._request(endpoint)
 
     def _request(self, endpoint: Endpoint | None) -> None:
-        if endpoint is not None and endpoint.veth in self._since and endpoint.container.namespace:
+        if endpoint is not None and endpoint.veth in self._redirects and endpoint.container.namespace:
             self._rechecks.request(self._check, endpoint.container.reference, endpoint.container.namespace)
 
     async def _check(self, file: str, namespace: str) -> float | None:
         """Set up or repair the redirect in one network namespace, whose best endpoint gets the default route.
         Returns the seconds until the next check; None: only after a change."""
         siblings = self._endpoints.beside(Container("", namespace, file))
-        endpoints = self._ranked([sibling for sibling in siblings if sibling.veth in self._since])
+        endpoints = self._ranked([sibling for sibling in siblings if sibling.veth in self._redirects])
         if not endpoints or self._resolver is None or (bridge_mac := self._veths.gateway_mac) is None:
             return None
-        veths = {endpoint.veth for endpoint in endpoints}
-        joined_at = max(self._since[veth] for veth in veths)
+        best, veths = endpoints[0], {endpoint.veth for endpoint in endpoints}
+        joined_at = max(self._redirects[veth].since for veth in veths)
         age = time.monotonic() - joined_at
-        is_joining = age < SETUP_TIMEOUT and not veths.isdisjoint(self._joining)
-        ports = self._ports[endpoints[0].veth]
-        guard = not self._has_overlay(endpoints[0])
+        is_joining = age < SETUP_TIMEOUT and any(self._redirects[veth].is_joining for veth in veths)
+        ports, guard_gwbridge = self._redirects[best.veth].ports, not self._has_overlay(best)
         if is_joining:
-            work = partial(port_redirect.set_up, endpoints, ports, self._resolver, bridge_mac, guard)
+            work = partial(port_redirect.set_up, endpoints, ports, self._resolver, bridge_mac, guard_gwbridge)
         else:
             # While the engine is down, addresses are revealed. A later join shows that it is back.
-            hide = self._lost_at is None or joined_at > self._lost_at
-            work = partial(port_redirect.reconcile, endpoints, ports, bridge_mac, hide, guard)
-        is_pending = False
+            hide = self._engine_exited_at is None or joined_at > self._engine_exited_at
+            work = partial(port_redirect.reconcile, endpoints, ports, bridge_mac, hide, guard_gwbridge)
+        awaits_docker = False
         try:
-            # The redirected veths, each with the address at which Docker publishes its ports. None: Docker
-            # has not finished, or there is nothing to redirect.
+            # The address at which Docker publishes the ports, by veth. None: not yet, or nothing to do.
             served = await run_in_new_thread(work)
-            is_pending = is_joining and served is None
-            if served and endpoints[0].veth in self._without_route:
-                await self._default_route_moved(endpoints[0])
+            awaits_docker = is_joining and served is None
+            if served and best.veth in self._redirects and self._redirects[best.veth].lacks_default_route:
+                await self._default_route_moved(best)
         except BpfUnavailable as error:
-            self._report(endpoints[0], Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
+            self._report(best, Code.SETTING_UNAPPLIED, error, "use a kernel with eBPF")
             return None
         except port_redirect.NotRedirected as error:
-            self._report(endpoints[0], Code.SETTING_IGNORED, error, "restart it on a kernel with eBPF")
+            self._report(best, Code.SETTING_IGNORED, error, "restart it on a kernel with eBPF")
             return None
         except UserError as error:
             if not netns_lookup.means_gone(error):
                 raise
             return None
         finally:
-            if not is_pending:
+            if not awaits_docker:
                 self._end_waits(veths)
-        for veth in veths & self._since.keys():
-            failures.cured("ports", of=veth)
-            self._gwbridge.set(veth, (served or {}).get(veth))
+        self._record(veths, served)
         if served is None:
             return 0.0 if is_joining else None
-        self._joining -= veths
-        self._without_route |= veths & self._since.keys()
-        self._without_route.difference_update(served)
-        has_udp = any(port.protocol == "udp" for port in ports)
-        for veth, published in served.items() if is_joining and has_udp else ():
-            self._rechecks.request(self._forget_early_clients, veth, published)
-        turns = len(self._since) / SAMPLE if self._inventory.is_unprivileged(endpoints[0]) else 1
-        return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL) * max(turns, 1)
+        if is_joining and any(port.protocol == "udp" for port in ports):
+            for veth, published in served.items():
+                self._rechecks.request(self._forget_early_clients, veth, published)
+        slowdown = len(self._redirects) / SAMPLE if self._inventory.is_unprivileged(best) else 1
+        return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL) * max(slowdown, 1)
+
+    def _record(self, veths: set[str], served: port_redirect.Served | None) -> None:
+        for veth in veths & self._redirects.keys():
+            failures.cured("ports", of=veth)
+            self._gwbridge.set(veth, (served or {}).get(veth))
+            if served is not None:
+                self._redirects[veth].is_joining = False
+                self._redirects[veth].lacks_default_route = veth not in served
 
     def _has_overlay(self, endpoint: Endpoint) -> bool:
         """Whether its container is also on a swarm network of Docker's, whose egress is docker_gwbridge."""

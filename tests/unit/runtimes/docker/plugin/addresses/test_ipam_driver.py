@@ -149,7 +149,7 @@ async def test_the_ipv6_address_follows_from_the_ipv4_address(docker: Docker, re
         first = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
         answer = await docker.call("IpamDriver.RequestAddress", PoolID=pool_6)
         assert answer["Address"] == f"fd74:756c:6c65::a28:{number}/120"
-        docker.ipam.ipv6.has_started(IPv4Interface(first).ip)  # as Docker creates the endpoint
+        docker.ipam.ipv6.end_start(IPv4Interface(first).ip)  # as Docker creates the endpoint
     await docker.call("IpamDriver.ReleaseAddress", PoolID=pool_6, Address="fd74:756c:6c65::a28:1")
     assert docker.daemon.addresses == {"10.40.0.1", "10.40.0.2"}
     with refused("leave the --subnet fd00:1::/64 out"):
@@ -186,7 +186,7 @@ async def test_two_networks_with_one_pool_do_not_mix_up_their_addresses(docker: 
     asked = asyncio.create_task(docker.call("IpamDriver.RequestAddress", PoolID=pool_6))
     await asyncio.sleep(0)
     assert not asked.done()
-    docker.ipam.ipv6.has_started(IPv4Interface(second).ip)  # on a network without IPv6
+    docker.ipam.ipv6.end_start(IPv4Interface(second).ip)  # on a network without IPv6
     assert (await asked)["Address"] == str(interface_with_prefix(IPv4Interface(first)))
 
 
