@@ -84,6 +84,24 @@ def test_udp_over_ipv6_reaches_a_remote_container_without_a_neighbour_entry(lab:
     server.close()
 
 
+def test_firewallds_reverse_path_filter_passes_neighbour_advertisements(lab: Lab) -> None:
+    host = lab.hosts[0]
+    box = host.container("cache")
+    address = with_prefix(host.attach(box).ip)
+    server = Answering(box, "cache", 80)
+    seen_as(host, address, "cache")
+    rule = "meta nfproto ipv6 iifname tulle fib saddr . mark . iif oif missing drop"
+    host.nft(f"table inet strict {{ chain early {{ type filter hook prerouting priority 10; {rule}; }}; }}")
+
+    def replies(udp: bool) -> bool:
+        host.ip("neighbour flush dev tulle")
+        return ask(host, address, 80, udp).startswith("cache ")
+
+    wait_until(lambda: all(replies(udp) for udp in (True, False) * 5))
+    host.nft("delete table inet strict")
+    server.close()
+
+
 def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     one = lab.hosts[0]
     one.tulle("network", "create", "cellar")

@@ -36,7 +36,7 @@ from collections.abc import Iterable, Iterator, Set
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from tulle.host.firewall import marks
-from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway
+from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway, neighbour_rule
 from tulle.host.firewall.resolver_port import PRIVATE_PORTS
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import RESOLVER_6, bridge_index
@@ -224,6 +224,7 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     sender = field("ip6", "saddr")
     solicits = [match(sender, str(RESOLVER_6)), match(field("icmpv6", "type"), "nd-neighbor-solicit")]
     yield "chosen", "neighbours", [*solicits, put(sender, str(link_local_address(gateway.mac)))]
+    yield "answers", *neighbour_rule(gateway)[1:]
     arriving = match(meta("iifname"), gateway.bridge)
     yield "answers", "for reverse path filters", [ours, arriving, marks.give(marks.PACKET, marks.ROUTED)]
     # From a container to the host, except DNS.
