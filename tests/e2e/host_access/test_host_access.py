@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from e2e.port_backends import Answering, ask
-from lab import Container, Host, Lab, Mode, wait_until
+from lab import Container, Host, Lab, Mode, firewalls, wait_until
+from lab.engines import EngineHost
 from lab.reachability import TCP, UDP, Observer, Probe, Target, probes_from
 from testlib.problem_codes import provoked
 from tulle.host.firewall.default_gateway import HOST_SOURCES
@@ -84,22 +85,18 @@ def test_udp_over_ipv6_reaches_a_remote_container_without_a_neighbour_entry(lab:
     server.close()
 
 
-def test_firewallds_reverse_path_filter_passes_neighbour_advertisements(lab: Lab) -> None:
-    host = lab.hosts[0]
-    box = host.container("cache")
-    address = with_prefix(host.attach(box).ip)
-    server = Answering(box, "cache", 80)
-    seen_as(host, address, "cache")
-    rule = "meta nfproto ipv6 iifname tulle fib saddr . mark . iif oif missing drop"
-    host.nft(f"table inet strict {{ chain early {{ type filter hook prerouting priority 10; {rule}; }}; }}")
+def test_firewalld_passes_neighbour_advertisements_on_a_host_without_gateways() -> None:
+    with Lab(mode=Mode.ALWAYS_IPV6) as own:
+        host = own.host(kind=EngineHost)
+        host.launch()
+        address = with_prefix(host.attach(host.container("cache")).ip)
+        firewalls.start_firewalld(host, firewalls.unpack())
 
-    def replies(udp: bool) -> bool:
-        host.ip("neighbour flush dev tulle")
-        return ask(host, address, 80, udp).startswith("cache ")
+        def replies() -> bool:
+            host.ip("neighbour flush dev tulle")
+            return host.run("ping", "-c1", "-W1", address, check=False).returncode == 0
 
-    wait_until(lambda: all(replies(udp) for udp in (True, False) * 5))
-    host.nft("delete table inet strict")
-    server.close()
+        wait_until(lambda: all(replies() for _ in range(10)))
 
 
 def test_isolated_containers_are_not_reached(lab: Lab) -> None:
