@@ -95,7 +95,7 @@ class Revoking:
         # Dependents that joined since then are excluded; by default none, if it alone admitted this host.
         doubtful = math.inf if since is None and _is_admitted_only_by(terms, admitted, seniority) else recent
         # By default, believe that it has admitted a host with another member's token, which is common.
-        claimed = [one._replace(signer=one.by) for one in admitted]
+        claimed = [edge._replace(signer=edge.by) for edge in admitted]
         spared = _admitted_without(key, own, claimed) if since is None else set()
         stay = candidates - {host for host in dependents - spared if seniority.joined_since(host, doubtful)}
         self._drafts, after = self._outcome(terms, stay | {own})
@@ -244,7 +244,7 @@ def _admissions(statements: Statements) -> list[_Admitted]:
 def _admitted_without(revoked: bytes, own: bytes, admitted: list[_Admitted]) -> set[bytes]:
     """This host, and the hosts to which a chain of admissions leads that does not involve ``revoked``."""
     reached = {own}
-    while new := {one.key for one in admitted if one.is_backed_by(reached)} - reached - {revoked}:
+    while new := {edge.key for edge in admitted if edge.is_backed_by(reached)} - reached - {revoked}:
         reached |= new
     return reached
 
@@ -263,8 +263,8 @@ def _without_token(
 def _is_admitted_only_by(terms: Terms, admitted: list[_Admitted], seniority: Seniority) -> bool:
     """Whether all admissions of this host by senior hosts involve the revoked host."""
     rank = seniority.rank
-    ours = [one for one in admitted if one.key == terms.own and rank(one.by) < rank(terms.own)]
-    return bool(ours) and all(terms.key in (one.signer, one.by) for one in ours)
+    ours = [edge for edge in admitted if edge.key == terms.own and rank(edge.by) < rank(terms.own)]
+    return bool(ours) and all(terms.key in (edge.signer, edge.by) for edge in ours)
 
 
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
@@ -295,7 +295,9 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
     readmissions = []
     for key in sorted(admitters.keys() & after.present - {signer}):
         # Only the revocations before it joined: repeating a later one with ``since`` must still exclude it.
-        if knew := revocation_ids(one for one in after.sets.standing if mark(key) not in one.stay):
+        if knew := revocation_ids(
+            standing for standing in after.sets.standing if mark(key) not in standing.stay
+        ):
             existing = store.statements.all.get(Place(ADMISSION, signer, key))
             new = Admission(int(after.hosts[key].name), at=int(store.now.wall), inviter=admitters[key])
             admission = replace((existing and read(existing, Admission)) or new, knew=knew)

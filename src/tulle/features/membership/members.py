@@ -102,7 +102,10 @@ class Members:
             excluded=self._names(revoking.excluded) + sorted(sponsored),
             restored=self._names(revoking.restored),
             kept_out=self._names(revoking.kept_out - {key}),
-            suspects={fingerprint(one): shown_name(members.view, one) for one in sorted(revoking.suspects)},
+            suspects={
+                fingerprint(suspect): shown_name(members.view, suspect)
+                for suspect in sorted(revoking.suspects)
+            },
             senior=revoking.can_be_undone,
             tokens=[token.id for token in self.join_tokens()],
         )

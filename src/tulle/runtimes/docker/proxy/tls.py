@@ -95,7 +95,9 @@ class ServerTls:
 
 
 def _strictness(options: ProxyOptions) -> bytes:
-    return _VERIFIED if options.tlscacert else _ENCRYPTED if options.has_tls_options else _OPEN
+    if options.tlscacert:
+        return _VERIFIED
+    return _ENCRYPTED if options.has_tls_options else _OPEN
 
 
 def server_context(options: ProxyOptions) -> ssl.SSLContext | None:
