@@ -119,7 +119,8 @@ class Gwbridge:
             f"the `ports` of {public[0]}{others} are open at {where}, because {GWBRIDGE} was created"
             f" without Docker's default binding {self._missing_binding}"
         )
-        return [Problem(Code.SETTING_UNAPPLIED, facts, f"{_RESTART}; or write the address into `ports`")]
+        remedy = f"write the address into `ports`; or, unless this host is in a swarm, {_RESTART}"
+        return [Problem(Code.SETTING_UNAPPLIED, facts, remedy)]
 
     async def ensure(self) -> None:
         """Create or replace the bridge if necessary. After errors, that is left to Docker."""
