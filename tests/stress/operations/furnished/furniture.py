@@ -208,8 +208,10 @@ class Furniture:
         self.engine.docker("run", *common, restart, *options, IMAGE, *command)
 
     def remove_containers_on(self, networks: Iterable[str]) -> None:
+        """Also those that were created there: Docker cannot start them once that network is removed."""
         for listed in self._listed():
-            if not listed["NetworkSettings"]["Networks"].keys().isdisjoint(networks):
+            used = {listed["HostConfig"]["NetworkMode"], *listed["NetworkSettings"]["Networks"]}
+            if not used.isdisjoint(networks):
                 self.engine.docker("rm", "--force", listed["Id"])
 
     def _listed(self) -> list[Any]:

@@ -75,7 +75,7 @@ class FurnishedPlayer(Player):
 
     def _check_status(self) -> None:
         """After each step, the other checks have judged each problem. This is the command's own verdict."""
-        done = self.cluster.own.host.try_tulle("status", "--check")
+        done = self.cluster.own.host.try_tulle("status", "--check", "--ignore", "host-drained")
         explained = BUSY_MACHINE.union(*self.model.problems_from_commands(HOST)) - {"host-drained"}
         if done.returncode != 0 and explained.isdisjoint(self.cluster.problems(HOST)):
             raise Finding("status", f"`status --check` fails: {done.stdout}{done.stderr}")
