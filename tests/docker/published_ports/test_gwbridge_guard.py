@@ -15,7 +15,7 @@ from lab import Lab, Namespace, wait_until
 from lab.engines import Engine, joined_engines
 from lab.reachability import UDP, Observer, Probe, ProcessNamespace, Target, addresses_of
 from lab.saved_firewall import assert_loads_at_boot
-from testlib.boxes import Box, start
+from testlib.boxes import Box, exchange, start
 
 VERSION_0_13 = "94bea55e"
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
@@ -113,6 +113,29 @@ def test_a_swarm_overlay_keeps_its_egress(engine: Engine) -> None:
 
     engine.run("swarm", options=["--network", "swarm"])
     assert "1 packets received" in engine.inside("swarm", "ping", "-c1", "-W20", machine.address)
+
+
+@pytest.mark.parametrize(
+    "commands", [("connect swarm", "disconnect tulle"), ("disconnect tulle", "connect swarm")]
+)
+def test_a_container_moves_to_a_swarm_overlay_and_back(lab: Lab, commands: tuple[str, ...]) -> None:
+    """In the first order, Docker keeps the interface. In the second, a new one gets the same address."""
+    (engine,), machine = joined_engines(lab, 1), lab.host()
+    engine.docker("swarm", "init", "--advertise-addr", engine.host.address)
+    engine.docker("network", "create", "-d", "overlay", "--attachable", "swarm")
+    engine.run("resident", options=["--network", "swarm"])
+    box = start(engine, "tulle", *PORTS)
+    wait_served(box, machine)
+    for command in commands:
+        engine.docker("network", *command.split(), box.name)
+    wait_until(lambda: box.sees(machine, 81, socket.SOCK_DGRAM), what="its ports work")
+    assert str(hidden_address(box)) in box.visible_addresses()
+    wait_until(lambda: exchange(box, (str(machine.address), 7000), machine, ("", 7000)), what="it has egress")
+
+    engine.docker("network", "connect", "tulle", box.name)
+    engine.docker("network", "disconnect", "swarm", box.name)
+    wait_served(box, machine)
+    wait_until(lambda: not leaves_through_gwbridge(box, machine, machine.address))
 
 
 def test_an_upgrade_guards_running_containers_and_a_downgrade_keeps_their_ports(lab: Lab) -> None:

@@ -55,6 +55,11 @@ class GwbridgeLink(NamedTuple):
         for direction, name in _PROGRAMS.items():
             filters.attach(self.ifindex, direction, programs.program(name), _ARP_HANDLE)
 
+    def detach_arp_programs(self) -> None:
+        for direction in _PROGRAMS:
+            if filters.attached(self.ifindex, direction, _ARP_HANDLE):
+                filters.detach(self.ifindex, direction, _ARP_HANDLE)
+
     def has_gateway_route(self, inside: Rtnl) -> bool:
         routes = inside.dump(netlink.list_routes(link=self.ifindex))
         return any(route.get_attr("RTA_GATEWAY") for route in routes)

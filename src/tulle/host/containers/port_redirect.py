@@ -136,6 +136,12 @@ def reconcile(
         )
 
 
+def remove(former: Endpoint) -> None:
+    """Undo the redirect in a container that has left its last endpoint. Raises OSError, UserError."""
+    with _entered([former], bridge_mac="") as sandbox:
+        sandbox.remove()
+
+
 def forget_early_clients(endpoint: Endpoint, published: IPv4Address) -> None:
     """A client that came before the rules would keep its conntrack entry for as long as it sends.
 
@@ -286,6 +292,19 @@ class _Sandbox:
         for link in links:
             link.replies.verify()
         return {endpoint.veth: IPv4Address(wanted.address)}
+
+    def remove(self) -> None:
+        """The rules go even without an interface on docker_gwbridge: a later one may get the same address."""
+        nft.apply_here([*nft.removal(TABLE, "ip"), *nft.removal(TABLE, "inet")])
+        link = self._gwbridge
+        if link is None or not (former := _settings_of(filters.attached(link.ifindex, Direction.INGRESS))):
+            return
+        self._guard(former, is_wanted=False)
+        link.reveal(self._inside)
+        link.detach_arp_programs()
+        if all(route["dst_len"] for route in self._routes()):  # it has gone with the tulle interface
+            self._inside.send([netlink.main_default_route(link.ifindex, link.gateway)])
+        filters.detach(link.ifindex, Direction.INGRESS, filters.HANDLE)
 
     def _guard(self, redirect: Redirect, is_wanted: bool) -> None:
         links = self._link(redirect.gwbridge_if), self._host.get(netlink.get_link(GWBRIDGE))

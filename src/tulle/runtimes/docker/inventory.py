@@ -94,14 +94,16 @@ class DockerInventory:
 
     def on_event(self, event: Event) -> None:
         container_id, attributes = event.actor.id, event.actor.attributes
-        # Network events: check the container, unless its "start" follows, or it leaves without an endpoint.
+        # Network events: check the container, unless its "start" follows, or it leaves without an endpoint
+        # and without a port redirect.
         is_starting = attributes.get("type") == "bridge" and attributes.get("container") in self._stopped
         if event.action == "connect" and attributes.get("container") and not is_starting:
             self.refresh(attributes["container"])
         leaving = (
             self._inventory.get(attributes.get("container", "")) if event.action == "disconnect" else None
         )
-        if leaving is not None and self._inventory.endpoints_of(leaving):
+        had_redirect = leaving is not None and leaving.bound_ports and attributes.get("type") != "bridge"
+        if leaving is not None and (had_redirect or self._inventory.endpoints_of(leaving)):
             self.refresh(leaving.id)
         if event.kind != "container" or not container_id:
             return

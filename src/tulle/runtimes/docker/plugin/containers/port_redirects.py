@@ -16,6 +16,7 @@ from ipaddress import IPv4Address
 import msgspec
 
 from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
 from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.concurrency import failures
@@ -122,10 +123,32 @@ class PortRedirects:
     def _endpoint_changed(self, change: Change) -> None:
         for endpoint in change.endpoints:
             self._request(endpoint)
-        if change.before is not None and change.after is None and change.before.veth in self._redirects:
-            del self._redirects[change.before.veth]
-            self._end_waits([change.before.veth])
-            self._rechecks.request(_release_host_ports, change.before.addresses[0].ip)
+        before, after = change.before, change.after
+        if before is None or before.veth not in self._redirects:
+            return
+        if before.container.reference and not (after and after.container.reference):
+            self._rechecks.request(partial(self._remove, before), self._inventory.id_of(before))
+        if after is None:
+            del self._redirects[before.veth]
+            self._end_waits([before.veth])
+            self._rechecks.request(_release_host_ports, before.addresses[0].ip)
+
+    async def _remove(self, former: Endpoint, container_id: str) -> float | None:
+        """Undo the redirect if the container continues without an endpoint for it, as on a swarm network."""
+        container = self._inventory.get(container_id)
+        siblings = {sibling.veth for sibling in self._endpoints.beside(former.container)}
+        if container is None or not container.runs or siblings & self._redirects.keys():
+            return None
+        if self._inventory.of(former) is not None:  # Docker may still remove the guarded interface
+            return MIN_INTERVAL
+        if siblings and not self._has_overlay(container):  # their networks have no egress
+            return None
+        try:
+            await run_in_new_thread(partial(port_redirect.remove, former))
+        except UserError as error:
+            if not netns_lookup.means_gone(error):
+                raise
+        return None
 
     def follow(self, container_id: str) -> None:
         """The networks of a container may have changed, or a previous daemon has connected it."""
@@ -151,7 +174,8 @@ class PortRedirects:
         joined_at = max(self._redirects[veth].since for veth in veths)
         age = time.monotonic() - joined_at
         is_joining = age < SETUP_TIMEOUT and any(self._redirects[veth].is_joining for veth in veths)
-        ports, guard_gwbridge = self._redirects[best.veth].ports, not self._has_overlay(best)
+        ports = self._redirects[best.veth].ports
+        guard_gwbridge = not self._has_overlay(self._inventory.of(best))
         if is_joining:
             work = partial(port_redirect.set_up, endpoints, ports, self._resolver, bridge_mac, guard_gwbridge)
         else:
@@ -195,9 +219,8 @@ class PortRedirects:
                 self._redirects[veth].is_joining = False
                 self._redirects[veth].lacks_default_route = veth not in served
 
-    def _has_overlay(self, endpoint: Endpoint) -> bool:
-        """Whether its container is also on a swarm network of Docker's, whose egress is docker_gwbridge."""
-        container = self._inventory.of(endpoint)
+    def _has_overlay(self, container: ContainerInfo | None) -> bool:
+        """Whether it is on a swarm network of Docker's, whose egress is docker_gwbridge."""
         return container is not None and any(
             len(interface.network_id) == _SWARM_ID_LENGTH and self._endpoints.at(interface.veth) is None
             for interface in container.interfaces
