@@ -72,6 +72,23 @@ def _populate(site: Site, docker: Engine, podman: NewPodmanHost, gateway: Host) 
     site.add_guest(near, "vpn-client", "192.168.123")
 
 
+def _link_over_ipv6(host: Host, other: Host) -> None:
+    """Hosts accept tunnel packets only from the address of their link, so its IP version shapes the matrix.
+
+    Between two joining hosts, timing decides that: a join may interrupt the first handshake, which uses IPv4.
+    """
+    host.tulle("host", "connect", f"[{other.addresses[1]}]")
+
+    def accepts_only_ipv6(near: Host, far: Host) -> bool:
+        sets = (near.run("nft", "list", "set", "inet", "tulle", f"peers{version}") for version in (4, 6))
+        return [str(ip) in listed.stdout for ip, listed in zip(far.addresses, sets, strict=True)] == [
+            False,
+            True,
+        ]
+
+    wait_until(lambda: accepts_only_ipv6(host, other) and accepts_only_ipv6(other, host), 120, "IPv6 is used")
+
+
 @contextmanager
 def whole_site() -> Iterator[Iterator[Stage]]:
     """A lab, and its stages. Each stage lasts until the next one is requested."""
@@ -81,6 +98,7 @@ def whole_site() -> Iterator[Iterator[Stage]]:
         site = Site(lab, hosts)
         docker.start()
         lab.form_cluster(hosts, *LISTENERS)
+        _link_over_ipv6(podman, gateway)
         docker.wait_network()
         _populate(site, docker, podman, gateway)
 
