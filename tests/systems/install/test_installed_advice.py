@@ -189,6 +189,15 @@ def test_a_hung_docker_and_a_lost_proxy_socket(lab: Lab, debian_packages: tuple[
     wait_until(lambda: machine.sh(f"docker --host unix:///run/tulle/proxy.sock {ping}"), 60)
 
 
+def test_an_open_proxy(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    machine = installed(lab, debian_packages[0], ENGINES["docker"])
+    machine.sh(IN_THE_LAB["docker"])
+    machine.sh("tulle init; tulle set --proxy-listen tcp://127.0.0.1:12375")
+    with followed(Code.PROXY_OPEN, machine.host.report, "--no-detect-tls") as advice:
+        advice.run(lambda command: machine.sh(f"{command} --no-detect-tls"), "tulle set")
+    wait_until(lambda: machine.sh("docker --host tcp://127.0.0.1:12375 ps"), 60)
+
+
 def test_network_manager_takes_the_bridge(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     machine = installed(lab, debian_packages[0], ("network-manager", "dbus"))
     machine.sh("tulle init")
