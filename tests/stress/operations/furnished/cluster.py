@@ -17,6 +17,7 @@ from stress.operations.workloads import HOSTS
 
 HOST = HOSTS[-1]
 """The furnished host. It joins by token."""
+_EGRESS = "new connections from containers to external networks"
 T = TypeVar("T")
 
 
@@ -24,7 +25,9 @@ class FurnishedCluster(Cluster):
     """tulle starts before the first command that is not ``add`` or ``remove``."""
 
     def __init__(self, lab: Lab, variants: Collection[str]) -> None:
-        self.has_had_partition = False
+        self.chosen_in_partition: set[str] = set()
+        """The networks that appeared during a partition in which one side had the route to 10.0.0.0/8."""
+        self._seen_networks: set[tuple[str, str]] = set()  # names and Docker IDs
         self.has_tulle = self.has_left = False
         self.after_flush: tuple[dict[str, str], dict[str, str]] = {}, {}
         """What local clients got after the last conntrack flush, on the tulle host and on the twin."""
@@ -64,12 +67,30 @@ class FurnishedCluster(Cluster):
         """Without the active containers' network, which has no other users on the twin."""
         return super().networks(host) - {active.ISOLATED_NETWORK}
 
+    def note_new_networks(self) -> None:
+        """Update ``chosen_in_partition``."""
+        listed = [network for host in HOSTS for network in self.docker_networks(host)]
+        present = {(network["Name"], network["Id"]) for network in listed if network["Driver"] == "tulle"}
+        if self.partitioned and "wide-route" in self.own.pieces:
+            self.chosen_in_partition |= {name for name, _ in present - self._seen_networks}
+        self._seen_networks = present
+
+    def problems(self, host: str) -> dict[str, str]:
+        """Without the note about the survey's "connections to containers on Docker's bridges", which "count
+        as egress" (troubleshooting.md) and may be the only egress. The twin shows whether real egress works.
+        """
+        problems = self.engines[host].host.report()["Problems"] or []
+        return {
+            problem["Code"]: problem["Text"]
+            for problem in problems
+            if not (host == HOST and problem["Code"] == "packets-filtered" and _EGRESS in problem["Text"])
+        }
+
     def containers(self) -> list[Container]:
         return [container for container in super().containers() if LABEL not in container.labels]
 
     def execute(self, command: str) -> None:
         host, *words = command.split()
-        self.has_had_partition |= words == ["partition"]
         match words if host == HOST else []:
             case ["add", "default-binding"] if self.has_port_networks or HOST in self.without_daemon:
                 return

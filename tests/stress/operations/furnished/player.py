@@ -49,6 +49,7 @@ class FurnishedPlayer(Player):
     def _checks(self) -> Checks:
         yield "twin", self._compare
         if self.cluster.has_tulle:
+            self.cluster.note_new_networks()
             yield from super()._checks()
 
     async def _compare(self) -> str:
@@ -79,8 +80,7 @@ class FurnishedPlayer(Player):
     def _check_status(self) -> None:
         """After each step, the other checks have judged each problem. This is the command's own verdict."""
         done = self.cluster.own.host.try_tulle("status", "--check", "--ignore", "host-drained")
-        harmless = {"host-drained", "packets-filtered"}
-        explained = BUSY_MACHINE.union(*self.model.problems_from_commands(HOST)) - harmless
+        explained = BUSY_MACHINE.union(*self.model.problems_from_commands(HOST)) - {"host-drained"}
         if self.model.has_one_subnet_twice():  # the containers are gone, but not their networks
             explained.add("networks-overlap")
         if done.returncode != 0 and explained.isdisjoint(self.cluster.problems(HOST)):
