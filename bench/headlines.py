@@ -67,7 +67,7 @@ def _other_costs(measured: Figures) -> Iterator[str]:
     if host := measured.get("one_host"):
         added = added_microseconds(host["loopback"]["round_trips"]).median
         loss = 100 * (1 - host["loopback"]["stream"]["ratio"].median)
-        yield f"**The host's own loopback** costs {added:.0f} µs more per request,"
+        yield f"**All localhost traffic** costs {added:.0f} µs more per request,"
         yield f"and loses {loss:.0f} % of its peak throughput, because it passes tulle's nftables chains too."
     if projects := measured.get("compose", {}).get("projects"):
         worst = max(each[host]["up"]["ratio"].median for each in projects for host in ("creating", "joining"))
