@@ -66,8 +66,8 @@ class Attachment(msgspec.Struct):
 
 class Configuration(msgspec.Struct):
     """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared
-    network. ``allow``: the network policy of its containers. ``keys``: all keys in the file, from ``parse``.
-    """
+    network. ``allow``: the network policy of its containers. ``keys``: the file's keys, from ``parse``,
+    except restrictions that are turned off."""
 
     version: str = msgspec.field(name="cniVersion", default="1.0.0")
     name: str = ""
@@ -261,7 +261,7 @@ def parse(text: bytes) -> Configuration:
         raise CniError(UNREADABLE, f"the network configuration cannot be read: {error}") from None
     if _VALID in fields:  # null means that no attachment is valid. Without the field, GC removes nothing
         configuration.valid = configuration.valid or []
-    configuration.keys = list(fields)
+    configuration.keys = [key for key in fields if not (_RESTRICTION.fullmatch(key) and fields[key] is False)]
     if "allow" in fields:  # null denies everything, like a label without a value
         configuration.allow = configuration.allow or ""
     configuration.network = configuration.network or None  # an empty name, as some templates write it

@@ -96,6 +96,13 @@ def test_a_restriction_that_only_networks_have_connects_no_container(key: str, a
         connect_request({**PLACE, "CNI_ARGS": arguments}, asked)
 
 
+def test_a_restriction_that_is_turned_off_is_ignored() -> None:
+    asked = parse(msgspec.json.encode({"internal": False, "closed": False, "network": "shop"}))
+    assert connect_request(PLACE, asked).network == "shop"
+    with pytest.raises(CniError, match="did you mean 'allow'"):
+        connect_request(PLACE, parse(b'{"alow": false}'))
+
+
 def test_the_keys_of_runtimes_and_other_plugins_are_ignored() -> None:
     keys = "type cniVersions capabilities args ipam dns ipMasq mtu vlan logLevel log_file kubeconfig delegate"
     asked = parse(msgspec.json.encode(dict.fromkeys(keys.split(), "") | {"allow": "a", "network": "b"}))
