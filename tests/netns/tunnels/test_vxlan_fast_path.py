@@ -468,6 +468,16 @@ def test_a_smaller_path_mtu_is_learned_and_used(lab: Lab) -> None:
     wait_fast(nodes, conversation, NARROW - OVERHEAD - 28)
 
 
+def test_routers_may_fragment_tunnel_packets_if_the_path_mtu_is_locked(lab: Lab) -> None:
+    """The kernel then clears DF and ignores ICMP, so packets with DF would be lost for good."""
+    nodes, conversation = pair(lab)
+    route_between(lab, *nodes, 700)
+    for node, peer in (nodes, nodes[::-1]):
+        node.host.ip(f"route replace {peer.ip}/32 via 10.99.0.200 mtu lock {NARROW}")
+        reconcile(node, peer)
+    wait_until(lambda: min(shares_of_stacks(nodes, conversation, 1000)) >= 1, what="the regular path")
+
+
 @pytest.mark.slow
 def test_traffic_shaping_and_other_programs_see_all_packets(lab: Lab) -> None:
     nodes, conversation = pair(lab)

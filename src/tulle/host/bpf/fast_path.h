@@ -266,6 +266,9 @@ static __always_inline void record_departure(struct __sk_buff *skb, const struct
 	    !is_ordinary_tunnel(skb, &packet, neighbour->link_header, ipv6) ||
 	    (ipv6 && *(__be32 *)&packet.ip6 & bpf_htonl(FLOW_LABEL)))
 		return;
+	/* If the route's MTU is locked, the kernel clears DF and ignores ICMP. Our packets have DF, so a router could drop them all. */
+	if (!ipv6 && !(packet.ip.frag_off & bpf_htons(DONT_FRAGMENT)))
+		return;
 	learn_port_range(skb, bpf_ntohs(packet.udp.source));
 	length = segment_length(skb, neighbour->link_header + outer_length(ipv6));
 	departure = &slot->departure;
