@@ -146,7 +146,8 @@ def test_the_tunnel_is_used_again_when_the_path_mtu_suffices(pair: Pair, flow: F
 def test_containers_soon_forget_a_low_path_mtu(pair: Pair, flow: Flow) -> None:
     """They are told while it is, by ICMP, and would believe it for ten minutes."""
     box, address = pair.boxes[0], str(pair.addresses[1].ip)
-    pair.narrow(700)
+    wait_until(lambda: "mtu" not in told(box, address), 60, "it forgets the paths of earlier tests")
+    pair.narrow(1350)  # below 1280, Linux 7.3 locks the host's path MTU for ten minutes
     wait_until(lambda: "mtu" in told(box, address), 30, "it is told")
     pair.narrow(WIDEST)
     wait_until(lambda: "mtu" not in told(box, address), 60, "it forgets")
