@@ -266,6 +266,16 @@ def test_the_socket_of_podman_docker_is_not_docker(lab: Lab) -> None:
     assert "Docker" not in host.tulle("status").partition("Attention:")[2].partition("Version:")[0]
 
 
+def test_a_containers_own_name_takes_precedence_over_anothers_dns_name(lab: Lab) -> None:
+    host = lab.host(kind=NewPodmanHost)
+    host.launch()
+    host.tulle("network", "create", "shop")
+    host.start_container("other", "--network", "tulle", "--network-alias", "db")
+    host.start_container("db", "--network", "tulle")
+    address = host.tulle("container", "attach", "--network", "shop", "db").strip()
+    assert address in host.in_container("db", "ip", "address")
+
+
 def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
     """And when its interface is removed while no daemon runs."""
     one, two = lab.host(kind=NewPodmanHost), lab.host()
