@@ -10,6 +10,7 @@ from compose_project import Project, compose, program
 from lab import Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed
+from testlib.health import assert_healthy
 
 __all__ = ["program"]  # fixtures
 
@@ -96,7 +97,7 @@ STORAGE = f"""
 x-service: &service {{image: "{IMAGE}", command: sleep 1000, stop_signal: SIGKILL}}
 services:
   db: {{<<: *service, volumes: [/var/lib/data], scale: 1}}
-  files: {{<<: *service, volumes: ["DIRECTORY:/srv"]}}
+  files: {{<<: *service, volumes: ["DIRECTORY:/srv"], scale: 1}}
   web: {{<<: *service, volumes: ["DIRECTORY:/srv:ro"], depends_on: [db]}}
 networks:
   default: {{driver: tulle}}
@@ -117,11 +118,13 @@ def test_a_second_database_is_reported(program: str, joined: list[Engine], tmp_p
 
     (scale,) = re.findall(r"`scale:\s+(\$\{DB_\S+)`", second.host.view("status"))
     assert f"`scale: {scale}`" in PAGE.read_text()
-    text = text.replace("scale: 1", f'scale: "{scale}"')
+    text = text.replace("scale: 1", f'scale: "{scale}"', 1)
+    text = text.replace("scale: 1", f'scale: "{scale.replace("DB_", "FILES_")}"')
     (migration,) = re.findall(r"run a migration.*?`docker compose (run .*?) COMMAND`", PAGE.read_text())
     for command in ("up --detach", f"{migration} true"):
         compose(program, second, "store", text, *command.split())
         assert second.api("GET", "/containers/store-db-1/json")[0] == 404
+    assert_healthy(first.host, second.host)
     for engine in joined:
         compose(program, engine, "store", text, "down")
 

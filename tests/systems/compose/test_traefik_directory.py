@@ -11,6 +11,7 @@ from lab.debian import REPOSITORY
 from lab.engines import Engine, joined_engines
 from systems.stack import guide, images
 from systems.stack.providers import objects_of
+from testlib.health import assert_healthy
 
 TEMPLATE = '{{ env "HOME" }} {{{ \\{{ "\N{PILE OF POO}" # : }}'
 LABELS = {
@@ -64,6 +65,12 @@ class Stack:
 def stack() -> Iterator[Stack]:
     with Lab() as lab:
         yield Stack(lab)
+
+
+@pytest.fixture(autouse=True)
+def ends_healthy(stack: Stack) -> Iterator[None]:
+    yield
+    assert_healthy(*(engine.host for engine in stack.engines))
 
 
 def labelled(engine: Engine, name: str, labels: dict[str, str], *options: str) -> None:

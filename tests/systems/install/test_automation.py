@@ -15,6 +15,7 @@ from lab.debian import REPOSITORY, Debian
 from lab.namespace import run
 from systems.install.rpm_host import switch_script, switch_to_rpm
 from systems.install.two_hosts import PING, SSH, can_log_in, connect_containers
+from testlib.health import assert_healthy
 
 EXAMPLES = REPOSITORY / "docs" / "examples"
 PACKAGES = (*SSH, "ansible-core", "cloud-init", "python3-apt", "dnf", "rpm", "curl")
@@ -72,10 +73,14 @@ def test_ansible_builds_a_cluster_and_cloud_init_adds_a_host(lab: Lab, package: 
     assert play(two, one) == [0, 0]
     assert [machine.sh("systemctl show -p MainPID tulle").stdout for machine in (one, two)] == daemons
 
-    check_cloud_init(lab, one, package)
+    new = check_cloud_init(lab, one, package)
+    assert_healthy(one, two, new)
+    lost_id = two.sh("tulle report -f '{{.Router.Name}}'").stdout.strip()
     check_lost_state(two)
     assert play(one, two) == [0, 1]
     assert two.sh("tulle report -f '{{.Router.Encryption}}'").stdout.strip() == "true"
+    one.sh(f"tulle host rm --force {lost_id}")
+    assert_healthy(one, two, new)
 
 
 @pytest.mark.timeout(900)
@@ -128,10 +133,12 @@ def test_cloud_init_adds_an_ephemeral_host_and_a_shutdown_removes_it(
     assert new.sh("systemctl restart tulle; tulle report -f '{{.MTU}}'").stdout.strip() == "1300"
     connect_containers(member, new, transport="sleeve|wireguard")
     assert "ephemeral" in member.sh("tulle status members").stdout
+    assert_healthy(member, new)
     new.sh("systemctl start --no-block poweroff.target", check=False)
     wait_until(
         lambda: len(json.loads(member.sh("tulle report").stdout)["Members"]) == 1, 120, "it is removed"
     )
+    assert_healthy(member)
 
 
 def boot_with(lab: Lab, member: Debian, package: Path, example: str) -> Debian:
@@ -155,13 +162,14 @@ def boot_with(lab: Lab, member: Debian, package: Path, example: str) -> Debian:
     return new
 
 
-def check_cloud_init(lab: Lab, member: Debian, package: Path) -> None:
+def check_cloud_init(lab: Lab, member: Debian, package: Path) -> Debian:
     join = member.sh("tulle host invite --reusable --hours 720").stdout.strip()
     example = (EXAMPLES / "cloud-init.yaml").read_text()
     new = boot_with(lab, member, package, example.replace("tulle join --invitation TOKEN 192.0.2.1", join))
     wait_until(lambda: new.sh("tulle status | grep '^3 hosts connected'"), 60, "it is in the cluster")
     (token,) = json.loads(member.sh("tulle token ls --json").stdout)["tokens"]
     assert token["hosts"] == [new.host.short]
+    return new
 
 
 def check_lost_state(machine: Debian) -> None:

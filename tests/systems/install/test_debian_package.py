@@ -8,6 +8,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.debian import Debian
 from systems.install.two_hosts import Pings, connect_containers
+from testlib.health import assert_healthy
 
 SUITES = os.environ.get("SUITES", "bookworm trixie sid").split()
 
@@ -35,6 +36,7 @@ def test_from_the_package_to_a_ping_by_name(
             machine.sh(f"apt-get install -y {machine.put(second)}")
             assert machine.sh("systemctl is-active tulle").stdout == "active\n"
         assert pings.lost() == 0
+        assert_healthy(one, two)
 
         pings = Pings(two, tmp_path / "removal")
         assert "1 containers stay connected" in one.sh("apt-get remove -y tulle").stdout

@@ -1,6 +1,7 @@
 """The OCI image on fresh systems: the documented `docker run` or `podman run` starts the host's daemon."""
 
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from lab import Lab, wait_until
 from lab.debian import REPOSITORY, Debian
 from systems.install.engine_packages import ENGINES, IN_THE_LAB
 from systems.install.two_hosts import Pings, connect_containers, documented
+from testlib.health import CHECK
 from tulle import __version__
 
 
@@ -69,3 +71,6 @@ def test_one_command_starts_the_daemon(engine: str, image: Path, tmp_path: Path)
             machine.sh(f"{engine} rm -f tulle")
             start(machine)
         assert pings.lost() == 0
+        for machine in (one, two):
+            check = partial(machine.sh, f"{engine} exec tulle {CHECK}")
+            wait_until(check, 30, "`tulle status --check` passes", interval=1)

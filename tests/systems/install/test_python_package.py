@@ -14,6 +14,7 @@ from lab import Lab
 from lab.debian import REPOSITORY, Debian
 from lab.namespace import run
 from systems.install.two_hosts import Pings, connect_containers, documented
+from testlib.health import assert_healthy
 from tulle import __version__
 
 PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
@@ -123,6 +124,7 @@ def test_from_the_package_to_a_ping_by_name(
         two.sh("apt-get purge -y tulle; systemctl restart tulle; tulle status")
         assert one.address in two.sh("cat /etc/default/tulle").stdout
         assert pings.lost() == 0
+        assert_healthy(one, two)
 
         pings = Pings(two, tmp_path / "removal")
         assert "1 containers stay connected" in one.sh("tulle down").stdout

@@ -9,6 +9,7 @@ from lab.debian import Debian
 from systems.install.two_hosts import PING, Pings, can_log_in, connect_containers, documented
 from systems.release.build import FOREIGN, MACHINES, NATIVE, VERSIONS, released_package
 from systems.release.machines import INIT, fresh_machine, running_version
+from testlib.health import assert_healthy
 from tulle import __version__
 
 pytestmark = pytest.mark.timeout(3600)
@@ -30,6 +31,7 @@ def test_install_init_and_add(lab: Lab, url: str) -> None:
     one.sh(f"tulle init; tulle host add root@{two.address}", timeout=900)
     connect_containers(one, two, transport="sleeve|wireguard")
     assert running_version(one) == running_version(two) == __version__
+    assert_healthy(one, two)
 
 
 def test_upgrade_from_the_previous_version(lab: Lab, url: str, tmp_path: Path) -> None:
@@ -45,6 +47,7 @@ def test_upgrade_from_the_previous_version(lab: Lab, url: str, tmp_path: Path) -
         assert running_version(machine) == __version__
         wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
     assert pings.lost() == 0
+    assert_healthy(one, two)
 
 
 def test_policy_rc_d_is_obeyed(lab: Lab, url: str) -> None:

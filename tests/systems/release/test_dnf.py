@@ -12,6 +12,7 @@ from systems.install.rpm_host import rpm_version, switch_to_rpm
 from systems.install.two_hosts import PING, Pings, can_log_in, connect_containers, documented
 from systems.release.build import FOREIGN, MACHINES, NATIVE, released_package
 from systems.release.machines import INIT, fresh_machine, running_version
+from testlib.health import assert_healthy
 from tulle import __version__
 
 pytestmark = pytest.mark.timeout(3600)
@@ -30,6 +31,7 @@ def test_install_add_and_remove(lab: Lab, url: str) -> None:
     connect_containers(debian, two, transport="sleeve|wireguard")
     assert rpm_version(one) == rpm_version(two) == __version__
     assert debian.sh("dpkg-query --show tulle").stdout.split() == ["tulle", __version__]
+    assert_healthy(one, two, debian)
 
     one.sh("dnf remove tulle; test ! -e /usr/lib/tulle; test -e /var/lib/tulle/tulle.db")
     assert one.sh("ss -Hltn sport = 6783").stdout == ""
@@ -63,6 +65,7 @@ def test_upgrade_and_downgrade(lab: Lab, url: str, release: Path, tmp_path: Path
     assert running_version(one) == rpm_version(one) == __version__
     wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
     assert lost == 0
+    assert_healthy(one, two)
 
 
 def test_a_failed_addition_is_undone(lab: Lab, release: Path) -> None:
