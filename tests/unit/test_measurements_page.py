@@ -105,7 +105,7 @@ def test_the_readme_gives_the_worst_cost_of_passing_the_host() -> None:
     assert "10 µs more per request than on a bridge, or 50 µs with a new connection" in text
     assert "That is 1 % or 5 %" in text
     assert "up to 20 % lower, at 13 Gbit/s" in text
-    assert "loopback** costs 2 µs more per request, and loses 5 %" in text
+    assert "localhost traffic** costs 2 µs more per request, and loses 5 %" in text
 
 
 def test_a_recovery_shows_the_figures_that_were_recorded() -> None:
