@@ -3,12 +3,13 @@
 import re
 
 from lab import Container, Lab
+from lab.machine import is_guest
 from lab.wait import wait_until
 from netns.vxlan_lab import Node
 
-NARROW = 1350
-"""Leaves the containers more than 1280 bytes. On Linux 7.3, ping and UDP learn no lower path MTU than that,
-whatever ``min_pmtu`` is; TCP does."""
+NARROW = 1300 if is_guest() else 1350
+"""Only the tests' own kernels leave the containers less than 1280 bytes. On Linux 7.3, ping and UDP learn no
+lower path MTU than that, whatever ``min_pmtu`` is; TCP does."""
 OVERHEAD = 50
 """Outer IP, UDP, VXLAN and inner Ethernet headers."""
 

@@ -16,6 +16,7 @@ import pytest
 
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.lab import Router
+from lab.machine import is_guest
 
 WIDEST = 9000
 NO_ICMP = "icmp type destination-unreachable drop"
@@ -147,7 +148,7 @@ def test_containers_soon_forget_a_low_path_mtu(pair: Pair, flow: Flow) -> None:
     """They are told while it is, by ICMP, and would believe it for ten minutes."""
     box, address = pair.boxes[0], str(pair.addresses[1].ip)
     wait_until(lambda: "mtu" not in told(box, address), 60, "it forgets the paths of earlier tests")
-    pair.narrow(1350)  # below 1280, Linux 7.3 locks the host's path MTU for ten minutes
+    pair.narrow(700 if is_guest() else 1350)  # Linux 7.3 locks a path MTU below 1280 for ten minutes
     wait_until(lambda: "mtu" in told(box, address), 30, "it is told")
     pair.narrow(WIDEST)
     wait_until(lambda: "mtu" not in told(box, address), 60, "it forgets")
