@@ -12,6 +12,7 @@ from lab.engines import Engine
 from lab.power import RebootableHost
 from systems.applications import image
 from testlib import quick_start
+from testlib.health import assert_healthy
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(3600)]
 
@@ -121,3 +122,4 @@ def test_a_login_works_with_two_replicas_and_after_a_reboot(lab: Lab) -> None:
         boot(engine)
     wait_replicas(engines, 2)
     log_in_at(engines)
+    assert_healthy(first.host, second.host)

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections.abc import Generator
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, engines
 from lab.host import tulle_program
+from testlib.health import CHECK
 
 BUILD = Path(__file__).parents[3] / "scripts" / "plugin"
 DRIVER = "tulle:latest"
@@ -75,6 +77,13 @@ def serves(engine: Engine, container: str, server: object) -> bool:
     return "root:" in engine.inside(container, "wget", "-qO-", f"http://{server}/passwd")
 
 
+def assert_healthy(swarm: list[Engine]) -> None:
+    """Without the lab's socket, so that the command finds the plugin's."""
+    for engine in swarm:
+        check = partial(engine.host.run, *tulle_program(), *CHECK.split()[1:])
+        wait_until(check, 30, "`tulle status --check` passes", interval=1)
+
+
 def test_replicas_of_a_service_on_three_hosts(swarm: list[Engine]) -> None:
     manager = swarm[0]
     manager.docker("network", "create", "--driver", DRIVER, "--attachable", "net")
@@ -106,6 +115,7 @@ def test_replicas_of_a_service_on_three_hosts(swarm: list[Engine]) -> None:
     manager.docker("service", "rm", "web")
     for engine in swarm:
         wait_until(lambda engine=engine: no_endpoints(engine), what=f"no pair is left on {engine.host.short}")
+    assert_healthy(swarm)
 
 
 def no_endpoints(engine: Engine) -> bool:
@@ -179,6 +189,7 @@ def test_stacks_find_their_services_and_do_not_hear_each_other(swarm: list[Engin
         wait_until(lambda stack=stack: manager.docker("stack", "rm", stack), 60, f"{stack} is removed")
     for engine in swarm:
         wait_until(lambda engine=engine: no_endpoints(engine), 60, f"no pair is left on {engine.host.short}")
+    assert_healthy(swarm)
 
 
 def python(engine: Engine, container: str, script: str, *words: str) -> "subprocess.Popen[str]":

@@ -7,6 +7,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.engine_image import image_archive
+from testlib.health import assert_healthy
 
 SETTINGS = {
     "containers.conf": """
@@ -57,3 +58,4 @@ def test_a_unit_on_the_network(lab: Lab, debian_packages: tuple[Path, Path]) -> 
     wait_until(answers, what="the container answers by its name, and at its port")
     one.sh("systemctl restart tulle web")
     wait_until(answers, what="it answers again")
+    assert_healthy(one, two)

@@ -12,6 +12,7 @@ from lab import wait_until
 from lab.debian import REPOSITORY
 from systems.machines.qemu import PROBE_PAUSE, TIMEOUT, Lan, Machine
 from testlib import quick_start
+from testlib.health import CHECK
 
 README = (REPOSITORY / "README.md").read_text()
 
@@ -67,6 +68,10 @@ class Project:
         in_kernel = "tulle status connections | grep -E 'established +(encrypted +)?wireguard'"
         for machine in self.machines:
             wait_until(partial(machine.sh, in_kernel), TIMEOUT, "kernel WireGuard", interval=3)
+
+    def assert_healthy(self) -> None:
+        for machine in self.machines:
+            wait_until(partial(machine.sh, CHECK), TIMEOUT, "`tulle status --check` passes", interval=3)
 
     def _run_on_both(self, script: str) -> None:
         with ThreadPoolExecutor() as pool:

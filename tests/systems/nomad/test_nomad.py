@@ -10,6 +10,7 @@ import pytest
 
 from lab import Lab, wait_until
 from lab.plugin_host import PluginHost
+from testlib.health import assert_healthy
 
 CGROUPS = Path("/sys/fs/cgroup")
 SETTINGS = """
@@ -151,3 +152,4 @@ def test_a_group_name_belongs_to_its_job_and_namespace(nomad: Nomad) -> None:
 
     wait_until(lambda: all(reaches_only_itself(*job) for job in jobs), 60)
     assert nomad.shell("blog", "proxy", "busybox wget -qO- test-shop-web:8080") == "test/shop\n"
+    assert_healthy(nomad.host)
