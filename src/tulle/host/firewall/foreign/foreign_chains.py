@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from tulle.host.firewall import gwbridge_isolation, marks
+from tulle.host.firewall import forwarding, gwbridge_isolation, marks
 from tulle.host.firewall.foreign import chain_policy, checkpoints
 from tulle.host.firewall.foreign.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.foreign.chain_policy import ChainPlan
@@ -57,7 +57,9 @@ from tulle.host.nftables.owned_table import tables_in_use
 _FAMILIES = "ip", "ip6", "inet", "bridge"
 _HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output", 4: "postrouting"}
 _HOOK_NUMBER, _CHAIN_TYPE = 1, 7
-_SKIPPED_TABLES = OWN_TABLE, POLICY_TABLE, checkpoints.TABLE, gwbridge_isolation.TABLE, "kube-proxy"
+_OWN_TABLES = OWN_TABLE, POLICY_TABLE, checkpoints.TABLE, forwarding.TABLE, gwbridge_isolation.TABLE
+"""They can exist while ``tables_in_use`` does not list them."""
+_SKIPPED_TABLES = *_OWN_TABLES, "kube-proxy"
 """kube-proxy's table has no default deny, and grows with the cluster."""
 _IPTABLES_TABLES = "filter", "raw", "mangle", "security"
 _MAX_RETRIES = 5
