@@ -269,7 +269,8 @@ def test_a_pod_gets_an_address_although_pod_objects_list_all_free_ones(lab: Lab)
 
         first.remove_sandbox("db")
         starting = threads.submit(first.pod, "new")
-        assert "default/db" in wait_until(lambda: provoked(Code.ADDRESSES_EXHAUSTED, first.report()))
+        # Before that, the code may report a request that still waits for the other node.
+        wait_until(lambda: "default/db" in provoked(Code.ADDRESSES_EXHAUSTED, first.report()))
         second.delete_pod("other")
         assert starting.result()[1] not in addresses.values()
         assert first.new_sandbox("db")[1] == addresses["db"]
