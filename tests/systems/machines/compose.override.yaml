@@ -6,4 +6,10 @@ x-service: &service
 services:
   db: {<<: *service, command: [sh, /services.sh, db]}
   web: {<<: *service, command: [sh, /services.sh, web], labels: {tulle.publish: "80:8080"}}
-  intruder: {<<: *service, command: [sh, /services.sh, intruder], image: adminer, restart: unless-stopped, environment: {PROBE_PAUSE: "${PROBE_PAUSE:?}"}}
+  intruder:
+    <<: *service
+    command: [sh, /services.sh, intruder]
+    image: adminer
+    restart: unless-stopped
+    environment: {PROBE_PAUSE: "${PROBE_PAUSE:?}"}
+    labels: {tulle.replicated: "true"}  # each machine has its own records

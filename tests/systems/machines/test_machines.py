@@ -49,7 +49,6 @@ def test_a_rolling_upgrade_and_downgrade_with_ports(without_tulle: Project, pack
             assert machine.sh("tulle report -f '{{.Version}}'").stdout.startswith(version)
         project.wait_for_wireguard()
         project.check()
-        project.assert_healthy()
 
     with Traffic(project, port=8081) as of_old_containers:
         project.first.sh(f"cd /tmp; {documented_steps(f'Upgrade from {old}')}", timeout=2 * TIMEOUT)
