@@ -356,6 +356,11 @@ class Engine:
             said = answer.read().decode()
             return answer.status, json.loads(said) if said[:1] in ("{", "[") else said
 
+    def call_driver(self, call: str, **body: object) -> None:
+        """Send tulle's plugin a request, as the engine does."""
+        curl = ("curl", "-sS", "--fail-with-body", "--unix-socket", "/run/docker/plugins/tulle.sock")
+        self.host.run(*curl, "--data", json.dumps(body), f"http://localhost/{call}")
+
 
 def groups_of(name: str) -> list[Path]:
     """The control groups of the engine on the host ``name``, one in each hierarchy."""

@@ -1,16 +1,9 @@
 """Docker deletes an endpoint from its store before it tells the drivers, and may exit in between."""
 
-import json
-
 import pytest
 
 from lab import wait_until
 from lab.engines import Engine
-
-
-def call_driver(engine: Engine, call: str, **body: object) -> None:
-    curl = ("curl", "-sS", "--fail-with-body", "--unix-socket", "/run/docker/plugins/tulle.sock")
-    engine.host.run(*curl, "--data", json.dumps(body), f"http://localhost/{call}")
 
 
 @pytest.mark.parametrize(
@@ -37,7 +30,7 @@ def test_a_container_returns_despite_its_former_endpoint(
         "Address": f"{former['IPAddress']}/{former['IPPrefixLen']}",
         "MacAddress": former["MacAddress"],
     }
-    call_driver(one, "NetworkDriver.CreateEndpoint", **endpoint, Interface=interface)
+    one.call_driver("NetworkDriver.CreateEndpoint", **endpoint, Interface=interface)
     one.start()
     state = one.inspect(server)["State"]
     assert state["Running"], state["Error"]
@@ -45,5 +38,5 @@ def test_a_container_returns_despite_its_former_endpoint(
     assert one.inside(server, "cat", "/sys/class/net/eth0/address") == former["MacAddress"]
     assert f"finds the name {client}" in one.host.tulle("trace", server, client)
 
-    call_driver(one, "NetworkDriver.DeleteEndpoint", **endpoint)  # as the garbage collection does later
+    one.call_driver("NetworkDriver.DeleteEndpoint", **endpoint)  # as the garbage collection does later
     assert " 0% packet loss" in two.inside(client, "ping", "-c", "2", server)

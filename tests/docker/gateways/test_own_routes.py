@@ -201,6 +201,23 @@ def test_replies_keep_their_interface_when_the_default_route_moves(site: Site, o
         wait_until(lambda: not misrouted(app), what=f"replies keep their interface after {step}")
 
 
+def test_a_container_with_ports_gets_egress_when_it_leaves_the_vpn_containers_network(site: Site) -> None:
+    """Docker calls the driver before it removes the interface. On a busy host, tulle is done first."""
+    app = site.start("app", "front", "--publish=8080:80")
+    close_kill_switch(site.route_through_vpn(app, "front"))
+    site.engine.docker("network", "connect", "zone", "app")
+    # The kernel now prefers any other default route with the same metric.
+    vpn_address = str(address_of(site.engine, "vpn", "front"))
+    app.run("ip", "neighbour", "replace", vpn_address, "dev", "eth0", "nud", "failed")
+    front = site.engine.inspect("app")["NetworkSettings"]["Networks"]["front"]
+    site.engine.call_driver(
+        "NetworkDriver.Leave", NetworkID=front["NetworkID"], EndpointID=front["EndpointID"]
+    )
+    assert not site.egress(app), "its own route applies as long as the interface exists"
+    site.engine.docker("network", "disconnect", "front", "app")
+    wait_until(lambda: len(site.egress(app)) == 4, what="the other network gives egress")
+
+
 def test_an_upgrade_ends_the_leak_of_a_running_container(monkeypatch: pytest.MonkeyPatch) -> None:
     with Lab(mode=Mode.ALWAYS_IPV6) as lab:
         site = Site(lab)

@@ -265,6 +265,8 @@ class _Sandbox:
         needs_address = _relax_rp_filter(wanted)
         # The attached programs' own map records which redirect was set up last.
         former = _settings_of(filters.attached(wanted.gwbridge_if, Direction.INGRESS))
+        if former is not None and self._own_route_is_leaving(links, former):
+            return {}  # Docker's event for the disconnect causes the next check
         self._update_programs_and_routes(links, wanted, former)
         lacks_arp_programs = not self._gwbridge.has_arp_programs()
         if lacks_arp_programs:
@@ -282,6 +284,19 @@ class _Sandbox:
         for link in links:
             link.replies.verify()
         return {endpoint.veth: IPv4Address(wanted.address)}
+
+    def _own_route_is_leaving(self, links: Sequence[_TulleLink], former: Redirect) -> bool:
+        """Whether the container has set a default route on an interface that Docker is about to remove.
+
+        Docker calls the driver's ``Leave`` first. Until that route is gone, ``_move_routes`` would add none.
+        A second default route is no cure: the kernel would use it whenever the first gateway is silent.
+        """
+        return all(former.tulle_if != link.ifindex for link in links) and any(
+            not route["dst_len"]
+            and route.get_attr("RTA_OIF") == former.tulle_if
+            and route.get_attr("RTA_GATEWAY") != str(IPv4Address(former.gateway))
+            for route in self._routes()
+        )
 
     def _update_programs_and_routes(
         self, links: Sequence[_TulleLink], wanted: Redirect, former: Redirect | None
