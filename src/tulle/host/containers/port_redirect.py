@@ -288,8 +288,9 @@ class _Sandbox:
     def _own_route_is_leaving(self, links: Sequence[_TulleLink], former: Redirect) -> bool:
         """Whether the container has set a default route on an interface that Docker is about to remove.
 
-        Docker calls the driver's ``Leave`` first. Until that route is gone, ``_move_routes`` would add none.
-        A second default route is no cure: the kernel would use it whenever the first gateway is silent.
+        Docker calls the driver's ``Leave`` first (``sbLeave`` in moby 28's libnetwork/endpoint.go). Until
+        that route is gone, ``_move_routes`` would add none. A second default route would leak traffic: the
+        kernel uses it whenever the first gateway does not answer ARP.
         """
         return all(former.tulle_if != link.ifindex for link in links) and any(
             not route["dst_len"]
