@@ -265,9 +265,13 @@ class _Sandbox:
         needs_address = _relax_rp_filter(wanted)
         # The attached programs' own map records which redirect was set up last.
         former = _settings_of(filters.attached(wanted.gwbridge_if, Direction.INGRESS))
-        if former is not None and self._own_route_is_leaving(links, former):
+        has_lost_interface = former is not None and all(former.tulle_if != link.ifindex for link in links)
+        # Docker calls the driver's ``Leave`` before it removes the interface (``sbLeave`` in moby 28's
+        # libnetwork/endpoint.go). While the container's own default route is still there, ``_move_routes``
+        # would add none. A second one would leak traffic whenever the first gateway does not answer ARP.
+        if former is not None and has_lost_interface and self._has_own_default_route(former):
             return {}  # Docker's event for the disconnect causes the next check
-        self._update_programs_and_routes(links, wanted, former)
+        self._update_programs_and_routes(links, wanted, former, has_lost_interface)
         lacks_arp_programs = not self._gwbridge.has_arp_programs()
         if lacks_arp_programs:
             self._gwbridge.attach_arp_programs(self._inside, self.programs())
@@ -285,22 +289,17 @@ class _Sandbox:
             link.replies.verify()
         return {endpoint.veth: IPv4Address(wanted.address)}
 
-    def _own_route_is_leaving(self, links: Sequence[_TulleLink], former: Redirect) -> bool:
-        """Whether the container has set a default route on an interface that Docker is about to remove.
-
-        Docker calls the driver's ``Leave`` first (``sbLeave`` in moby 28's libnetwork/endpoint.go). Until
-        that route is gone, ``_move_routes`` would add none. A second default route would leak traffic: the
-        kernel uses it whenever the first gateway does not answer ARP.
-        """
-        return all(former.tulle_if != link.ifindex for link in links) and any(
+    def _has_own_default_route(self, redirect: Redirect) -> bool:
+        """Whether the container itself has set a default route on the redirect's tulle interface."""
+        return any(
             not route["dst_len"]
-            and route.get_attr("RTA_OIF") == former.tulle_if
-            and route.get_attr("RTA_GATEWAY") != str(IPv4Address(former.gateway))
+            and route.get_attr("RTA_OIF") == redirect.tulle_if
+            and route.get_attr("RTA_GATEWAY") != str(IPv4Address(redirect.gateway))
             for route in self._routes()
         )
 
     def _update_programs_and_routes(
-        self, links: Sequence[_TulleLink], wanted: Redirect, former: Redirect | None
+        self, links: Sequence[_TulleLink], wanted: Redirect, former: Redirect | None, has_lost_interface: bool
     ) -> None:
         """Set up the replies and their routes, and only then the program that redirects requests."""
         index, endpoint, _ = links[0]
@@ -313,7 +312,6 @@ class _Sandbox:
         # Move routes only after a change, or after the link was down. At other times the container, such as a
         # VPN client, may have changed them on purpose.
         if (former != wanted or not self._has_neighbour(index, gateway)) and netlink.is_up(self._link(index)):
-            has_lost_interface = former is not None and all(former.tulle_if != link.ifindex for link in links)
             self._move_routes(wanted, endpoint.addresses[0].ip, has_lost_interface)
         if is_outdated:
             filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
