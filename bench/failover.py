@@ -101,7 +101,7 @@ class Cluster:
             addresses[host] = host.attach(backend, "--hostname", "web").ip.packed
             cleanup.enter_context(Echo(backend, 80))
             _serve_name(_site_behind(host), host.short, cleanup)
-        self.observer.tulle("publish", "80", "web")
+        self.observer.tulle("port", "add", "80", "web")
         on_victim = addresses[self.victim]
         self.clients = {
             "port": Attempts(lab.host(), (str(self.observer.address), 80), b"", lambda _: "h2 or h3"),
@@ -132,7 +132,7 @@ class Cluster:
         """A gateway that is set anew does not wait for its failback."""
         self.lab.wait_connected([self.observer, self.victim, self.other])
         for hosts in (["h2"], ["h2", "h3"]):
-            self.observer.tulle("gateway", "--internet", *hosts)
+            self.observer.tulle("gateway", "add", "--internet", *hosts)
 
         def is_steady() -> bool:
             recent = (attempts.since(time.monotonic() - 3) for attempts in self.clients.values())

@@ -40,7 +40,7 @@ def _start_cluster(hosts: Sequence[Host], forwards: bool) -> None:
     server = paths.through_tulle(near, far, "idle").server
     wait_until(lambda: all("fast-path=on" in host.view("connections") for host in hosts), 60, "the fast path")
     if forwards:
-        far.tulle("publish", 8080, server.name)
+        far.tulle("port", "add", 8080, server.name)
         far.tulle("gateway", "add", "192.0.2.0/24", near.short, far.short)
         wait_until(lambda: all(map(_forwards, hosts)), 60, "the rules of the port and the gateway")
 

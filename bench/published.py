@@ -40,7 +40,7 @@ def _on_own_host(lab: Lab, client: Namespace) -> dict[str, Ends]:
     servers = {}
     for name, engine in (("tulle", ours), ("previous", previous_engine(lab))):
         servers[name] = DockerContainer(engine, "server", "tulle")
-        engine.host.tulle("publish", PORT, "server")
+        engine.host.tulle("port", "add", PORT, "server")
     for name, network in DOCKER_NETWORKS.items():
         (engine,) = engines(lab, 1)
         if network != "bridge":
@@ -66,7 +66,7 @@ def _published(client: Namespace, hosts: Sequence[Host]) -> Ends:
     own.launch(entry)
     server = own.container("server")
     own.attach(server, "--hostname", "server")
-    own.tulle("publish", PORT, "server")
+    own.tulle("port", "add", PORT, "server")
     wait_until(lambda: " fastdp " in entry.view("connections"), 60, "a tunnel")
     return Ends(client, server, str(entry.address))
 

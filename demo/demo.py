@@ -116,7 +116,7 @@ class HostsDemo(Demo):
         self.stage.type(host, "tulle dns ls")
 
     def known(self, host: Host, name: str) -> list[str]:
-        return host.tulle("dns-lookup", name).split()
+        return host.tulle("dns", "lookup", name).split()
 
     def load_balancing(self) -> None:
         self.stage.section(

@@ -14,7 +14,7 @@ TIMEOUT = 180
 
 
 class Client:
-    """Docker's command line, directed to the proxy by ``tulle env``."""
+    """Docker's command line, directed to the proxy by ``tulle proxy env``."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine

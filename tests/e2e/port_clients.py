@@ -25,7 +25,7 @@ def backend(host: Host, name: str, short: str = "") -> Container:
 
 
 def publish(hosts: list[Host], port: str, name: str) -> None:
-    hosts[0].tulle("publish", port, name)
+    hosts[0].tulle("port", "add", port, name)
     rule = f"port {port if '/' in port else f'{port}/tcp'}"
     wait_until(lambda: all(rule in host.run("nft", "list", "ruleset").stdout for host in hosts))
 

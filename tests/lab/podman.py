@@ -63,7 +63,7 @@ class PodmanHost(PluginHost):
         self.lab.at_end(self._remove_resolv_confs)
 
     def _remove_resolv_confs(self) -> None:
-        """`tulle attach` writes these to the machine, and only detaching a container removes them."""
+        """`container attach` writes these to the machine, and only detaching a container removes them."""
         for namespace in self.private("/run/netns").glob("netns-*"):
             shutil.rmtree(NETNS_CONFIGURATION / namespace.name, ignore_errors=True)
 

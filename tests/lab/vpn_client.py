@@ -22,8 +22,8 @@ class GatewayHost(Host):
     """A host with WireGuard: that of the kernel, or else wireguard-go."""
 
     def start(self, *argv: str | Path, **more: Any) -> "subprocess.Popen[str]":
-        if "launch" in argv and not is_available():
-            argv = (sys.executable, "-P", _WIREGUARD_GO, *argv[argv.index("launch") :])
+        if "daemon" in argv and not is_available():
+            argv = (sys.executable, "-P", _WIREGUARD_GO, *argv[argv.index("daemon") :])
         return super().start(*argv, **more)
 
     def _fork_for_daemon(self) -> Fork | None:

@@ -96,7 +96,7 @@ def patch_tulle() -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "launch":  # which replaces its process by the daemon
+    if sys.argv[1] == "daemon":  # which replaces its process by the daemon
         daemon_process.arguments = lambda control: [sys.executable, "-P", __file__, control]
         sys.exit(command())
     patch_tulle()

@@ -72,7 +72,7 @@ class Machine:
     # -- the life of daemons
 
     def start(self, reaches: Callable[[str, str], bool]) -> None:
-        """Start a daemon with the records on the disk, like ``tulle launch``."""
+        """Start a daemon with the records on the disk, like ``tulle daemon run``."""
         if self.daemon is not None:
             return
         self.kernel.alive = True
@@ -122,7 +122,7 @@ class Machine:
             self.name = name_of(self.number, self._runs)
 
     def wipe(self) -> None:
-        """Remove daemon, containers and state, like ``tulle reset`` at its end."""
+        """Remove daemon, containers and state, like ``tulle cluster leave`` at its end."""
         self.crash()
         self.reset_unconfirmed = False
         self.kernel.clear()
@@ -219,14 +219,14 @@ class Machine:
     # -- operators
 
     def rmpeer(self, peer: PeerName, force: bool) -> None:
-        """``tulle rmpeer`` on this host."""
+        """``tulle host rm`` on this host."""
         daemon = self.daemon
         if daemon is not None:
             ticket = self._new_request("rmpeer", str(int(peer)), "")
             self.call(lambda: daemon.ipam.takeover(ticket, peer, daemon.now, force))
 
     def reset(self, force: bool) -> None:
-        """``tulle reset`` on this host: leave the cluster, and remove everything."""
+        """``tulle cluster leave`` on this host: leave the cluster, and remove everything."""
         daemon = self.daemon
         if daemon is None:
             return
@@ -239,7 +239,7 @@ class Machine:
         self.call(lambda: daemon.ipam.leave(ticket, daemon.now))
 
     def connect(self, targets: Iterable[str], replace: bool) -> None:
-        """``tulle connect`` on this host."""
+        """``tulle host connect`` on this host."""
         new = [target for target in targets if replace or target not in self.targets]
         self.targets = new if replace else [*self.targets, *new]
         daemon = self.daemon
@@ -247,18 +247,18 @@ class Machine:
             self.call(lambda: daemon.node.connect(new, replace, daemon.now))
 
     def forget(self, targets: Iterable[str]) -> None:
-        """``tulle forget`` on this host."""
+        """``tulle host forget`` on this host."""
         daemon, gone = self.daemon, list(targets)
         self.targets = [target for target in self.targets if target not in gone]
         if daemon is not None:
             self.call(lambda: daemon.node.forget(gone, daemon.now))
 
     def rotate(self, password: bytes) -> bool:
-        """``tulle rotate --force`` here; whether it was done."""
+        """``tulle cluster rotate --force`` here; whether it was done."""
         return self._change_members(lambda members: members.rotate(password))
 
     def revoke(self, victim: "Machine", password: bytes) -> bool:
-        """``tulle revoke --force`` here; whether it was done. Hosts that the victim has admitted stay."""
+        """``tulle host revoke --force`` here; whether it was done. Hosts that the victim admitted stay."""
         key = HostKey.from_seed(victim.host_key()).public
         return self._change_members(lambda members: members.revoke(key, password, since=math.inf))
 

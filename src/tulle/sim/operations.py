@@ -364,7 +364,7 @@ class Traffic(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Rmpeer(Operation):
-    """``tulle rmpeer`` for another host, with its peer ID at the beginning of the run."""
+    """``tulle host rm`` for another host, with its peer ID at the beginning of the run."""
 
     host: int
     peer: int
@@ -376,7 +376,7 @@ class Rmpeer(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Reset(Operation):
-    """``tulle reset``."""
+    """``tulle cluster leave``."""
 
     host: int
     force: bool = False
@@ -387,7 +387,7 @@ class Reset(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Connect(Operation):
-    """``tulle connect``."""
+    """``tulle host connect``."""
 
     host: int
     targets: tuple[int, ...]
@@ -399,7 +399,7 @@ class Connect(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Forget(Operation):
-    """``tulle forget``."""
+    """``tulle host forget``."""
 
     host: int
     targets: tuple[int, ...]
@@ -413,7 +413,7 @@ class Forget(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Rotate(Operation):
-    """``tulle rotate --force``."""
+    """``tulle cluster rotate --force``."""
 
     host: int
     password: str
@@ -424,7 +424,7 @@ class Rotate(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Revoke(Operation):
-    """``tulle revoke --force`` of another host."""
+    """``tulle host revoke --force`` of another host."""
 
     host: int
     victim: int

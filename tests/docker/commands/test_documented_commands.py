@@ -77,9 +77,9 @@ def normalized(trace: str) -> list[list[str]]:
 
 def add(hosts: Sequence[EngineHost]) -> None:
     """What `tulle host add` does, which needs SSH: ``tests/systems/install`` has that."""
-    printed = hosts[0].run(*tulle_program(), "invite", env=named(hosts[0])).stdout
+    printed = hosts[0].run(*tulle_program(), "host", "invite", env=named(hosts[0])).stdout
     words = shlex.split(printed)[2:]
-    run(hosts[1], shlex.join(["tulle", "launch", *words]), ROOT)
+    run(hosts[1], shlex.join(["tulle", "daemon", "run", *words]), ROOT)
 
 
 def prepare(host: EngineHost, number: int) -> None:
@@ -168,4 +168,4 @@ def test_every_command_works_as_typed(
     for host in hosts:
         wait_until(partial(host.run, "sh", "-c", CHECK, env=named(host)), 60, CHECK, interval=1)
     for host in hosts:
-        run(host, "tulle stop || true", tmp_path)
+        run(host, "tulle daemon stop || true", tmp_path)

@@ -26,7 +26,7 @@ def test_containers_of_all_kinds_keep_their_connection(
             box = host.container("box")
             addresses = [host.attach(box).ip]
             engine.run("attached")
-            addresses.append(IPv4Address(host.tulle("attach", "attached").partition("/")[0]))
+            addresses.append(IPv4Address(host.tulle("container", "attach", "attached").partition("/")[0]))
             engine.run("web", options=["--network", "tulle"])
             networks = engine.inspect("web")["NetworkSettings"]["Networks"]
             addresses.append(IPv4Address(networks["tulle"]["IPAddress"]))
@@ -47,8 +47,8 @@ def test_containers_of_all_kinds_keep_their_connection(
         wait_until(lambda: gateway in engine.inside("web", "ip", "-6", "route"), what="a way out over IPv6")
         sent, answered = stream.stop()
         assert answered >= sent - 1, "the upgrade interrupts no connection"
-        host.tulle("detach", box.reference)
-        host.tulle("detach", "attached")
+        host.tulle("container", "detach", box.reference)
+        host.tulle("container", "detach", "attached")
         engine.docker("rm", "--force", "web")
         wait_until(lambda: host.json("ps") == [], what="nothing is left")
 

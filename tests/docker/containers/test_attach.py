@@ -1,4 +1,4 @@
-"""`tulle attach` and related commands for Docker containers, by ID, ID prefix or name."""
+"""`tulle container attach` and related commands for Docker containers, by ID, ID prefix or name."""
 
 import json
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ def held(engine: Engine) -> list[str]:
 
 
 def attached(engine: Engine, container: str) -> list[str]:
-    """What `tulle attach` printed for a container, and the container has indeed."""
+    """What `tulle container attach` printed for a container, and the container has indeed."""
     printed = engine.host.tulle("container", "attach", container).split()
     shown = engine.inside(container, "ip", "-4", "address", "show", "tulle0")
     assert all(f"inet {address}/" in shown for address in printed)

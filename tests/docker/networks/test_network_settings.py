@@ -49,7 +49,9 @@ def answer(engine: Engine, container: str, address: str, port: int) -> str:
 
 def use_gateway(engine: Engine, gateway: Host, network: str) -> None:
     wait_until(
-        lambda: engine.host.tulle("gateway", "--internet", gateway.short, "--network", network) is not None
+        lambda: (
+            engine.host.tulle("gateway", "add", "--internet", gateway.short, "--network", network) is not None
+        )
     )
 
 

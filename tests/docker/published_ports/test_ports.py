@@ -225,7 +225,7 @@ def test_the_limits_of_host_access(boxes: dict[str, Box], client: Namespace) -> 
     host.ip("route delete 172.29.1.0/24")
     wait_until(is_reached)
     assert "reaches its own containers" in wait_until(lambda: host.tulle("trace", host.short, box.name))
-    host.tulle("allow", box.name, "nobody-else")
+    host.tulle("policy", "add", box.name, "nobody-else")
     wait_until(lambda: not is_reached(), what="policy applies")
     wait_served(box, client)
     host.tulle("policy", "reset", box.name)

@@ -53,8 +53,7 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     first.tulle("port", "add", "8443", "web:80")
     first.tulle("gateway", "add", "192.168.8.0/24", there["id"])
     second.tulle("policy", "add", web.reference, "outside:80")
-    assert first.json("port", "ls") == first.json("publish")
-    assert first.json("publish")["ports"]
+    assert first.json("port", "ls")["ports"]
     assert first.json("gateway", "ls")["gateways"][0]["subnet"] == "192.168.8.0/24"
     assert '"subnet": "192.168.8.0/24"' in first.tulle("gateway", "--json", "ls")
     assert wait_until(lambda: first.json("policy", "ls")["containers"])[0]["allow"] == ["outside:80"]
@@ -62,7 +61,7 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     first.tulle("gateway", "remove", "192.168.8.0/24")
     second.tulle("policy", "reset", web.reference)
     assert not first.json("port", "ls")["ports"]
-    assert not first.json("gateway")["gateways"]
+    assert not first.json("gateway", "ls")["gateways"]
     assert "outside" not in first.tulle("policy", "ls")
 
     first.tulle("network", "create", "--default-deny", "--subnet", "10.9.0.0/24", "shop")

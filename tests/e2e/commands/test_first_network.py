@@ -103,9 +103,9 @@ def test_a_second_launch_is_refused_and_harmless(pair: list[Host]) -> None:
 def test_bad_arguments_get_one_line_and_status_2(pair: list[Host]) -> None:
     one, _ = pair
     for command in (
-        ["attach", "10.32.0.999/12", "netns:nothing"],
-        ["launch", "--port", "70000"],
-        ["launch", "--ipalloc-range", "10.32.0.0/31"],
+        ["container", "attach", "10.32.0.999/12", "netns:nothing"],
+        ["daemon", "run", "--port", "70000"],
+        ["daemon", "run", "--ipalloc-range", "10.32.0.0/31"],
         ["nonsense"],
     ):
         failed = one.refuses(*command)

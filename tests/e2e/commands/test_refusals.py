@@ -136,9 +136,9 @@ def test_a_host_has_one_daemon(lab: Lab) -> None:
     other = one.directory / "other"
     words = ("--socket", f"{other}.sock", "--state-dir", other)
     for launch in (
-        ("launch",),
-        ("launch", *words, "--bridge", "second", "--port", "7000"),
-        ("reset", *words),
+        ("daemon", "run"),
+        ("daemon", "run", *words, "--bridge", "second", "--port", "7000"),
+        ("cluster", "leave", *words),
     ):
         assert str(one.socket_path) in one.refuses(*launch).stderr
     assert links_of(one) == links
@@ -162,7 +162,7 @@ def test_a_range_that_the_host_routes_elsewhere(lab: Lab) -> None:
 
 def test_commands_without_a_daemon_say_so(lab: Lab) -> None:
     one = lab.host()
-    for command in (["status"], ["attach", "netns:x"], ["ps"], ["stop"]):
+    for command in (["status"], ["container", "attach", "netns:x"], ["ps"], ["daemon", "stop"]):
         failed = one.refuses(*command)
         assert "`tulle up`" in failed.stderr, failed
 
@@ -183,7 +183,7 @@ def test_connect_reports_unreachable_hosts(lab: Lab) -> None:
     one.launch()
 
     def connect(peer: object) -> str:
-        return one.run(*tulle_program(), "connect", str(peer), env=one.environment()).stderr
+        return one.run(*tulle_program(), "host", "connect", str(peer), env=one.environment()).stderr
 
     assert "10.99.0.77 cannot be reached: no route to host" in connect("10.99.0.77")
     assert "connection refused" in connect(two.address)

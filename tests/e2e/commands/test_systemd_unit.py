@@ -23,7 +23,7 @@ def launch_as_systemd_would(host: Host, notify: Path) -> None:
     environment = host.environment() | {"NOTIFY_SOCKET": str(notify)}
     with host.log.open("w") as output:
         host.process = host.start(
-            *confined, *tulle_program(), "launch", "--foreground", output=output, env=environment
+            *confined, *tulle_program(), "daemon", "run", "--foreground", output=output, env=environment
         )
 
 

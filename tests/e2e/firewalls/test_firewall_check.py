@@ -43,7 +43,7 @@ def test_egress_through_another_host_is_no_loss(lab: Lab, servers: ExitStack) ->
     filter_bridges(one)
     for host in (one, two):
         site_behind(host, servers)
-    one.tulle("gateway", "--internet", "h2")
+    one.tulle("gateway", "add", "--internet", "h2")
     for number in range(2 * MIN_LOST):
         leaves(routed(one, f"box{number}"), (FAR, FAR_6)[number % 2], two)
     assert dropped(one) == dropped(two) == []

@@ -1,4 +1,4 @@
-"""A new host joins with the join token that `tulle invite` prints."""
+"""A new host joins with the join token that `tulle host invite` prints."""
 
 import itertools
 import json
@@ -22,8 +22,8 @@ def test_an_invited_host_needs_neither_the_password_nor_the_inviting_host(lab: L
     inviting.launch("--password", "correct horse")
     other.launch("--password", "correct horse", inviting)
     lab.wait_connected([inviting, other])
-    program, command, *words = shlex.split(inviting.tulle("invite"))
-    assert (program, command) == ("tulle", "enable")
+    program, command, *words = shlex.split(inviting.tulle("host", "invite"))
+    assert (program, command) == ("tulle", "join")
     lab.cut(inviting, new)
     new.launch(*words)
     here, there = other.container("a"), new.container("b")
@@ -43,7 +43,7 @@ def test_an_invited_host_needs_neither_the_password_nor_the_inviting_host(lab: L
 def test_an_invited_host_allocates_addresses_while_the_first_host_is_down(lab: Lab) -> None:
     first, new = lab.make_hosts(2)
     first.launch("--password", "correct horse")
-    new.launch(*shlex.split(first.tulle("invite"))[2:])
+    new.launch(*shlex.split(first.tulle("host", "invite"))[2:])
     wait_until(lambda: len(new.owners()) == 2, 20, "both hosts own addresses")
     first.kill()
     assert new.attach(new.container("a"))
@@ -61,7 +61,7 @@ def test_the_first_host_of_an_encrypted_cluster(lab: Lab) -> None:
     one.tulle("daemon", "stop")
     (one.state / "password").unlink()
     one.launch("--mtu", "1300")
-    words = shlex.split(one.tulle("invite"))[2:]
+    words = shlex.split(one.tulle("host", "invite"))[2:]
     assert words[2:4] == ["--mtu", "1300"]
     two.launch(*words)
     wait_until(lambda: " encrypted" in two.view("connections"), what="an encrypted connection")
@@ -79,7 +79,7 @@ def test_the_peers_of_a_join_token_were_not_copied(lab: Lab) -> None:
 def test_an_unauthenticated_cluster_needs_no_join_token(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch()
-    assert "needs no join token" in str(one.refuses("invite"))
+    assert "needs no join token" in str(one.refuses("host", "invite"))
 
 
 def test_a_reusable_token_works_until_it_is_cancelled(lab: Lab) -> None:

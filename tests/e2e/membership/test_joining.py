@@ -135,7 +135,7 @@ def test_a_join_token_replaces_another_password(lab: Lab) -> None:
     web, other = one.container("web"), two.container("other")
     one.attach(web, "--hostname", "web")
     two.attach(other)
-    invitation = two.json("invite")["invitation"]
+    invitation = two.json("host", "invite")["invitation"]
     one.tulle("join", "--invitation", invitation, two.address)
     wait_until(lambda: other.pings("web", wait=1), what="a ping to the host that has moved")
     one.stop()

@@ -1,4 +1,4 @@
-"""``tulle lock`` encrypts a running unauthenticated cluster."""
+"""``tulle cluster encrypt`` encrypts a running unauthenticated cluster."""
 
 import json
 import signal
@@ -38,7 +38,7 @@ def wait_closed(hosts: list[Host]) -> None:
 
 def knows(host: Host, all_hosts: list[Host]) -> bool:
     """Whether a host could encrypt the cluster with all of these. It then remembers their keys."""
-    said = str(host.refuses("lock"))
+    said = str(host.refuses("cluster", "encrypt"))
     return "cannot be members" not in said and all(one.short in said for one in all_hosts)
 
 
@@ -58,25 +58,28 @@ def test_a_cluster_is_encrypted_while_containers_communicate(lab: Lab) -> None:
     # After the IPAM bootstrap, which can give a range to a host that leaves at the same moment.
     former = lab.host()
     former.launch(one)
-    wait_until(lambda: former.short in str(one.refuses("lock")), what="it would become a member")
-    former.tulle("reset")
-    wait_until(lambda: boxes[0].pings(addresses[1]), what="a ping")
-    wait_until(lambda: f"{off.short}" in str(one.refuses("lock")), what="all are ready")
     wait_until(
-        lambda: "off, follows" not in str(one.refuses("lock")), what="a host that has left is no member"
+        lambda: former.short in str(one.refuses("cluster", "encrypt")), what="it would become a member"
     )
-    assert "--yes encrypts the cluster" in str(one.refuses("lock"))
-    assert "there is no peer nobody" in str(one.refuses("lock", "--yes", "--without", "nobody"))
-    assert one.short in str(off.refuses("lock")), "it knows the others now"
+    former.tulle("cluster", "leave")
+    wait_until(lambda: boxes[0].pings(addresses[1]), what="a ping")
+    wait_until(lambda: f"{off.short}" in str(one.refuses("cluster", "encrypt")), what="all are ready")
+    wait_until(
+        lambda: "off, follows" not in str(one.refuses("cluster", "encrypt")),
+        what="a host that has left is no member",
+    )
+    assert "--yes encrypts the cluster" in str(one.refuses("cluster", "encrypt"))
+    assert "there is no peer nobody" in str(one.refuses("cluster", "encrypt", "--yes", "--without", "nobody"))
+    assert one.short in str(off.refuses("cluster", "encrypt")), "it knows the others now"
     off.stop()
     stream = boxes[0].ping_stream(addresses[1], lab.directory / "pings", MARK)
     wait_until(lambda: stream.replies > 5, what="pings")
-    assert "is encrypted" in one.tulle("lock", "--yes")
+    assert "is encrypted" in one.tulle("cluster", "encrypt", "--yes")
     wait_closed([one, two])
     wait_until(lambda: not can_be_read(one, stream), what="encrypted pings")
     sent, answered = stream.stop()
     assert sent - answered <= 1
-    assert "is encrypted already" in str(two.refuses("lock", "--yes"))
+    assert "is encrypted already" in str(two.refuses("cluster", "encrypt", "--yes"))
     assert "outdated" in one.view("members"), "the host that is off is a member, too"
 
     stranger = lab.host()
@@ -96,7 +99,7 @@ def test_both_sides_of_a_partition_are_encrypted(lab: Lab) -> None:
     lab.partition([one, two], [other])
     wait_until(lambda: " established " not in other.view("connections"), 60, "the partition is noticed")
     for host in (other, one):
-        host.tulle("lock", "--yes")
+        host.tulle("cluster", "encrypt", "--yes")
     wait_closed([one, two])
     lab.heal()
     wait_closed([one, two, other])
@@ -108,8 +111,11 @@ def test_a_daemon_is_killed_meanwhile(lab: Lab, victim: int) -> None:
     hosts = lab.cluster(3)
     for host in hosts:
         host.attach(host.container("box"))
-    wait_until(lambda: hosts[2].short in str(hosts[0].refuses("lock")), what="the hosts know each other")
-    command = hosts[0].start_tulle("lock", "--yes")
+    wait_until(
+        lambda: hosts[2].short in str(hosts[0].refuses("cluster", "encrypt")),
+        what="the hosts know each other",
+    )
+    command = hosts[0].start_tulle("cluster", "encrypt", "--yes")
     killed = hosts[victim]
     killed.kill()
     command.kill()
@@ -128,8 +134,8 @@ def test_a_host_that_is_killed_just_after_it_has_joined_follows(lab: Lab) -> Non
 
     wait_until(lambda: members() == 2, what="it is known")
     late.kill()
-    wait_until(lambda: "off, follows" in str(one.refuses("lock")), what="it is known to be off")
-    one.tulle("lock", "--yes")
+    wait_until(lambda: "off, follows" in str(one.refuses("cluster", "encrypt")), what="it is known to be off")
+    one.tulle("cluster", "encrypt", "--yes")
     late.relaunch()
     wait_closed([one, late])
 
@@ -151,13 +157,24 @@ def test_a_host_that_cannot_be_a_member_is_reported(lab: Lab) -> None:
         host.launch(one)
     lab.wait_connected([one, two, guest, old])
     lab.switch.rules(f"ether type ip ip saddr {two.address} udp dport 6783 drop")
-    refused = str(one.refuses("lock", "--yes"))
+    refused = str(one.refuses("cluster", "encrypt", "--yes"))
     assert f"{old.short}: " in refused
     assert f"UDP port 6783 must be open, and is not between {one.short} and {two.short}" in refused
     assert "--force" in refused
     lab.switch.rules()
-    wait_until(lambda: "6783" not in str(one.refuses("lock", "--yes")), what="the port is open again")
-    one.tulle("lock", "--yes", "--force", "--without", guest.short, "--trusted-subnets", "10.99.0.0/16")
+    wait_until(
+        lambda: "6783" not in str(one.refuses("cluster", "encrypt", "--yes")), what="the port is open again"
+    )
+    one.tulle(
+        "cluster",
+        "encrypt",
+        "--yes",
+        "--force",
+        "--without",
+        guest.short,
+        "--trusted-subnets",
+        "10.99.0.0/16",
+    )
     wait_until(lambda: lab.sees_all(one, [two]), 60, "both daemons have restarted")
     two.wait_ready()  # it connects to its peers before it opens its control socket
     wait_until(lambda: "unencrypted fastdp" in two.view("connections"), 60, "unencrypted in trusted subnets")
@@ -178,9 +195,13 @@ def test_a_host_behind_a_relay_becomes_a_member_and_weave_net_does_not(lab: Lab)
     with weave_peer(theirs) as peer:
         dialled(peer, theirs, one)
         wait_until(lambda: peer.established, what="the peer of Weave Net is connected")
-        wait_until(lambda: "original: " in str(one.refuses("lock")), what="it is named")
-        assert "--force" in str(one.refuses("lock", "--yes"))
-        wait_until(lambda: one.tulle("lock", "--yes", "--without", "original"), 60, "the network is closed")
+        wait_until(lambda: "original: " in str(one.refuses("cluster", "encrypt")), what="it is named")
+        assert "--force" in str(one.refuses("cluster", "encrypt", "--yes"))
+        wait_until(
+            lambda: one.tulle("cluster", "encrypt", "--yes", "--without", "original"),
+            60,
+            "the network is closed",
+        )
     wait_until(lambda: "encrypted end to end" in one.view("connections"), 90, "the relay cannot read")
     assert box.pings(address)
     names = {line.split()[0] for line in one.view("members").splitlines()}

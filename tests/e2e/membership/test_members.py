@@ -1,4 +1,4 @@
-"""``tulle rotate`` and ``tulle revoke`` on real hosts, while containers talk."""
+"""``tulle cluster rotate`` and ``tulle host revoke`` on real hosts, while containers talk."""
 
 import ipaddress
 import os

@@ -149,7 +149,7 @@ def test_an_address_on_the_shared_network_belongs_to_one_container(lab: Lab) -> 
     one, two = lab.cluster(2)
     db, client, thief = one.container("db"), two.container("client"), two.container("thief")
     address = one.attach(db).ip
-    host = one.tulle("expose").strip()
+    host = one.tulle("daemon", "expose").strip()
     for container in (client, thief):
         two.attach(container)
     for stolen in (str(address), host):
@@ -167,7 +167,7 @@ def test_an_address_on_the_shared_network_belongs_to_one_container(lab: Lab) -> 
     wait_until(lambda: _steals(db, client, reserved), what="an address that was released for all")
     two.kill()
     assert not _steals(thief, client, str(address))
-    one.tulle("detach", db.reference)
+    one.tulle("container", "detach", db.reference)
     two.relaunch()
     wait_until(lambda: _steals(thief, client, str(address)), what="a free address can be used")
 

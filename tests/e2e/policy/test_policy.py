@@ -74,7 +74,7 @@ def test_only_allowed_senders_can_connect(hosts: list[Host]) -> None:
 
 def test_a_default_deny_network_is_opened_step_by_step(hosts: list[Host]) -> None:
     one, two = hosts
-    place = Place(hosts, "--closed")
+    place = Place(hosts, "--default-deny")
     (db, address), (web, _) = place.start(one, "store"), place.start(two, "web")
     place.start(two, "store")
     with Echo(db, 5432, 5433):
@@ -91,7 +91,7 @@ def test_a_default_deny_network_is_opened_step_by_step(hosts: list[Host]) -> Non
             (problem,) = (step for step in steps if step["status"] == "problem")
             assert problem["text"] == "accepts nobody"
             assert f"`tulle policy add store.{place.network} {rule}` on {one.short}" in problem["advice"]
-        said = notes(one, "allow", "store", "web:5432/tcp")
+        said = notes(one, "policy", "add", "store", "web:5432/tcp")
         assert f"store also runs on {two.short}, where nothing was changed" in said
         assert attempt(web, address, 5432, wait=20) == ANSWERED
         assert "accepts web:5432/tcp" in two.tulle("trace", web.reference, f"{address}:5432")
@@ -108,11 +108,13 @@ def test_a_default_deny_network_is_opened_step_by_step(hosts: list[Host]) -> Non
         assert is_reset(web, address, 5432)
         one.tulle("policy", "add", "store", "web")
         assert is_allowed(web, address, 5432)
-        assert "--reset" in str(one.refuses("allow", "--remove", "store", "nobody"))  # as in 0.6
-        assert "no running container on its network is called wbe" in notes(one, "allow", "store", "wbe")
+        assert "policy reset" in str(one.refuses("policy", "rm", "store", "nobody"))
+        assert "no running container on its network is called wbe" in notes(
+            one, "policy", "add", "store", "wbe"
+        )
         assert "web" not in one.tulle("policy", "add", "store", "nobody").partition("REFUSED")[0]
         one.tulle("policy", "add", "store", "web")
-        one.tulle("allow", "--reset", "store")
+        one.tulle("policy", "reset", "store")
         assert is_reset(web, address, 5432)
     assert f"runs on {two.short}; change its rules there" in str(
         one.refuses("policy", "add", web.reference, "store")
@@ -188,8 +190,8 @@ def test_traffic_from_hosts_is_external(hosts: list[Host]) -> None:
     )
     site.ip("route add default via 169.254.53.53")
     with Echo(site, 80, 81):
-        assert not notes(two, "publish", 8080, "site:80")
-        assert f"site on {one.short} refuses its clients" in notes(two, "publish", 8081, "site:81")
+        assert not notes(two, "port", "add", 8080, "site:80")
+        assert f"site on {one.short} refuses its clients" in notes(two, "port", "add", 8081, "site:81")
         two.tulle("port", "add", "--udp", 8080, "site:80")
         for host in hosts:
             assert is_allowed(client, host.address, 8080)

@@ -194,7 +194,7 @@ def test_no_gateway_lets_a_container_pose_as_an_external_client(lab: Lab, shared
     two.ip("route add default via 10.99.0.1")
     for gateway in (None, two):
         for where in (place, elsewhere) if gateway is not None else ():
-            two.tulle("gateway", "--internet", two.short, *where.options)
+            two.tulle("gateway", "add", "--internet", two.short, *where.options)
         with Echo(db.box, PORT):
             assert is_allowed(one, two.address, 8000)
         for thief, host in zip(thieves, hosts * 2, strict=True):
@@ -237,7 +237,9 @@ def test_spoofed_names_and_addresses_do_not_bypass_the_rules(hosts: list[Host]) 
         assert is_allowed(thief, address, PORT), "nothing else was in its way"
 
 
-@pytest.mark.parametrize("options", [(), ("--closed",)], ids=["with rules", "on a default-deny network"])
+@pytest.mark.parametrize(
+    "options", [(), ("--default-deny",)], ids=["with rules", "on a default-deny network"]
+)
 def test_no_packet_arrives_while_a_container_is_connected(
     hosts: list[Host], options: tuple[str, ...]
 ) -> None:

@@ -93,7 +93,7 @@ def test_ports_open_only_on_the_chosen_addresses(site: Site) -> None:
         assert is_allowed(host, "127.0.0.1", 8080)
         for address, port in ((host.address, 8080), (old.address, 8080), (SECOND, 8081)):
             assert attempt(client, address, port, wait=20) == RESET
-    assert "8080" not in old.tulle("publish")
+    assert "8080" not in old.tulle("port", "ls")
     wait_until(lambda: f"({old.short}) cannot open" in provoked(Code.HOST_TOO_OLD, host.report()))
     assert f"({host.short}) cannot" not in host.view("status")
     assert "--published-addresses" in host.json("port", "add", f"{SECOND}:8082:80", "web")["problem"]

@@ -178,7 +178,7 @@ def test_a_host_whose_firewall_forwards_nothing(hosts: list[Host]) -> None:
 
 
 def test_another_port_of_the_containers(hosts: list[Host]) -> None:
-    closed = hosts[0].run(*tulle_program(), "publish", "25", "mail", env=hosts[0].environment())
+    closed = hosts[0].run(*tulle_program(), "port", "add", "25", "mail", env=hosts[0].environment())
     assert "port 25 is published, but not here: this host does not let others" in closed.stderr
     hosts[0].tulle("port", "add", "8090:80", "vault")
     hosts[0].tulle("port", "add", "8090", "vault:81")

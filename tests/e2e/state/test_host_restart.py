@@ -64,7 +64,7 @@ def test_a_daemon_works_again_after_a_shortage_of_memory(lab: Lab) -> None:
     while time.monotonic() < until:
         for command in ("attach", "detach"):
             with contextlib.suppress(CommandFailed, subprocess.TimeoutExpired):
-                host.tulle(command, box.reference, timeout=1)
+                host.tulle("container", command, box.reference, timeout=1)
     resource.prlimit(pid, resource.RLIMIT_AS, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     assert host.process is not None
     if host.process.poll() is not None:  # systemd starts it again

@@ -35,7 +35,7 @@ def test_a_full_disk(lab: Lab) -> None:
     one.launch()
     kept = one.container("kept")
     address = one.attach(kept).ip
-    one.tulle("gateway", "192.168.8.0/24", one.short)
+    one.tulle("gateway", "add", "192.168.8.0/24", one.short)
     one.tulle("network", "create", "shop")
     filler = fill(one)
     wait_until(
@@ -47,16 +47,16 @@ def test_a_full_disk(lab: Lab) -> None:
     assert "written" in failed.stderr or "full" in failed.stderr, failed
     assert late.addresses() == []
     for command in (
-        ("publish", "5432", "kept"),
-        ("gateway", "--remove", "192.168.8.0/24"),
+        ("port", "add", "5432", "kept"),
+        ("gateway", "rm", "192.168.8.0/24"),
         ("network", "rm", "shop"),
-        ("allow", kept.reference, "web"),
-        ("dns-remove", kept.reference),
-        ("detach", kept.reference),
+        ("policy", "add", kept.reference, "web"),
+        ("dns", "rm", kept.reference),
+        ("container", "detach", kept.reference),
     ):
         assert "nothing was changed" in one.refuses(*command).stderr, command
     assert one.json("port", "ls")["ports"] == []
-    assert len(one.json("gateway")["gateways"]) == 1
+    assert len(one.json("gateway", "ls")["gateways"]) == 1
     assert "shop" in one.tulle("network", "ls")
     assert [interface.ip for interface in kept.addresses()] == [address]
     assert one.knows(kept.name) == {address}

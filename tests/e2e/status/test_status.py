@@ -82,7 +82,7 @@ def test_a_group_has_read_only_access(lab: Lab) -> None:
     host.launch("--status-group", "65534")
     for command in ("status", "ps", "report", "version"):
         assert as_nobody(command).returncode == 0, command
-    assert as_nobody("stop").returncode == 1
+    assert as_nobody("daemon", "stop").returncode == 1
     assert "read-only" in as_nobody("trace", "web", "db").stderr
     host.tulle("status", "--check")
 

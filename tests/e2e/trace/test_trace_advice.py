@@ -56,7 +56,7 @@ def test_between_containers(lab: Lab) -> None:
     cart = one.container("cart")
     one.attach(cart, "--network", "shop", "--hostname", "cart")
     with followed_trace(one, "cart", "db", "networks are isolated") as advice:
-        advice.run(two, "tulle attach --network")
+        advice.run(two, "tulle container attach --network")
     assert cart.pings("db")
 
 

@@ -96,8 +96,11 @@ def test_the_tab_key_completes_commands_options_and_containers(
     shell = Shell(name, tmp_path / "line")
     try:
         assert shell.completed("tulle statu") == "tulle status"
-        assert shell.completed("tulle launch --no-disc") == "tulle launch --no-discovery"
-        assert shell.completed(f"tulle attach netns:{namespace[:-1]}") == f"tulle attach netns:{namespace}"
+        assert shell.completed("tulle daemon run --no-disc") == "tulle daemon run --no-discovery"
+        assert (
+            shell.completed(f"tulle container attach netns:{namespace[:-1]}")
+            == f"tulle container attach netns:{namespace}"
+        )
     finally:
         shell.end()
 
@@ -114,5 +117,5 @@ def test_fish_gets_the_same_completions(namespace: str) -> None:
         return done.stdout
 
     assert offered("tulle statu").startswith("status\t")
-    assert "--no-discovery" in offered("tulle launch --no-disc")
-    assert offered(f"tulle attach netns:{namespace[:-1]}") == f"netns:{namespace}\n"
+    assert "--no-discovery" in offered("tulle daemon run --no-disc")
+    assert offered(f"tulle container attach netns:{namespace[:-1]}") == f"netns:{namespace}\n"

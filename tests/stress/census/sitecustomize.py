@@ -43,7 +43,7 @@ def count_objects(*_signal: object) -> None:
     draft.rename(draft.with_suffix(".json"))
 
 
-if {"launch", "tulle.daemon"}.intersection(sys.orig_argv):
+if {"daemon", "tulle.daemon"}.intersection(sys.orig_argv):
     signal.signal(signal.SIGRTMIN, count_objects)
     from tulle.runtimes.docker.plugin.addresses import former_addresses
 

@@ -144,7 +144,7 @@ class Cluster:
         name = f"box{next(self._numbers)}"
         container = host.container(name)
         network, role = self.rng.choice(NETWORKS), self.rng.choice(["", *RULES])
-        attach = ["attach", container.reference, *(["--network", network] if network else [])]
+        attach = ["container", "attach", container.reference, *(["--network", network] if network else [])]
         try:
             words = host.tulle(*attach, "--hostname", name, timeout=patience).split()
             if role:

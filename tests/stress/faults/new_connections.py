@@ -34,7 +34,7 @@ class NewConnections:
         for network, port in PORTS.items():
             options = ["--network", network] if network else []
             cluster.hosts[0].tulle("port", "add", port, f"{FRONT}:{SERVICE}", *options)
-            cluster.hosts[0].tulle("gateway", SITE, *(host.short for host in gateways), *options)
+            cluster.hosts[0].tulle("gateway", "add", SITE, *(host.short for host in gateways), *options)
 
     @contextlib.contextmanager
     def serving(self) -> Iterator[None]:

@@ -58,7 +58,7 @@ class OpenConnections:
         for place in (backend.container, site):
             cleanup.enter_context(Echo(place, PORT))
         first.tulle("port", "add", PORT, backend.name)
-        first.tulle("gateway", f"{SERVER}/32", cluster.hosts[-1].short)
+        first.tulle("gateway", "add", f"{SERVER}/32", cluster.hosts[-1].short)
         self._published = _Connection("through a published port", outside, entry.address)
         self._all = [
             _Connection("between containers", client.container, backend.address),

@@ -101,7 +101,7 @@ def run_job(host: Host, observer: Host, name: str) -> None:
     container = host.container(name)
     address = host.attach(container, "--network", name, "--hostname", "web").ip
     wait_until(lambda: observer.knows(full_name) == {address}, RECOVERY, f"{full_name} resolves")
-    host.tulle("detach", "--network", name, container.reference)
+    host.tulle("container", "detach", "--network", name, container.reference)
     container.delete()
     wait_until(lambda: not observer.knows(full_name), RECOVERY, f"{full_name} is gone")
     host.tulle("network", "rm", name)

@@ -46,7 +46,7 @@ class Clients:
         resolvers, self._outcomes = build_clients(lab.directory / "clients"), []
         directory = machine.put(lab.directory / "clients")
         for container in FILES:
-            machine.sh(f"ip netns add {container}; tulle attach netns:{container}")
+            machine.sh(f"ip netns add {container}; tulle container attach netns:{container}")
             for resolver in resolvers:
                 names = [f"{name}={address}" for name, address in self._names.items()]
                 log = lab.directory / f"{container}-{resolver}"
@@ -124,7 +124,7 @@ def cpu_quota(machine: Debian, percent: int) -> Iterator[None]:
     try:
         (group / "cpu.cfs_quota_us").write_text(str(1000 * percent))
         for pid in machine.host.pids():
-            if b"launch" in (command := Path(f"/proc/{pid}/cmdline").read_bytes()) or command.endswith(
+            if b"daemon\0run" in (command := Path(f"/proc/{pid}/cmdline").read_bytes()) or command.endswith(
                 b"/systemd\0"
             ):
                 (group / "cgroup.procs").write_text(str(pid))
@@ -148,7 +148,8 @@ def test_a_cpu_quota_causes_no_restart(debian_packages: tuple[Path, Path]) -> No
                 until = time.monotonic() + 2 * WATCHDOG
                 while time.monotonic() < until:
                     machine.sh(
-                        "ip netns add busy; tulle attach netns:busy; tulle status; ip netns delete busy"
+                        "ip netns add busy; tulle container attach netns:busy; tulle status;"
+                        " ip netns delete busy"
                     )
                 assert (service(machine, "NRestarts"), service(machine, "ActiveState")) == ("0", "active")
 

@@ -38,8 +38,8 @@ def test_three_fresh_machines_and_an_unauthenticated_host(
     assert wire.frames
     assert not wire.heard(SECRET)
 
-    line = one.sh("tulle invite").stdout
-    assert shlex.split(line)[:2] == ["tulle", "enable"]
+    line = one.sh("tulle host invite").stdout
+    assert shlex.split(line)[:2] == ["tulle", "join"]
     assert "`tulle join --invitation" in stranger.sh(line, check=False).stderr
     stranger.sh(f"tulle cluster leave; {line}")
     assert "tulle1" not in stranger.sh("cat /etc/default/tulle").stdout

@@ -23,8 +23,8 @@ MAIN_PROCESS = "systemctl show --property=MainPID --value tulle"
 
 def attach_two(machine: Debian) -> str:
     """Attach two containers, and return the command by which one pings the other, by its address."""
-    address = machine.sh("ip netns add web; tulle attach netns:web").stdout.split()[0]
-    machine.sh(f"ip netns add client; tulle attach netns:client; {PING} -c 1 web")
+    address = machine.sh("ip netns add web; tulle container attach netns:web").stdout.split()[0]
+    machine.sh(f"ip netns add client; tulle container attach netns:client; {PING} -c 1 web")
     return f"{PING} -c 1 {address}"
 
 

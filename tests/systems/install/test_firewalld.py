@@ -19,7 +19,7 @@ pytestmark = pytest.mark.mode(Mode.BARE)  # as the host with the package
 
 BOX = """
 ip netns add box
-tulle attach netns:/run/netns/box --hostname box
+tulle container attach netns:/run/netns/box --hostname box
 """
 STRICT = """
 sed -i 's/^StrictForwardPorts=.*/StrictForwardPorts={}/' /etc/firewalld/firewalld.conf

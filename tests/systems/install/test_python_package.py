@@ -118,7 +118,7 @@ def test_from_the_package_to_a_ping_by_name(
 
         pings = Pings(two, tmp_path / "both")
         said = two.sh(f"apt-get install -y {two.put(debian_packages[0])}").stdout
-        assert "/usr/local/bin/tulle disable && /usr/bin/tulle up" in said
+        assert "/usr/local/bin/tulle down && /usr/bin/tulle up" in said
         refused = two.sh("/usr/bin/tulle enable", check=False)
         assert "run `/usr/local/bin/tulle down` first" in refused.stderr
         two.sh("apt-get purge -y tulle; systemctl restart tulle; tulle status")

@@ -49,7 +49,7 @@ def test_a_unit_on_the_network(lab: Lab, debian_packages: tuple[Path, Path]) -> 
         one.sh(f"cat >/etc/containers/{name} <<'END'\n{lines}\nEND")
     one.sh(f"podman import {one.put(image_archive())} busybox:lab; systemctl daemon-reload")
     one.sh("systemctl start web")
-    two.sh("ip netns add client; tulle attach netns:client")
+    two.sh("ip netns add client; tulle container attach netns:client")
     answer = f"ip netns exec client ping -c 1 web && cat </dev/tcp/{one.address}/8080"
 
     def answers() -> bool:

@@ -16,8 +16,8 @@ PEER = "192.0.2.1"
 
 def connect_containers(one: Debian, two: Debian, tulle: str = "tulle", transport: str = "fastdp") -> None:
     """Attach a container on each machine; the second reaches the first by name, by this transport."""
-    one.sh(f"ip netns add web; {tulle} attach netns:web")
-    two.sh(f"ip netns add client; {tulle} attach netns:client")
+    one.sh(f"ip netns add web; {tulle} container attach netns:web")
+    two.sh(f"ip netns add client; {tulle} container attach netns:client")
     wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web", check=False).returncode == 0, 60, "a ping by name")
     # The list also names transports that are pending or have failed.
     carried = f"{tulle} status connections | grep -qE 'established +((un)?encrypted +)?({transport}) '"

@@ -173,7 +173,7 @@ def test_only_the_addresses_of_deleted_nodes_are_reclaimed(scene: Scene) -> None
     wait_until(lambda: not {"deleted", "weave"} & {*cluster.first.owners()}, 90, interval=1)
     assert {"unreachable", "plain"} <= {*cluster.first.owners()}
     cluster.api("DELETE", "/api/v1/nodes/unreachable")
-    cluster.first.tulle("rmpeer", "plain", "--force")
+    cluster.first.tulle("host", "rm", "plain", "--force")
     announcements = f"{CONFIG_MAPS}/tulle"
     wait_until(
         lambda: not {"deleted", "unreachable"} & {*cluster.api("GET", announcements)["data"].values()},

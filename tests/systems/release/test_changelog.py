@@ -35,7 +35,7 @@ def check_cluster(version: str, one: Debian, two: Debian) -> None:
         healthy = "tulle status --check && tulle status | grep '^2 hosts connected'"
         wait_until(lambda: machine.sh(healthy), 60, "both hosts are connected")  # noqa: B023
     wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
-    assert "8080" in two.sh("tulle publish").stdout
+    assert "8080" in two.sh("tulle port ls").stdout
 
 
 @pytest.mark.parametrize(("new", "old"), list(pairwise(VERSIONS[:3])))
@@ -51,11 +51,11 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     before = [machine.sh(KERNEL_STATE).stdout for machine in machines]
     two.put(old_package)
     one.put(new_package)
-    one.sh(f"apt install {one.put(old_package)}; {INIT}; tulle add root@{two.address}", timeout=900)
+    one.sh(f"apt install {one.put(old_package)}; {INIT}; tulle host add root@{two.address}", timeout=900)
     if new == "0.7.0":  # that version closes the tunnels at the first restart after a join
         two.sh("systemctl restart tulle")
     connect_containers(one, two)
-    one.sh("tulle publish 8080 web")
+    one.sh("tulle port add 8080 web")
 
     pings = Pings(two, tmp_path / "upgrade")
     follow(f"Upgrade from {old}", one, two)
@@ -81,7 +81,7 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
 
     # The old version can remove all that the steps have left of the new version.
     for machine, state in zip(machines, before, strict=True):
-        machine.sh("tulle reset --force; apt purge tulle")
+        machine.sh("tulle cluster leave --force; apt purge tulle")
         assert machine.sh(KERNEL_STATE).stdout == state
         assert machine.sh("find / -xdev -iname '*tulle*' ! -path '/mnt/*'").stdout == ""
 

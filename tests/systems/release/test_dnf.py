@@ -35,7 +35,7 @@ def test_install_add_and_remove(lab: Lab, url: str) -> None:
 
     one.sh("dnf remove tulle; test ! -e /usr/lib/tulle; test -e /var/lib/tulle/tulle.db")
     assert one.sh("ss -Hltn sport = 6783").stdout == ""
-    two.sh("tulle detach netns:client; sh /usr/lib/tulle/package/uninstall --purge")
+    two.sh("tulle container detach netns:client; sh /usr/lib/tulle/package/uninstall --purge")
     assert two.sh(f"{LEFT}; rpm --query --all tulle").stdout == ""
 
 

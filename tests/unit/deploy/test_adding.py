@@ -1,4 +1,4 @@
-"""A failed ``tulle add`` reports what the host really has afterwards."""
+"""A failed ``tulle host add`` reports what the host really has afterwards."""
 
 import threading
 from dataclasses import replace

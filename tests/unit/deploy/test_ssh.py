@@ -16,7 +16,7 @@ def test_sudo_uses_the_ssh_of_the_user_who_typed_it(monkeypatch: pytest.MonkeyPa
     user = next(one for one in pwd.getpwall() if one.pw_uid)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr("sys.argv", ["/usr/bin/tulle"])
-    typed = {"SUDO_USER": user.pw_name, "SUDO_COMMAND": "/usr/bin/tulle add root@192.0.2.7"}
+    typed = {"SUDO_USER": user.pw_name, "SUDO_COMMAND": "/usr/bin/tulle host add root@192.0.2.7"}
     assert Caller.find(typed).uid == user.pw_uid
     assert Caller.find({**typed, "SUDO_COMMAND": "/bin/bash"}).name is None  # a shell of root
     assert "user" not in Caller.find({}).process()

@@ -29,7 +29,7 @@ spec:
           image: {{ include "tulle.image" . | quote }}
           imagePullPolicy: {{ include "tulle.pullPolicy" . }}
           args: [--kubernetes]
-          env: # each option of `tulle launch` has a variable
+          env: # each option of `tulle daemon run` has a variable
             - {name: TULLE_NICKNAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: TULLE_KUBERNETES, value: "1"} # for the advice of commands in `kubectl exec`
             - {name: TULLE_STATUS_ADDR, value: "127.0.0.1:6782"}

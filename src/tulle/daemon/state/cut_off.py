@@ -38,7 +38,7 @@ class CutOff(msgspec.Struct, frozen=True):
     """One container that has lost one network."""
 
     container: Container
-    engine: str  # an ``Engine``'s name. DOCKER_NETWORK: Docker has connected it; DOCKER: `tulle attach` has
+    engine: str  # an ``Engine``'s name. DOCKER_NETWORK: Docker has connected it; DOCKER: tulle has
     network: str  # for DOCKER_NETWORK, the name in Docker
     remedy: str
     was_stopped: bool = False  # when the host left

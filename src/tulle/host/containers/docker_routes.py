@@ -1,4 +1,4 @@
-"""Lets Docker connect a container that is already connected by `tulle attach`.
+"""Lets Docker connect a container that is already connected by `tulle container attach`.
 
 Docker rejects a new interface if the container has a route to its subnet (``checkRouteConflict`` in moby 28's
 libnetwork/osl/interface_linux.go). So the routes of attached interfaces are removed until Docker has added

@@ -45,7 +45,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_the_units_run_the_executable_that_wrote_them() -> None:
     unit = service.units_for("/opt/pipx/bin/tulle")["tulle.service"]
-    assert "\nExecStart=/opt/pipx/bin/tulle launch --foreground $TULLE_OPTIONS $TULLE_PEERS\n" in unit
+    assert "\nExecStart=/opt/pipx/bin/tulle daemon run --foreground $TULLE_OPTIONS $TULLE_PEERS\n" in unit
     drain = service.units_for("/opt/pipx/bin/tulle")["tulle-drain.service"]
     assert "\nExecStop=-/opt/pipx/bin/tulle drain-at-shutdown\n" in drain
     assert unit.count("ExecStart=") == 1
@@ -192,7 +192,7 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     monkeypatch.setattr(systemctl, "run", answering(cat, failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
     assert run(TULLE, ["enable", "192.0.2.1", "--cni"]) == 0, capsys.readouterr().err
-    assert f"ExecStart={service._own_executable()} launch" in (machine / "tulle.service").read_text()
+    assert f"ExecStart={service._own_executable()} daemon run" in (machine / "tulle.service").read_text()
     assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1", "TULLE_CNI": "1"}
     assert run(TULLE, ["enable", "--no-cni"]) == 0, capsys.readouterr().err
     assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1", "TULLE_CNI": "0"}

@@ -1,4 +1,4 @@
-"""The command that ``tulle invite`` prints has what all hosts of the cluster need."""
+"""The command that ``tulle host invite`` prints has what all hosts of the cluster need."""
 
 from tulle.config.options import parse_options
 from tulle.features.membership.invitations import shared_options
