@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Generator
 from pathlib import Path
@@ -91,6 +92,19 @@ def test_a_second_daemon_is_refused(tulle: Run, tmp_path: Path) -> None:
     assert (got.status, got.out) == (1, "")
     assert got.err.startswith(f"tulle: a daemon is already running (process {pid} answers on ")
     assert tulle("stop").status == 0
+
+
+@pytest.mark.slow
+def test_a_start_waits_for_a_daemon_that_is_exiting(
+    tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tulle.cli.setup.launch._EXIT_TIMEOUT", 60)
+    client = Client(str(tmp_path / "tulle.sock"))
+    tulle("daemon", "run")
+    old = client.pid()
+    threading.Timer(0.3, os.kill, (old, signal.SIGKILL)).start()
+    assert tulle("daemon", "run").status == 0
+    assert client.pid() not in (None, old)
 
 
 @pytest.mark.slow
