@@ -100,6 +100,7 @@ class LaunchOptions(ProxyOptions):
     # Users cannot set the rest.
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
     unconfigured: bool = False  # no option concerns a cluster, except one that the host has left
+    is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
     trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
     # What the user has set, if anything, because a Kubernetes node replaces the defaults.
     chosen_range: IPv4Network | None = None
@@ -250,7 +251,7 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
     "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # users write -H=ADDR, as for Docker
 }
-_DERIVED = ("settings_problems", "unconfigured", "trusts_no_subnet")
+_DERIVED = ("settings_problems", "unconfigured", "is_upgraded", "trusts_no_subnet")
 """Fields that users cannot give as flags."""
 
 SWITCHES = tuple(

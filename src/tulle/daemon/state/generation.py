@@ -1,0 +1,24 @@
+"""Tells a host that first started with 0.16 or later from a host that was upgraded from an older release.
+
+Stricter defaults apply only to the former, because an upgrade must not cut a host off. The first start stores
+a record. 0.15 keeps records that it does not know, so the answer survives a downgrade and a second upgrade.
+It ends with the state, at ``cluster leave``.
+"""
+
+from collections.abc import Sequence
+
+from tulle.daemon.state.saved_targets import has_run
+from tulle.host.state.store import Record, Store
+
+GENERATION = Record("daemon", "generation", b"0.16")
+"""The release whose defaults the host has started with. It changes only if a release changes defaults."""
+
+
+def is_first_start(store: Store, records: Sequence[Record], has_bridge: bool) -> bool:
+    """Whether no daemon has run here. A bridge or a damaged state file shows that one has."""
+    return not (has_run(records) or store.lost or has_bridge)
+
+
+def is_upgraded(records: Sequence[Record]) -> bool:
+    """Whether the host first started with 0.15 or older. A host that has lost its state counts as such."""
+    return all((record.kind, record.key) != (GENERATION.kind, GENERATION.key) for record in records)
