@@ -5,7 +5,7 @@
  * connection cannot change its zone when a floating address moves to another host.
  *
  * No daemon is needed. Each key is in `expiry_queue` exactly once, and each new connection examines the oldest keys. Only that
- * deletes entries, so both maps must be kept or replaced together. host/maps/connections.py has the same layout.
+ * deletes entries, so both maps must be kept or replaced together.
  *
  * A `peer` is a short id.
  */
