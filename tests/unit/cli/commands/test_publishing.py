@@ -27,6 +27,8 @@ def test_a_removed_port_that_a_label_still_publishes(remaining: Port, is_noted: 
     assert ("still published for web" in result.output) == is_noted
 
 
+ROW = {"name": "web", "containers": [], "problem": "", "firewalls": [], "families": ["IPv4"]}
+LISTING = {"subnets": [], "unapplied": [], "containers": []}  # the responses about ports and rules in one
 DENY = "; passes the default deny of ip filter FORWARD"
 
 
@@ -46,8 +48,8 @@ DENY = "; passes the default deny of ip filter FORWARD"
 )  # fmt: skip
 def test_the_list_says_who_can_connect(port: str, subnets: list[str], state: str) -> None:
     session = Mock(Session, client=Mock())
-    row = {"port": port, "name": "web", "containers": [], "problem": "", "firewalls": ["ip filter FORWARD"]}
-    session.client.get_json.return_value = {"ports": [row], "subnets": subnets}
+    row = ROW | {"port": port, "firewalls": ["ip filter FORWARD"]}
+    session.client.get_json.return_value = LISTING | {"ports": [row], "subnets": subnets}
     assert CliRunner().invoke(publish, [], obj=session).output.endswith(f"  {state}\n")
 
 
@@ -66,9 +68,9 @@ def test_the_list_says_who_can_connect(port: str, subnets: list[str], state: str
 def test_the_list_says_when_allow_rules_restrict_all_backends(
     first: dict[str, object], second: dict[str, object], is_restricted: bool
 ) -> None:
-    row = {"port": "8443/tcp", "name": "web", "containers": ["10.32.0.1:443", "10.32.0.2:443"], "problem": ""}
+    row = ROW | {"port": "8443/tcp", "containers": ["10.32.0.1:443", "10.32.0.2:443"]}
     rules = [{"address": "10.32.0.1", **first}, {"address": "10.32.0.2", **second}]
     session = Mock(Session, client=Mock())
-    session.client.get_json.return_value = {"ports": [row], "containers": rules}
+    session.client.get_json.return_value = LISTING | {"ports": [row], "containers": rules}
     who = "clients in its allow rules" if is_restricted else "everybody"
     assert CliRunner().invoke(publish, [], obj=session).output.endswith(f"  open to {who}\n")

@@ -1,5 +1,0 @@
-"""The released import path of ``tulle.core.requests``."""
-
-from tulle.core.requests import AttachRequest, DetachRequest
-
-__all__ = ["AttachRequest", "DetachRequest"]
