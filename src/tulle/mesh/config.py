@@ -28,6 +28,7 @@ class MeshConfig:
     - ``address_book``: the addresses of all hosts from the previous run.
     - ``host_key``: the public key of this host, empty if it has none.
     - ``cluster_options``: the options that a joining host needs too, as JSON for the handshake; may be empty.
+    - ``version``: the version of tulle, for the handshake.
     """
 
     name: PeerName
@@ -46,6 +47,7 @@ class MeshConfig:
     full_mesh_limit: int = FULL_MESH_LIMIT
     address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
     max_link_timer: float = math.inf
+    version: str = ""
 
     def trusts(self, ip: str) -> bool:
         return is_within(ip, self.trusted_subnets)

@@ -6,7 +6,7 @@ is generated from this file.
 
 from enum import Enum, StrEnum, unique
 
-from tulle.remedies import REJOIN, UPGRADE
+from tulle.remedies import REJOIN
 
 
 class Severity(StrEnum):
@@ -246,14 +246,17 @@ class Code(Enum):
     )
     HOST_INCOMPATIBLE = (
         Severity.ERROR,
-        "A host has another address range, or belongs to a cluster with a separate IPAM bootstrap.",
-        "`tulle join ADDRESS` moves a single host to the other cluster. It needs that cluster's"
-        " `--ipalloc-range`. A host that shares its range with others must run `tulle cluster leave` first.",
+        "A host has another address range, belongs to a cluster with a separate IPAM bootstrap, or runs a"
+        " tulle that is too old.",
+        "Upgrade an old host. Otherwise, `tulle join ADDRESS` moves a single host to the other cluster. It"
+        " needs that cluster's `--ipalloc-range`. A host that shares its range with others must run"
+        " `tulle cluster leave` first.",
     )
     HOST_TOO_OLD = (
         Severity.WARNING,
-        "A host lacks the version, or the eBPF support, that a published port or egress gateway needs.",
-        f"For an old version, {UPGRADE}. If eBPF is missing, an upgrade does not help:"
+        "A host runs a tulle that is older than the previous release, or cannot take part in a published port"
+        " or egress gateway, because it runs Weave Net or lacks eBPF.",
+        "Upgrade an old host one release at a time, and replace Weave Net with tulle. If eBPF is missing,"
         " `tulle status -v` on that host says why.",
     )
 

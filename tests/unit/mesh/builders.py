@@ -19,8 +19,8 @@ def at(mono: float) -> Instant:
 
 def config(name: int = 1, **settings: object) -> MeshConfig:
     """A peer's configuration: host name and UID follow from the peer ID."""
-    values = {"name": PeerName(name), "nickname": f"h{name}", "uid": 1000 + name, **settings}
-    return MeshConfig(**values)  # type: ignore[arg-type]
+    values = {"name": PeerName(name), "nickname": f"h{name}", "uid": 1000 + name, "version": "1.0.0"}
+    return MeshConfig(**values | settings)  # type: ignore[arg-type]
 
 
 def edge(peer: int, established: bool = True, outbound: bool = True, address: str = "") -> ConnectionSummary:

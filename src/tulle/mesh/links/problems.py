@@ -28,7 +28,8 @@ _UNKNOWN_HOST = "another host has our name"
 
 
 class ProblemKind(Enum):
-    """What a problem is about. ``NAMES``: two hosts have one peer ID. ``TERMS``: a required setting differs.
+    """What a problem is about. ``NAMES``: two hosts have one peer ID. ``TERMS``: a required setting differs,
+    or the peer is too old.
 
     ``UNAUTHENTICATED``: machines that cannot join, for example with another password. Any host can cause
     these, so they are limited separately.

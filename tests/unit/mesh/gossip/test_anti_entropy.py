@@ -51,7 +51,9 @@ def _digest(digest: bytes, fine: bool = False) -> GossipMessage:
 def test_tulle_peers_get_digests_and_others_complete_states() -> None:
     stage, _, link = _stage()
     stage.pass_time(1.5 * PERIOD_SECONDS)
-    assert _gossip(stage.sent(link))[0] == (CHANNEL, b"\0\x07colours2")
+    sent = _gossip(stage.sent(link))
+    assert (CHANNEL, b"\0\x07colours2") in sent
+    assert ("colours", b"red") not in sent
     stage, _, link = _stage(is_tulle=False)
     stage.pass_time(1.5 * PERIOD_SECONDS)
     assert ("colours", b"red") in _gossip(stage.sent(link))
@@ -103,7 +105,7 @@ def test_channels_without_digests_are_compared_by_a_hash_of_their_state() -> Non
     stage.sent(link)
     channel.state |= {b"red", b"blue"}
     stage.pass_time(1.5 * PERIOD_SECONDS)
-    ((_, payload),) = _gossip(stage.sent(link))
+    (payload,) = {payload for _, payload in _gossip(stage.sent(link)) if b"colours" in payload}
     stage.give(link, GossipMessage(CHANNEL, PEER, payload))
     assert not _gossip(stage.sent(link))
     stage.give(link, _digest(b"another"))

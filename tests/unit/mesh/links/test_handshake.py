@@ -35,6 +35,7 @@ def test_the_features_are_those_of_the_protocol() -> None:
         "IPv6": "1",
         "PartialMesh": "1",
         "Deflate": "1",
+        "Version": "1.0.0",
     }
     assert "ShortID" not in features(config(2), None, 123, "10.0.0.1")
 

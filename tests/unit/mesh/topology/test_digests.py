@@ -57,9 +57,8 @@ def test_tulle_peers_get_digests_and_others_complete_descriptions() -> None:
     stage.sent(other)
     stage.pass_time(40)
     assert {1, 2, 3} <= set(stage.told(other))
-    (message, *_) = (one for one in stage.sent(natives) if isinstance(one, GossipMessage))
-    assert message.channel == CHANNEL
-    assert message.payload == digest(stage.mesh.peers().values())
+    gossip = [one for one in stage.sent(natives) if isinstance(one, GossipMessage)]
+    assert {one.payload for one in gossip if one.channel == CHANNEL} == {digest(stage.mesh.peers().values())}
 
 
 def test_a_peer_that_lacks_something_gets_everything() -> None:

@@ -1,0 +1,34 @@
+"""Which versions of tulle pass the handshake."""
+
+import pytest
+
+from mesh.builders import config
+from mesh.stage import Stage
+from tulle.mesh.links.handshake import features
+from tulle.mesh.links.problems import ProblemKind
+from tulle.mesh.mesh_events import CloseLink
+from tulle.mesh.wire_protocol import Features
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_refused"),
+    [
+        ({"Version": "1.0.0"}, False),
+        ({"Version": "0.14.0", "Channels": "tulle-buckets"}, True),
+        ({"Channels": "tulle-buckets"}, False),
+        ({"Channels": "tulle-digests"}, True),
+        ({"TopologyPush": ""}, False),
+    ],
+    ids=["later", "too old by number", "previous release", "0.10", "Weave Net"],
+)
+def test_an_old_peer_is_refused_by_name_on_both_sides(changes: dict[str, str], is_refused: bool) -> None:
+    stage = Stage()
+    link = stage.accept()
+    assert link is not None
+    theirs = features(config(2), 2, 0, "10.0.0.1")
+    del theirs["Version"]
+    stage.give(link, Features(theirs | changes))
+    sent = [event.reason for event in stage.mesh.collect() if isinstance(event, CloseLink)]
+    reported = stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
+    assert len(sent) == len(reported) == is_refused
+    assert all("tulle on h2 is older than 0.15" in text for text in (*sent, *reported))
