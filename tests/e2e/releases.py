@@ -5,7 +5,7 @@ from pathlib import Path
 from lab import Host, Lab
 from lab.released import released_source
 
-PREVIOUS_RELEASE = "08eeefd6"
+PREVIOUS_RELEASE = "8eb74acb9"
 
 RELEASED = "31844bc"
 VERSION_0_7 = "28c36038"
