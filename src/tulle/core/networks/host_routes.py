@@ -68,7 +68,7 @@ class HostRoutes:
             Problem(
                 Code.NETWORKS_OVERLAP,
                 f"the network {network.name} ({network.subnet}) overlaps {route.network} on this host's"
-                f" {route.device}, so connections to either can fail here",
+                f" {route.device}, so the network's containers may not work here",
                 "remove one of them, and create it again with another subnet",
             )
             for network in networks

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import IPv4Network, collapse_addresses, ip_address
 from typing import Any
 
 from tulle.errors import UserError
@@ -57,6 +57,7 @@ from tulle.host.firewall.ruleset import (
 )
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
+from tulle.host.netlink.route_conflicts import host_routes
 from tulle.host.nftables import nft
 from tulle.host.nftables.nfnetlink import FAMILIES, key_of
 from tulle.host.nftables.nft import parse_networks
@@ -92,7 +93,7 @@ class Firewall:
         self._is_outdated = False  # the kernel has refused the last change of the table
         self._routes: Notifications | None = None
         self._routes_changed = False
-        """A route has changed since the last comparison, so the uplinks may be other bridges now."""
+        """A route has changed since the last comparison, and with it maybe the uplinks or subnets."""
 
         # Accept rules in other firewalls
         self.foreign = OtherFirewalls(config.bridge)
@@ -363,7 +364,8 @@ class Firewall:
         is_intact = not wrong  # if an intact table is loaded again below, that does not count as a repair
         if not wrong and self._routes_changed:
             self._routes_changed = False
-            wrong = "" if await self._uplinks() == self._wanted.uplinks else "named other bridges"
+            now = await self._uplinks(), await asyncio.to_thread(self._host_subnets)
+            wrong = "" if now == (self._wanted.uplinks, self._wanted.host_subnets) else "was for other routes"
         # 2. firewalld, and other *protected* tables, which only their owner may change.
         self.strict_forward_ports = await asyncio.to_thread(firewalld.strict_forward_ports)
         protected = await asyncio.to_thread(protected_tables.read_all)
@@ -461,6 +463,7 @@ class Firewall:
                 self._wanted,
                 uplinks=uplinks,
                 machine_bridges=await self._machine_bridges(uplinks),
+                host_subnets=await asyncio.to_thread(self._host_subnets),
                 others=self.others(),
                 drops_output=bool(await asyncio.to_thread(self.foreign.default_denies, "output")),
             )
@@ -477,6 +480,13 @@ class Firewall:
         other bridges, which DNS over TCP needs in any case."""
         uplinks = await asyncio.to_thread(route_to_other_bridges, self.config.bridge)
         return uplinks if self._wanted.routed.networks or self._wanted.exposed else ()
+
+    def _host_subnets(self) -> Sequence[IPv4Network]:
+        """See ``after_dnat.HOST_SUBNETS``. Blocking."""
+        networks, own = self.routed.networks, (self.config.bridge, self.config.wireguard)
+        routes = (route for route in (host_routes() if networks else ()) if route.device not in own)
+        hiding = (route for route in routes if any(map(route.hides_part_of, networks)))
+        return tuple(collapse_addresses(route.network for route in hiding))
 
     async def _machine_bridges(self, uplinks: Sequence[str]) -> Sequence[str]:
         return tuple(sorted(await asyncio.to_thread(machine_bridges, self.config.bridge, uplinks)))
