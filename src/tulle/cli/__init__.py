@@ -8,9 +8,8 @@ and ``service`` what these do with systemd. The modules here serve all of them:
 - Input and output: ``session``, ``progress``, ``interruptions``, ``completion``, ``other_words``,
   ``durations``, ``password_file``.
 - The daemon's ``flags``, and its ``daemon_process``.
-- Weave Net's spellings: ``program_name``, ``weave_commands``, ``weave_flags``.
+- ``program_name`` has the defaults of ``tulle`` and of ``weave``, whose table is in the package ``weave``.
 - ``reference`` and ``manual`` generate documentation from the help texts, which are the commands' docstrings.
 
-Commands must start quickly, so a command's module is imported only when it runs. Released spellings of
-commands and flags must keep working.
+Commands must start quickly, so a command's module is imported only when it runs.
 """

@@ -1,14 +1,30 @@
 """Suggests tulle commands for words that users know from other tools."""
 
 import difflib
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 import click
 
+from tulle.cli.command_tree import Entry, Noun
 from tulle.cli.flags import FLAGS
+from tulle.cli.weave.commands import RENAMED
 
 MAX_OPTIONS = 8
 """Maximum number of options listed in an error."""
+_MIN_SIMILARITY = 0.65
+"""From 0 to 1. It accepts two swapped letters in `dns`, but not `report` for `restore`."""
+_NEGATIONS = ("un", "de", "dis", "no")
+_SUCCESSORS = RENAMED | {
+    "disable": "down",
+    "lock": "cluster encrypt",
+    "rotate": "cluster rotate",
+    "owner-key": "cluster owner-key",
+    "add": "host add",
+    "upgrade": "host upgrade",
+    "revoke": "host revoke",
+    "invite": "host invite",
+}
+"""Verbs that users type without their noun, and Weave Net's words."""
 _STATUS_VIEWS = "targets connections ipam groups members"
 
 
@@ -45,29 +61,44 @@ INSTEAD = _table(
         "ui web dashboard gui": "`tulle map` shows the cluster in the browser",
         "settings options": "`tulle set` shows and changes the options of the service",
         "ingress": "`tulle port ls` lists the published ports",
+        "publish unpublish": "use `tulle port ls`, `tulle port add` or `tulle port rm`",
+        "allow deny": "use `tulle policy ls`, `tulle policy add`, `tulle policy rm` or `tulle policy reset`",
+        "undrain resume uncordon": "`tulle drain --undo` ends a drain, and `tulle up` starts the service",
+        "restore recover": "the manual explains how to restore the file of `tulle backup`",
+        "unset": "`tulle set --unset NAME` restores the default of an option",
         "egress route routes": "`tulle gateway ls` lists the egress gateways",
         "firewall rules acl": "`tulle policy ls` lists the allow rules",
         "vpn wireguard": "`tulle client ls` lists the VPN clients",
     }
     | {view: f"`tulle status {view}` lists them" for view in _STATUS_VIEWS.split()}
     | {"peers": "`tulle host ls` lists the hosts"}
+    | {word: f"use `tulle {command}`" for word, command in _SUCCESSORS.items()}
 )
 """Suggestions for words that are not commands."""
 
 
 def unknown_command(
-    ctx: click.Context, word: str, others: Mapping[str, str], known: Collection[str]
+    ctx: click.Context, word: str, advice: Mapping[str, str], listed: Mapping[str, Entry | Noun]
 ) -> click.UsageError:
-    """The error for a word that is not a command. ``others``: what to use instead of some words."""
+    """The error for a word that is not a command. ``advice``: what to use instead of some words."""
     text = f"there is no command {word!r}"
-    close = difflib.get_close_matches(word, known, 1)
-    if word.lower() in others:
-        text += f": {others[word.lower()]}"
-    elif close:
-        text += f"; did you mean {close[0]!r}?"
+    if word.lower() in advice:
+        text += f": {advice[word.lower()]}"
+    elif similar := _suggestion(word.lower(), listed):
+        text += f"; did you mean {similar!r}?"
     elif ctx.parent is not None:
-        text += f"; there are {', '.join(known)}"
+        text += f"; there are {', '.join(listed)}"
     return click.UsageError(text, ctx)
+
+
+def _suggestion(word: str, listed: Mapping[str, Entry | Noun]) -> str:
+    """The most similar command, or "". Users run it without thinking, so it must be safe to try."""
+    for name in difflib.get_close_matches(word, listed, 1, _MIN_SIMILARITY):
+        entry = listed[name]
+        is_opposite = word.startswith(_NEGATIONS) and word[:1] != name[:1]
+        if not (is_opposite or (isinstance(entry, Entry) and entry.is_disruptive)):
+            return name
+    return ""
 
 
 def excess(ctx: click.Context, word: str) -> click.UsageError:
@@ -98,11 +129,15 @@ def _option_hint(ctx: click.Context, option: str) -> str:
             return "`tulle join --invitation TOKEN ADDRESS` uses a join token"
         if option != "--password" and any(option == flag.spelling for flag in FLAGS):
             return f"`tulle set {option}` changes that option, before or after this command"
+    if option == "--closed" and ctx.info_name == "create":
+        return "use --default-deny"
     has_json = any("--json" in param.opts for param in ctx.command.params)
     if option in ("--format", "--output", "-o") and has_json:
         return "--json prints JSON"
     if option == "--json" and isinstance(ctx.command, click.Group):
         return "it follows the command, as in `tulle host ls --json`"
+    if isinstance(ctx.command, click.Group) and ctx.parent is not None:
+        return f"first write one of {', '.join(ctx.command.list_commands(ctx))}"
     return ""
 
 

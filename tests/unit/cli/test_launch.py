@@ -47,7 +47,7 @@ def test_a_daemon_starts_and_stops(tulle: Run, tmp_path: Path) -> None:
     assert pid
     assert os.getsid(pid) == pid
     assert tulle("status").status == 0
-    assert tulle("stop") == (0, "", "")
+    assert tulle("daemon", "stop") == (0, "", "")
     assert not (tmp_path / "tulle.sock").exists()
     assert tulle("status").status == 1
 
@@ -91,7 +91,7 @@ def test_a_second_daemon_is_refused(tulle: Run, tmp_path: Path) -> None:
     got = tulle("launch")
     assert (got.status, got.out) == (1, "")
     assert got.err.startswith(f"tulle: a daemon is already running (process {pid} answers on ")
-    assert tulle("stop").status == 0
+    assert tulle("daemon", "stop").status == 0
 
 
 @pytest.mark.slow
@@ -255,7 +255,7 @@ def test_an_empty_variable_does_not_turn_off_the_password(
 @pytest.mark.slow
 def test_reset_ends_the_daemon(tulle: Run, tmp_path: Path) -> None:
     tulle("launch")
-    assert tulle("reset", "--force") == (0, "", "")
+    assert tulle("cluster", "leave", "--force") == (0, "", "")
     assert not (tmp_path / "tulle.sock").exists()
 
 
@@ -271,7 +271,7 @@ def test_reset_without_a_daemon_cleans_up_itself(
     cleanup = type(sys)("tulle.daemon.cleanup")
     monkeypatch.setattr(cleanup, "remove_everything", remove_everything, raising=False)
     monkeypatch.setitem(sys.modules, "tulle.daemon.cleanup", cleanup)
-    got = tulle("reset")
+    got = tulle("cluster", "leave")
     assert (got.status, "no daemon was running" in got.out) == (0, True)
     tulle("reset", personality=WEAVE)
     assert [options.bridge for options in seen] == ["tulle", "weave"]

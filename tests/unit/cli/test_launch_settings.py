@@ -39,7 +39,9 @@ def launch(tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Launc
 
     def run(settings: str, *words: str, personality: Personality = TULLE) -> LaunchOptions:
         (tmp_path / "settings").write_text(settings)
-        outcome = tulle("daemon", "run", *words, personality=personality)
+        outcome = tulle(
+            *(["launch"] if personality is WEAVE else ["daemon", "run"]), *words, personality=personality
+        )
         assert outcome.status == 0, outcome.err
         return started.pop()
 

@@ -1,15 +1,22 @@
-"""A ``cluster leave`` that the daemon refuses changes nothing."""
+"""A ``cluster leave`` that the daemon or the user refuses changes nothing."""
 
+import io
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
+import msgspec
 import pytest
+from api.fake_daemon import FakeDaemon
 from click.testing import CliRunner
 
+from cli.conftest import Run
 from tulle.api.client import Refused
 from tulle.cli.commands import lifecycle
+from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.session import Session
 from tulle.host.state.safeguards import departure_file
+from tulle.report.schema import ContainerReport
 
 
 @pytest.mark.parametrize("has_left_before", [False, True])
@@ -28,3 +35,36 @@ def test_the_departure_file_is_as_before(
 
     assert CliRunner().invoke(lifecycle.leave, obj=session).exception is refusal
     assert departure.exists() == has_left_before
+
+
+@pytest.mark.parametrize(
+    ("line", "container", "answer", "leaves"),
+    [
+        ("tulle cluster leave", "netns:web", "\n", False),
+        ("tulle cluster leave --force", "netns:web", "n\n", False),
+        ("tulle cluster leave", "netns:web", "y\n", True),
+        ("tulle cluster leave --yes", "netns:web", "", True),
+        ("tulle cluster leave", "weave:expose", "", True),
+        ("weave reset", "netns:web", "", True),
+    ],
+)
+def test_on_a_terminal_it_asks_if_containers_are_connected(
+    tulle: Run,
+    daemon: FakeDaemon,
+    monkeypatch: pytest.MonkeyPatch,
+    line: str,
+    container: str,
+    answer: str,
+    leaves: bool,
+) -> None:
+    daemon.current = msgspec.structs.replace(
+        daemon.current, containers=[ContainerReport(container=container)]
+    )
+    monkeypatch.setattr("sys.stdin", io.StringIO(answer))
+    for stream in sys.stdin, sys.stderr:
+        monkeypatch.setattr(stream, "isatty", lambda: True, raising=False)
+    monkeypatch.setattr(lifecycle, "_leave", left := Mock())
+    program, *words = line.split()
+    got = tulle(*words, personality=WEAVE if program == "weave" else TULLE)
+    assert (got.status, left.called) == (0 if leaves else 1, leaves)
+    assert ("would lose their network: netns:web" in got.err) == bool(answer)

@@ -6,7 +6,7 @@ from cli.conftest import Run
 from tulle.cli import daemon_process as background
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE, WEAVE
-from tulle.cli.weave_flags import IGNORED, REJECTED, RENAMED, UNUSED_VARIABLES, with_current_names
+from tulle.cli.weave.flags import IGNORED, REJECTED, RENAMED, UNUSED_VARIABLES, with_current_names
 from tulle.config.options import LaunchOptions, parse_options
 
 

@@ -1,6 +1,4 @@
-"""The commands ``gateway ls``, ``add`` and ``rm``, which manage egress gateways, and their released spelling
-``gateway``.
-"""
+"""The commands ``gateway ls``, ``add`` and ``rm``, which manage egress gateways."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -12,59 +10,68 @@ from tulle.cli.completion import complete_networks
 from tulle.cli.session import Session, checked, json_option, pass_session, say_json, say_result, say_table
 from tulle.resources.egress import parse_check, parse_outside
 
-
-@click.command()
-@click.option(
+_INTERNET = click.option(
     "--internet", is_flag=True, help="In place of SUBNET: all external addresses, over IPv4 and IPv6."
 )
-@click.option(
+_NETWORK = click.option(
     "--network",
     metavar="NAME",
     default="",
     shell_complete=complete_networks,
     help="For the containers of this isolated network.  [default: the shared network]",
 )
+_SUBNET_OR_INTERNET = "name either a subnet like 192.168.8.0/24, or --internet"
+
+
+@click.command()
+@_INTERNET
+@_NETWORK
 @click.option(
     "--check",
     metavar="IP",
     default="",
     help="Health check: a gateway works while this address answers ping.  [default: its next hop]",
 )
-@click.option("--remove", is_flag=True, help="Let containers leave through their own hosts again.")
-@click.argument("words", nargs=-1, metavar="[SUBNET] [HOST...]")
+@click.argument("words", nargs=-1, required=True, metavar="[SUBNET] HOST...")
 @json_option()
 @pass_session
-def gateway(
-    session: Session,
-    internet: bool,
-    network: str,
-    check: str,
-    remove: bool,
-    words: tuple[str, ...],
-    as_json: bool,
+def add(
+    session: Session, internet: bool, network: str, check: str, words: tuple[str, ...], as_json: bool
 ) -> None:
-    """Route the containers of all hosts to an external SUBNET, through the first HOST that works.
-
-    Without arguments, list the gateways.
+    """Route container traffic to an external SUBNET through the first HOST that works. The other hosts are
+    for failover.
     """
-    if not (words or internet or network or check or remove):
-        _list(session, as_json)
-        return
-    if not (words or internet) or (internet and any("/" in word for word in words)):
-        raise click.UsageError("name either a subnet like 192.168.8.0/24, or --internet")
+    if internet and any("/" in word for word in words):
+        raise click.UsageError(_SUBNET_OR_INTERNET)
     subnet, *hosts = ("internet", *words) if internet else words
     outside = checked(parse_outside, subnet)
-    if bool(hosts) == remove:  # adding needs hosts, and --remove takes none
-        raise click.UsageError(
-            "name no hosts with --remove" if remove else "name the gateway hosts after the subnet"
-        )
+    if not hosts:
+        raise click.UsageError("name the gateway hosts after the subnet")
     if check:
         checked(lambda text: parse_check(text, outside), check)
-    body = {"subnet": subnet, "hosts": hosts, "network": network, "check": check}
+    _change(session, {"subnet": subnet, "hosts": hosts, "network": network, "check": check}, as_json)
+    if not network:
+        note_other_networks(session, "this gateway")
+
+
+@click.command()
+@_INTERNET
+@_NETWORK
+@click.argument("subnet", required=False)
+@json_option()
+@pass_session
+def remove(session: Session, internet: bool, network: str, subnet: str | None, as_json: bool) -> None:
+    """Remove the gateways of a SUBNET. Containers then reach it through their own hosts."""
+    if internet == (subnet is not None):
+        raise click.UsageError(_SUBNET_OR_INTERNET)
+    subnet = "internet" if subnet is None else subnet
+    checked(parse_outside, subnet)
+    _change(session, {"subnet": subnet, "hosts": [], "network": network, "check": ""}, as_json)
+
+
+def _change(session: Session, body: Mapping[str, object], as_json: bool) -> None:
     before = _settings(session.client.get_json("gateways")) if as_json else []
     session.client.post("gateways", body=body)
-    if not (network or remove):
-        note_other_networks(session, "this gateway")
     if as_json:
         response = session.client.get_json("gateways")
         say_result(_settings(response) != before, response)
@@ -81,24 +88,10 @@ def _problems(route: Mapping[str, Any]) -> str:
 
 
 @click.command()
-@click.option("--internet", is_flag=True, help="In place of SUBNET: the gateways for all external addresses.")
-@click.option(
-    "--network",
-    metavar="NAME",
-    default="",
-    shell_complete=complete_networks,
-    help="The isolated network whose gateways are removed.  [default: the shared network]",
-)
-@click.argument("subnet", required=False)
 @json_option()
-@click.pass_context
-def remove(ctx: click.Context, internet: bool, network: str, subnet: str | None, as_json: bool) -> None:
-    """Remove the gateways of a SUBNET. Containers then reach it through their own hosts."""
-    words = () if subnet is None else (subnet,)
-    ctx.invoke(gateway, remove=True, internet=internet, network=network, words=words, as_json=as_json)
-
-
-def _list(session: Session, as_json: bool) -> None:
+@pass_session
+def list_gateways(session: Session, as_json: bool) -> None:
+    """List the egress gateways and the host in use."""
     response = session.client.get_json("gateways")
     if as_json:
         say_json(response)

@@ -1,6 +1,7 @@
 """The commands ``daemon stop`` and ``cluster leave``."""
 
 import os
+import sys
 
 import click
 
@@ -8,6 +9,7 @@ from tulle.api.client import Client, NotRunning, Refused
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.interruptions import despite_hangup
+from tulle.cli.program_name import TULLE
 from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.session import (
     DEFAULT_STATE_DIR,
@@ -21,6 +23,8 @@ from tulle.cli.session import (
     text_output,
 )
 from tulle.errors import UserError
+from tulle.names.short_names import some_of
+from tulle.networks.container_reference import EXPOSED_HOST
 
 
 @click.command()
@@ -54,20 +58,23 @@ def _stop_starting_service(session: Session) -> bool:
 
 @click.command()
 @click.option("--force", is_flag=True, help="Even if no other host can take over the addresses.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask, even if containers are connected.")
 @json_option()
 @pass_session
-def leave(session: Session, force: bool, as_json: bool) -> None:
+def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
     """Leave the cluster, and hand this host's addresses to other hosts.
 
     This stops the daemon, and removes its interfaces, firewall rules, networks and state. Containers lose
     their tulle interfaces, and are listed with the commands that connect them again. The installed package
-    and /etc/default/tulle stay.
+    and /etc/default/tulle stay. On a terminal, the command asks first if containers are connected.
 
     Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
     from tulle.host.state.safeguards import departure_file
 
     service.adopt_settings(session)
+    if not yes and session.personality is TULLE and _is_interactive():  # `weave reset` never asks
+        _confirm_loss_of_containers(session)
     password_file = os.path.join(session.state_dir, "password")
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
     starts_at_boot = is_service and os.path.lexists(systemctl.AT_BOOT)
@@ -105,6 +112,29 @@ def leave(session: Session, force: bool, as_json: bool) -> None:
         note("the service tulle still starts at boot, as a new host; `tulle down` ends that")
     if as_json:
         say_result(modified)
+
+
+def _is_interactive() -> bool:
+    """Whether a user would see a question and can answer it."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
+def _confirm_loss_of_containers(session: Session) -> None:
+    """Raise UserError if containers may be connected, and the user wants to keep them."""
+    try:
+        connected = [entry for entry in session.client.get_json("ps") if entry["Container"] != EXPOSED_HOST]
+    except NotRunning:
+        if not service.has_bridge(session):
+            return
+        loss = "no daemon is running, but containers may still be connected, and would lose their network"
+    else:
+        if not connected:
+            return
+        names = sorted({entry.get("Name") or entry["Container"] for entry in connected})
+        loss = f"these containers would lose their network: {some_of(names)}"
+    note(loss)
+    if not click.confirm("leave the cluster, and delete this host's state?", err=True):
+        raise UserError("nothing was changed")
 
 
 def _is_encrypted(session: Session) -> bool:
@@ -154,7 +184,7 @@ def _notes_about_losses(client: Client) -> list[str]:
         tokens = [token for token in client.get_json("join-tokens")["tokens"] if token["reusable"]]
         vpn_clients = client.get_json("clients")["clients"]
         router = client.get_json("report")["Router"]
-    except UserError:  # a daemon of version 0.7 has no such tokens, and no error may prevent leaving
+    except UserError:  # no error may prevent leaving
         return []
     names = router["NickName"], router["Name"], f"{router['NickName']} ({router['Name']})"
     notes = []

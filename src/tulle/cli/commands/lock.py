@@ -1,6 +1,4 @@
-"""The command ``cluster encrypt``, which encrypts a running unauthenticated cluster. Its released spelling is
-``lock``.
-"""
+"""The command ``cluster encrypt``, which encrypts a running unauthenticated cluster."""
 
 import sys
 import time

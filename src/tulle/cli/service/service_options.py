@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from tulle.cli.flags import FLAGS, Flag
-from tulle.cli.weave_flags import with_current_names
+from tulle.cli.weave.flags import with_current_names
 from tulle.config.lists import split_list
 from tulle.errors import UserError
 

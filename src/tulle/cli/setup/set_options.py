@@ -22,7 +22,7 @@ from tulle.cli.service.service_options import Value, changed_variables, current_
 from tulle.cli.service.settings_file import KNOWN
 from tulle.cli.session import Session, inform, note, say_json, say_result, say_table
 from tulle.cli.setup.launch import Launch
-from tulle.cli.weave_flags import with_current_names
+from tulle.cli.weave.flags import with_current_names
 from tulle.config.lists import split_list
 from tulle.config.shared_options import SHARED
 from tulle.errors import UserError

@@ -37,7 +37,7 @@ def in_shell(*lines: str, **environment: str) -> str:
 
 
 def test_env_and_config(tulle: Run, proxied: None) -> None:
-    assert tulle("env").out == f"export DOCKER_HOST={PROXY} ORIG_DOCKER_HOST=\n"
+    assert tulle("proxy", "env").out == f"export DOCKER_HOST={PROXY} ORIG_DOCKER_HOST=\n"
     assert tulle("config", personality=WEAVE).out == f"-H={PROXY}\n"
 
 
@@ -53,7 +53,7 @@ def test_a_shell_switches_to_the_proxy_and_back(before: str) -> None:
 
 def test_nothing_to_restore(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ORIG_DOCKER_HOST", raising=False)
-    got = tulle("env", "--restore")
+    got = tulle("proxy", "env", "--restore")
     assert (got.status, got.out) == (0, "")
     assert got.err == "note: nothing to restore: the proxy is not in use in this shell\n"
 
@@ -71,7 +71,7 @@ def test_the_address_for_clients(addresses: list[str], environment: dict[str, st
     assert client_address(addresses, environment) == address
 
 
-@pytest.mark.parametrize("command", ["env", "config"])
+@pytest.mark.parametrize("command", ["env", "flag"])
 @pytest.mark.parametrize("missing", [True, False], ids=["no such row", "no address"])
 def test_without_a_proxy(tulle: Run, monkeypatch: pytest.MonkeyPatch, command: str, missing: bool) -> None:
     def get(self: Client, *steps: str) -> str:
@@ -80,7 +80,7 @@ def test_without_a_proxy(tulle: Run, monkeypatch: pytest.MonkeyPatch, command: s
         return ""
 
     monkeypatch.setattr(Client, "get", get)
-    got = tulle(command)
+    got = tulle("proxy", command)
     assert (got.status, got.out) == (1, "")
     assert got.err.startswith("tulle: the Docker API proxy is not running")
 
@@ -99,9 +99,9 @@ def test_an_engine_is_found_by_its_process(
     (tmp_path / "12" / "ns").symlink_to("/proc/self/ns")
     monkeypatch.setenv("ORIG_DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
     monkeypatch.setattr(engine_settings, "PROCESSES", tmp_path)
-    assert tulle("docker-tls-args").out == "'--tlscert=/c d'\n"
+    assert tulle("proxy", "tls-args").out == "'--tlscert=/c d'\n"
     (tmp_path / "12" / "comm").write_text("bash\n")
-    got = tulle("docker-tls-args")
+    got = tulle("proxy", "tls-args")
     assert (got.status, got.err) == (1, "tulle: no Docker engine runs on this host\n")
 
 

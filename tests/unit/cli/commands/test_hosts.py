@@ -55,8 +55,8 @@ def test_an_ssh_port_needs_a_url(tulle: Run, daemon: FakeDaemon, command: str) -
 
 
 def test_a_checkout_has_no_package_to_send(tulle: Run, daemon: FakeDaemon, tmp_path: Path) -> None:
-    assert "run `make deb`" in tulle("add", "root@192.0.2.7").err
-    missing = tulle("add", "--package", str(tmp_path / "missing.deb"), "root@192.0.2.7")
+    assert "run `make deb`" in tulle("host", "add", "root@192.0.2.7").err
+    missing = tulle("host", "add", "--package", str(tmp_path / "missing.deb"), "root@192.0.2.7")
     assert missing.err.endswith("missing.deb: no such file or directory\n")
 
 

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
-from tulle.cli.commands.publishing import publish
+from tulle.cli.commands.publishing import list_ports, remove
 from tulle.cli.session import Session
 from tulle.resources.published_ports import Port
 
@@ -22,7 +22,7 @@ from tulle.resources.published_ports import Port
 def test_a_removed_port_that_a_label_still_publishes(remaining: Port, is_noted: bool) -> None:
     session = Mock(Session, client=Mock())
     session.client.get_json.return_value = {"ports": [{"port": str(remaining), "name": "web"}]}
-    result = CliRunner().invoke(publish, ["--remove", "443"], obj=session)
+    result = CliRunner().invoke(remove, ["443"], obj=session)
     assert result.exit_code == 0
     assert ("still published for web" in result.output) == is_noted
 
@@ -50,7 +50,7 @@ def test_the_list_says_who_can_connect(port: str, subnets: list[str], state: str
     session = Mock(Session, client=Mock())
     row = ROW | {"port": port, "firewalls": ["ip filter FORWARD"]}
     session.client.get_json.return_value = LISTING | {"ports": [row], "subnets": subnets}
-    assert CliRunner().invoke(publish, [], obj=session).output.endswith(f"  {state}\n")
+    assert CliRunner().invoke(list_ports, [], obj=session).output.endswith(f"  {state}\n")
 
 
 @pytest.mark.parametrize(
@@ -73,4 +73,4 @@ def test_the_list_says_when_allow_rules_restrict_all_backends(
     session = Mock(Session, client=Mock())
     session.client.get_json.return_value = LISTING | {"ports": [row], "containers": rules}
     who = "clients in its allow rules" if is_restricted else "everybody"
-    assert CliRunner().invoke(publish, [], obj=session).output.endswith(f"  open to {who}\n")
+    assert CliRunner().invoke(list_ports, [], obj=session).output.endswith(f"  open to {who}\n")

@@ -152,13 +152,13 @@ def test_no_systemd(capsys: pytest.CaptureFixture[str]) -> None:
     assert said.count("\n") == 1
 
 
-@pytest.mark.parametrize("command", ["enable", "disable"])
+@pytest.mark.parametrize("command", ["enable", "down"])
 def test_no_root(
     command: str, machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     assert run(TULLE, [command]) == 1
-    assert f" {command.replace('disable', 'down')}\n" in capsys.readouterr().err
+    assert f" {command}\n" in capsys.readouterr().err
     assert not list(machine.iterdir())
 
 

@@ -1,15 +1,10 @@
-"""The command that lists and changes containers' allow rules.
-
-Earlier versions call it ``tulle allow``. ``command_tree`` derives the verbs of ``tulle policy`` from it, by
-fixing or hiding some of its parameters.
-"""
+"""The commands ``policy ls``, ``add``, ``rm`` and ``reset``, which manage containers' allow rules."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
 
 import click
 
-from tulle.cli.command_tree import RULE_HELP
 from tulle.cli.completion import complete_containers
 from tulle.cli.session import (
     Session,
@@ -24,53 +19,72 @@ from tulle.cli.session import (
 )
 from tulle.resources.policy import NOBODY, parse_rules
 
+_RULE_HELP = (
+    "A RULE is WHO or WHO:PORT. WHO is the DNS name of containers on the same network, an address, a subnet,"
+    " or `outside`. PORT is 5432, 53/udp or 8000-8010. The rule `nobody` removes all others."
+)
+_CONTAINER = click.argument("container", shell_complete=complete_containers)
+_RULES = click.argument("rules", nargs=-1, required=True, metavar="RULE...")
 
-@click.command(epilog=RULE_HELP)
-@click.option("--remove", is_flag=True, help="Remove these rules.")
-@click.option("--reset", is_flag=True, help="Go back to the rules of its label, or to none.")
+
+@click.command()
 @click.option(
     "-n", "--namespace", metavar="NAME", help="Only connections from or to this Kubernetes namespace."
 )
 @click.argument("container", required=False, shell_complete=complete_containers)
-@click.argument("rules", nargs=-1, metavar="[RULE...]")
 @json_option()
 @pass_session
-def allow(
-    session: Session,
-    remove: bool,
-    reset: bool,
-    namespace: str | None,
-    container: str | None,
-    rules: tuple[str, ...],
-    as_json: bool,
-) -> None:
-    """Allow connections to a CONTAINER on this host. Once it has allow rules, all others are denied.
+def list_rules(session: Session, namespace: str | None, container: str | None, as_json: bool) -> None:
+    """List the allow rules of all containers or of one CONTAINER, and what they refused recently.
 
-    Without a RULE, list the rules on all hosts, and what they refused recently. Changes last until the
-    container is removed; the label tulle.allow sets rules permanently.
+    On a Kubernetes node, list the connections that network policies denied in the last 10 minutes, on all
+    nodes. CONTAINER is then NAMESPACE/POD.
     """
-    if "/" not in (container or ""):  # for namespace/name, the daemon says that pods have NetworkPolicy
-        checked(parse_rules, ", ".join(rules))
-    if reset and (rules or remove or not container):
-        raise click.UsageError("--reset takes only a container, as in: tulle policy reset db")
-    if remove and not rules:
-        raise click.UsageError("name the rules to remove, as in: tulle policy rm db web:5432")
-    if namespace and (rules or reset):
-        raise click.UsageError("--namespace only filters the list, as in: tulle policy ls -n shop")
-    if rules or reset:
-        body = {"container": container, "reset": reset, "remove" if remove else "add": list(rules)}
-        _change_rules(session, body, as_json)
-    else:
-        _list_rules(session, container, namespace, as_json)
-
-
-def _list_rules(session: Session, container: str | None, namespace: str | None, as_json: bool) -> None:
     filters = {"namespace": namespace} if namespace else {}
     response = session.client.get_json("rules", container=container or "", **filters)
     if as_json:
         say_json(response)
     else:
         _show_response(response)
+
+
+@click.command(epilog=_RULE_HELP)
+@_CONTAINER
+@_RULES
+@json_option()
+@pass_session
+def add(session: Session, container: str, rules: tuple[str, ...], as_json: bool) -> None:
+    """Allow connections to a CONTAINER on this host. Once it has allow rules, all others are denied.
+
+    The rules last until the container is removed. The label tulle.allow sets them permanently.
+    """
+    _check_rules(container, rules)
+    _change_rules(session, {"container": container, "add": list(rules)}, as_json)
+
+
+@click.command(epilog=_RULE_HELP)
+@_CONTAINER
+@_RULES
+@json_option()
+@pass_session
+def remove(session: Session, container: str, rules: tuple[str, ...], as_json: bool) -> None:
+    """Remove allow rules from a CONTAINER on this host. Established TCP connections stay open."""
+    _check_rules(container, rules)
+    _change_rules(session, {"container": container, "remove": list(rules)}, as_json)
+
+
+@click.command()
+@_CONTAINER
+@json_option()
+@pass_session
+def reset(session: Session, container: str, as_json: bool) -> None:
+    """Restore the allow rules of a CONTAINER's label. Without the label, it has no rules afterwards."""
+    _change_rules(session, {"container": container, "reset": True}, as_json)
+
+
+def _check_rules(container: str, rules: Sequence[str]) -> None:
+    if "/" not in container:  # for namespace/name, the daemon says that pods have NetworkPolicy
+        checked(parse_rules, ", ".join(rules))
 
 
 def _change_rules(session: Session, body: dict[str, Any], as_json: bool) -> None:
