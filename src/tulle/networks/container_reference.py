@@ -23,6 +23,8 @@ CLIENT = "tulle:client:"
 """The id prefix of VPN clients."""
 DOCKER_HOLDER = "docker:"
 """The prefix of the ids that hold addresses of Docker's IPAM driver, whose calls name no container."""
+MIN_ID_PREFIX = 4
+"""One id in 256 begins with "db", and a service of that name has no DNS record while it is stopped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +54,8 @@ class ContainerRef:
 
 
 def abbreviates(text: str, container_id: str) -> bool:
-    """Whether this is a prefix of an engine's id. Names take precedence: one id in 256 begins with "db"."""
-    return is_engine_id(container_id) and text != "" and container_id.startswith(text)
+    """Whether this is a prefix of an engine's id that is long enough to select the container."""
+    return is_engine_id(container_id) and len(text) >= MIN_ID_PREFIX and container_id.startswith(text)
 
 
 def is_engine_id(container_id: str) -> bool:

@@ -1,4 +1,4 @@
-"""All commands find a container in the same way: by name, or else by an ID prefix of any length."""
+"""All commands find a container in the same way: by name, or else by an ID prefix of at least four digits."""
 
 import pytest
 
@@ -14,12 +14,16 @@ def test_a_name_takes_precedence_over_an_id_prefix(joined: list[Engine]) -> None
     while not (mail := one.api("POST", "/containers/create?name=mail", body)[1]["Id"])[0].isalpha():
         one.api("DELETE", f"/containers/{mail}")
     one.docker("start", "mail")
-    host.tulle("container", "attach", mail[:3])
-    host.tulle("policy", "add", mail[:3], "cache")
+    assert host.try_tulle("container", "attach", mail[:3]).returncode == 1
+    host.tulle("container", "attach", mail[:4])
+    assert host.try_tulle("policy", "add", mail[:3], "web").returncode == 1
+    assert host.try_tulle("container", "detach", mail[:3]).returncode == 1
+    assert "mail" not in host.try_tulle("trace", host.short, mail[:3]).stdout
+    host.tulle("policy", "add", mail[:4], "cache")
     assert "mail" in host.tulle("policy", "ls")
-    assert "mail" in host.try_tulle("trace", host.short, mail[:3]).stdout
+    assert "mail" in host.try_tulle("trace", host.short, mail[:4]).stdout
 
-    here, far, stopped = mail[:2], mail[:5], mail[:6]
+    here, far, stopped = mail[:4], mail[:5], mail[:6]
     one.run("database", options=["--hostname", here])
     host.tulle("container", "attach", "database")
     host.tulle("container", "detach", here)

@@ -26,10 +26,10 @@ def test_the_advice_for_aliases_works(joined: list[Engine]) -> None:
 
 
 def test_a_short_name_is_not_taken_for_an_id_prefix(joined: list[Engine]) -> None:
-    """Docker takes `db` for a container whose ID begins so, which is one in 256."""
+    """Docker takes `cafe` for a container whose ID begins so."""
     one, two = joined
     one.run("client", options=["--network", "tulle"])
-    name = one.inspect("client")["Id"][:3]
+    name = one.inspect("client")["Id"][:4]
     two.run("server", options=["--network", "tulle", "--network-alias", name])
     wait_until(lambda: one.host.knows(name), what="the name")
     address = two.inspect("server")["NetworkSettings"]["Networks"]["tulle"]["IPAddress"]

@@ -6,7 +6,7 @@ from tulle.core.containers.lookup import NotAttachable
 from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
 from tulle.names.hostname import complete, is_under, of_container
-from tulle.networks.container_reference import ContainerRef
+from tulle.networks.container_reference import ContainerRef, abbreviates
 from tulle.networks.endpoints import Container
 from tulle.runtimes.docker.client import DockerClient, EngineUnreachable, Inspected
 
@@ -19,17 +19,22 @@ class Finder:
         self._engine = engine
         self._domain = domain
 
+    async def _find(self, text: str) -> Inspected | None:
+        """The container that a user means. Docker itself accepts an id prefix of any length."""
+        found = await self._engine.find(text)
+        return found if found and (found.name == f"/{text}" or abbreviates(text, found.id)) else None
+
     async def has(self, text: str) -> bool:
         """Whether Docker responds, and has such a container."""
         try:
-            return await self._engine.find(text) is not None
+            return await self._find(text) is not None
         except EngineUnreachable:
             return False
 
     async def has_name(self, text: str) -> bool:
         """Whether Docker responds, and has a container with this name, as opposed to an id prefix."""
         try:
-            found = await self._engine.find(text)
+            found = await self._find(text)
         except UserError:  # also for a prefix of several ids
             return False
         return found is not None and found.name == f"/{text}"
@@ -38,12 +43,12 @@ class Finder:
         """The full id, from the engine or from ``known``. Raises UserError."""
         unreachable = None
         try:
-            found = await self._engine.find(text)
+            found = await self._find(text)
             if found is not None:
                 return found.id
         except EngineUnreachable as error:
             unreachable = error
-        matching = [container_id for container_id in self._known() if container_id.startswith(text)]
+        matching = [container_id for container_id in self._known() if abbreviates(text, container_id)]
         if len(matching) == 1:
             return matching[0]
         raise unreachable or no_such(text)
@@ -61,7 +66,7 @@ class Finder:
         is no such container, or no engine. Raises NotAttachable if it is stopped, or has the host's network.
         """
         try:
-            found = await self._engine.find(text)
+            found = await self._find(text)
             if found is None:
                 return None
             owner = found.host_config.network_of
@@ -78,7 +83,7 @@ class Finder:
 
     async def running(self, text: str) -> ContainerRef:
         """A running container with its own network namespace. Raises UserError for all others."""
-        found = await self._engine.find(text)
+        found = await self._find(text)
         if found is None:
             raise no_such(text)
         return self.reference(found, text)
