@@ -1,17 +1,17 @@
 """Reads and writes the files of container engines, and chooses the names of tulle networks in them.
 
 A file is replaced atomically, and only if its content differs. Failed writes are collected, not raised.
+A file that cannot be read is never replaced: it may have a user's allow rules.
 """
 
 import errno
 import json
 import logging
 from collections.abc import Container, Iterable, Iterator, Mapping
-from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from tulle.host.state.atomic_files import replace_file
 from tulle.networks.channel import MAX_NETWORKS
@@ -64,13 +64,33 @@ class EngineFiles:
             self._logged.discard(path)
 
 
-def descriptions(directory: Path, *extensions: str) -> Iterator[tuple[Path, Description]]:
-    """The files in a directory that describe a network."""
-    for path in sorted(path for extension in extensions for path in directory.glob(f"*.{extension}")):
-        with suppress(OSError, ValueError):
+class NetworkFiles(NamedTuple):
+    """The network files of an engine. ``unreadable`` has the reason for each file that describes none."""
+
+    described: dict[Path, Description]
+    unreadable: dict[Path, str]
+
+
+def read_networks(directories: Iterable[Path], *extensions: str) -> NetworkFiles:
+    files = NetworkFiles({}, {})
+    paths = (
+        path for place in directories for extension in extensions for path in place.glob(f"*.{extension}")
+    )
+    for path in sorted(paths):
+        try:
             found = _parsed(path, path.stat().st_mtime_ns)
+        except FileNotFoundError:
+            continue  # it was just removed, or is a dangling link
+        except OSError as error:
+            files.unreadable[path] = f"cannot be read ({error.strerror})"
+        except (ValueError, RecursionError) as error:
+            files.unreadable[path] = f"is not valid JSON ({error})"
+        else:
             if isinstance(found, dict) and isinstance(found.get("name"), str):
-                yield path, found
+                files.described[path] = found
+            else:
+                files.unreadable[path] = 'has no "name"'
+    return files
 
 
 @lru_cache(maxsize=2 * MAX_NETWORKS)

@@ -82,6 +82,14 @@ class InstalledFiles:
             )
             for directory, cause in self._unwritable.items()
         ]
+        outdated += [
+            Problem(
+                Code.REPAIR_FAILED,
+                f"the network file {path} {reason}",
+                "correct it, or delete it to get tulle's default, which has no allow rules",
+            )
+            for path, reason in self._unreadable.items()
+        ]
         return outdated + [
             Problem(
                 Code.NETWORK_RENAMED,
@@ -91,6 +99,10 @@ class InstalledFiles:
             for here, network in offered.items()
             if (name := network.name) != here
         ]
+
+    @property
+    def _unreadable(self) -> dict[Path, str]:
+        return self._cni.unreadable | self._podman.unreadable
 
     def offered(self) -> dict[str, str]:
         """The IDs of the isolated networks, by their names in the engines."""
@@ -120,6 +132,7 @@ class InstalledFiles:
         self._podman.remove()
 
     def changes(self) -> list[int]:
-        """Modification times that change when a network is added or removed."""
+        """Modification times that change when a network is added, removed, or corrected by a user."""
         places = [podman_files.NETWORKS, *cni_files.NETWORKS]
-        return [path.stat().st_mtime_ns for path in self._files.directories(places)]
+        paths = [*self._files.directories(places), *filter(Path.exists, self._unreadable)]
+        return [path.stat().st_mtime_ns for path in paths]

@@ -18,7 +18,7 @@ from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import CNI, COPY, Endpoint
 from tulle.resources.labels import resembles_allow
-from tulle.runtimes.cni.files import VERSIONS
+from tulle.runtimes.cni.files import VERSIONS, is_like_allow
 from tulle.runtimes.cni.nomad import allocation_of
 from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import copy_suffix, second_name
@@ -215,7 +215,7 @@ def _refuse_near_misses(keys: Sequence[str], arguments: Sequence[str]) -> None:
         remedy = "use a network from `tulle network create` with --default-deny or --internal"
         raise CniError(WRONG_CONFIGURATION, f"there is no setting {key!r}; {remedy}")
     meant = {key: "network" for key in keys if get_close_matches(key.lower(), _NETWORK_KEYS, cutoff=0.85)}
-    meant |= {key: "allow" for key in keys if resembles_allow(key) or resembles_allow(f"tulle.{key}")}
+    meant |= {key: "allow" for key in keys if is_like_allow(key)}
     meant |= {key: "TULLE_ALLOW" for key in arguments if resembles_allow(key) or key.lower() == "allow"}
     for key, known in meant.items():
         if key != known:

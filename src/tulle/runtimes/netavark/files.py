@@ -14,7 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from tulle.networks.network import SHARED, Network
-from tulle.runtimes.engine_files import EngineFiles, descriptions, names_here
+from tulle.runtimes.engine_files import EngineFiles, names_here, read_networks
+from tulle.runtimes.podman import storage
 
 log = logging.getLogger(__name__)
 
@@ -32,14 +33,6 @@ _NETAVARK = (
 """In the order in which Podman searches them."""
 _FIRST_NETAVARK = (1, 6)
 """The first version that calls plugins (``PluginDriver`` in netavark's src/network/plugin.rs)."""
-_BACKEND = (
-    "usr/share/containers/containers.conf",
-    "etc/containers/containers.conf",
-    "var/lib/containers/storage/defaultNetworkBackend",
-)
-"""What says whether Podman 4 uses CNI: its settings, or what it chose at its first start
-(``defaultNetworkBackend`` in containers/common's libnetwork/network)."""
-_IS_CNI = re.compile(r"""^\s*network_backend\s*=\s*["']cni["']|\Acni\s*\Z""", re.MULTILINE)
 
 
 class PodmanFiles:
@@ -53,6 +46,8 @@ class PodmanFiles:
         self._shared = shared
         self.offered: dict[str, Network] = {}
         """The isolated networks that Podman has, by their names there."""
+        self.unreadable: dict[Path, str] = {}
+        """The files that the last update left as they are, each with the reason."""
         self._calls_plugins_cache: dict[tuple[Path, float], bool] = {}
         """Whether netavark calls plugins, by its path and modification time."""
 
@@ -76,9 +71,13 @@ class PodmanFiles:
     @property
     def uses_cni(self) -> bool:
         """Whether Podman uses CNI. Without netavark, it has no choice."""
-        texts = (self._files.root / place for place in _BACKEND if self._files.exists(place))
-        chosen = any(_IS_CNI.search(path.read_text(errors="replace")) for path in texts)
-        return chosen or not any(map(self._files.exists, _NETAVARK))
+        if not any(map(self._files.exists, _NETAVARK)):
+            return True
+        try:
+            return storage.network_backend(self._files.root) == "cni"
+        except (OSError, ValueError) as error:  # Podman fails too, with its own message
+            log.info("Podman's network backend is unknown: %s", error)
+            return False
 
     @property
     def is_packaged(self) -> bool:
@@ -97,7 +96,7 @@ class PodmanFiles:
     def remove(self) -> None:
         """Remove everything, but not what belongs to the package."""
         self._files.change(self._files.root / PLUGINS[1] / "tulle", None)
-        for path, description in descriptions(self._files.root / NETWORKS, "json"):
+        for path, description in read_networks([self._files.root / NETWORKS], "json").described.items():
             if description.get("driver") == "tulle":
                 self._files.change(path, None)
 
@@ -116,15 +115,20 @@ class PodmanFiles:
         if not self.calls_plugins:
             return
         directory = self._files.root / NETWORKS
-        installed = {path.stem: description for path, description in descriptions(directory, "json")}
+        described, unreadable = read_networks([directory], "json")
+        installed = {path.stem: description for path, description in described.items()}
         others = {"podman", *(name for name in installed if installed[name].get("driver") != "tulle")}
         ours = installed.keys() - others
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
             self._files.change(directory / f"{name}.json", None)
         offered_before = self.offered if ours else {}  # after `podman system reset`, all are written again
+        self.unreadable = {}
         for name, network in {self._shared: SHARED, **wanted}.items():
             path = directory / f"{name}.json"
+            if path in unreadable:
+                self.unreadable[path] = unreadable[path]
+                continue
             is_just_removed = name in offered_before and not path.exists()
             # An existing definition stays, even if Podman wrote it, unless ``internal`` has changed.
             is_outdated = name in ours and installed[name].get("internal", False) != network.internal

@@ -57,8 +57,7 @@ def configured(
     sections += [_section(file, "storage") for file in overrides if file.exists()]
     storage = {name: value for section in sections for name, value in section.items()}
     # containers.conf: any of its files may put the database into a ``static_dir``.
-    engine_files = [*map(below_root, _ENGINE_FILES), *_drop_ins(root, "containers", environment)]
-    engine_files += named_by("CONTAINERS_CONF", "CONTAINERS_CONF_OVERRIDE")
+    engine_files = _engine_files(root, environment) + named_by("CONTAINERS_CONF", "CONTAINERS_CONF_OVERRIDE")
     static = [_section(file, "engine").get("static_dir") for file in engine_files if file.exists()]
 
     graph_root = below_root(flag_value(arguments, "--root") or storage.get("graphroot") or _GRAPH_ROOT)
@@ -72,6 +71,19 @@ def configured(
         databases=(*map(below_root, filter(None, static)), graph_root, graph_root / "libpod", run_root),
         images=(graph_root, *map(below_root, filter(None, images))),
     )
+
+
+def network_backend(root: Path) -> str:
+    """ "cni" or "netavark"; "" before Podman has chosen. Raises OSError and ValueError.
+
+    Without a setting, Podman 4 keeps what it chose at its first start (``defaultNetworkBackend`` in
+    containers/common's libnetwork/network).
+    """
+    for file in reversed(_engine_files(root, {})):
+        if file.exists() and (backend := _section(file, "network").get("network_backend")):
+            return str(backend)
+    chosen = configured(root).graph_root / "defaultNetworkBackend"
+    return chosen.read_text().strip() if chosen.exists() else ""
 
 
 def in_use() -> Iterator[Storage]:
@@ -99,6 +111,11 @@ def in_use() -> Iterator[Storage]:
         if storage not in seen:
             seen.add(storage)
             yield storage
+
+
+def _engine_files(root: Path, environment: Mapping[str, str]) -> list[Path]:
+    """The possible files of containers.conf. Later ones take precedence."""
+    return [*(root / file for file in _ENGINE_FILES), *_drop_ins(root, "containers", environment)]
 
 
 def _drop_ins(root: Path, name: str, environment: Mapping[str, str]) -> list[Path]:
