@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from tulle.errors import UserError
 from tulle.names.hostname import is_hostname
 from tulle.networks.endpoints import Endpoint
+from tulle.resources.label_lists import split_entries, without_comments
 from tulle.resources.port_forms import MAX_PORT
 
 LABEL = "tulle.allow"
@@ -99,9 +100,9 @@ def parse_rules(text: str) -> Rules:
             f"rule list too long ({len(text)} characters, limit {MAX_RULES_LENGTH}); use subnets instead of"
             " single addresses"
         )
-    words = ":".join(part.strip() for part in text.lower().split(":")).replace(",", " ").split()
+    text = ":".join(part.strip() for part in without_comments(text).lower().split(":"))
     found: list[Rule] = []
-    for word in filter(None, (word.strip("\"'") for word in words)):
+    for word in split_entries(text):
         if found and found[-1].ports and _PORTS.match(word):  # web:80,443
             word = f"{found[-1].who}:{word}"
         if word != NOBODY:

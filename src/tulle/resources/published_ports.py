@@ -38,6 +38,7 @@ from tulle.names.directory import Directory
 from tulle.names.hostname import is_hostname
 from tulle.networks.zones import zone_of
 from tulle.resources.channel import ExtendedPort, PublishedPort
+from tulle.resources.label_lists import split_entries
 from tulle.resources.port_forms import MAX_PORT, check_range, parse_listen_address
 
 LABEL = "tulle.publish"
@@ -150,6 +151,24 @@ def parse_ports(text: str) -> list[tuple[Port, int]]:
             raise UserError(f"port {port} is there twice; name one port of the container for it")
         pairs.append((port, target))
     return pairs
+
+
+def ports_in_label(label: str) -> str:
+    """The text of a label for ``parse_ports``; "" if it has no port. Raises UserError.
+
+    In ``tulle.allow``, "web:80,443" gives both ports to web. So the author of "127.0.0.1:80,443" may expect
+    both on the loopback, and must say what is meant.
+    """
+    text, address = " ".join(split_entries(label)), ""
+    for port, _ in parse_ports(text) if text else ():
+        if address and not port.address:
+            restricted = f"{port._replace(address=address)}".partition("/")[0]
+            raise UserError(
+                f"port {port} has no address, but follows a port with one; give it an address, as in"
+                f" {restricted}, or put it first to open it to everybody"
+            )
+        address = port.address
+    return text
 
 
 def _parse_port(word: str) -> tuple[Port, int]:

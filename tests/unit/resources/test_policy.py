@@ -35,6 +35,7 @@ WEB = "10.9.0.7"
         ("10.32.0.2/12, 10.9.0.7/24:80", "10.32.0.2, 10.9.0.7:80"),
         ("", "nobody"),
         ("nobody, web", "web"),
+        ("# clients:\nweb:80  # the site, not: api\n#old:81\njob:82\n", "web:80, job:82"),
     ],
 )
 def test_rules_are_parsed_as_users_write_them(text: str, rules: str) -> None:
@@ -46,6 +47,7 @@ def test_rules_are_parsed_as_users_write_them(text: str, rules: str) -> None:
     [
         ("web:http", "names no port"),
         ("web:0", "names no port"),
+        ("web#1:80", "does not say who"),
         ("web:65536", "names no port"),
         ("web:90-80", "names no port"),
         ("web:80/sctp", "names no port"),

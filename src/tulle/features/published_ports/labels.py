@@ -10,7 +10,7 @@ on several networks must therefore choose the network that its replicas use (``P
 """
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from typing import NamedTuple
 
 from tulle.core.containers import Containers
@@ -34,6 +34,7 @@ from tulle.resources.published_ports import (
     parse_ports,
     parts_outside,
     port_of,
+    ports_in_label,
 )
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
@@ -62,9 +63,12 @@ class _Rank(NamedTuple):
 
 
 def desired_backend(
-    container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts
+    container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts, is_old: bool = False
 ) -> DesiredBackend:
-    """What the label of a container asks for. The first endpoint that is not internal gets the clients."""
+    """What the label of a container asks for. The first endpoint that is not internal gets the clients.
+
+    ``is_old``: the container is from before the upgrade to 0.16, so it keeps exactly the ports that it had.
+    """
     labels, subject = container.labels, label_of(LABEL, container.shown)
     if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
         return DesiredBackend()
@@ -72,9 +76,11 @@ def desired_backend(
         reason = "is ignored: it is inherited from the image"
         remedy = "set another value on the container (an empty one for no port), or use `tulle port add`"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, remedy)])
-    if not (text := labels.own.get(LABEL, "").strip()):
-        return DesiredBackend()
+    text, unapplied = labels.own.get(LABEL, "").strip(), []
     try:
+        text = text if is_old else ports_in_label(text)
+        if not text:
+            return DesiredBackend()
         names = names_for(text, labels.service or container.name)
     except UserError as error:
         reason, remedy = f"publishes no port: {error}", f"correct the label, and {RECREATE}"
@@ -83,14 +89,19 @@ def desired_backend(
     if endpoint is None:
         reason = "publishes no port, because all its networks are internal"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
+    try:
+        ports_in_label(text)
+    except UserError as error:  # only for an old container
+        reason = f"opens a port to everybody, and is refused for new containers: {error}"
+        unapplied.append(Unapplied(subject, reason, f"then {RECREATE}"))
     closed = [
         str(port) for port, _ in parse_ports(text) if list(parts_outside(port, open_ports.closed())) != [port]
     ]
     if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
         reason = f"names {some_of(closed)}, which this host does not open"
         remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
-        return DesiredBackend(endpoint, names, [Unapplied(subject, reason, remedy)])
-    return DesiredBackend(endpoint, names)
+        unapplied.append(Unapplied(subject, reason, remedy))
+    return DesiredBackend(endpoint, names, tuple(unapplied))
 
 
 def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, domain: str) -> list[Unapplied]:
@@ -109,7 +120,10 @@ def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, doma
 
 
 class PublishLabels:
-    def __init__(self, containers: Containers, open_ports: OpenPorts) -> None:
+    def __init__(
+        self, containers: Containers, open_ports: OpenPorts, pre_upgrade: Set[str] = frozenset()
+    ) -> None:
+        self._pre_upgrade = pre_upgrade
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
         self._open_ports = open_ports
         self._logged: dict[str, Sequence[Unapplied]] = {}  # the last warnings, by container id
@@ -155,6 +169,9 @@ class PublishLabels:
             if container.id in self._chosen and wanted != self._chosen[container.id]:
                 self.reconcile(container)
 
+    def _desired(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
+        return desired_backend(container, endpoints, self._open_ports, container.id in self._pre_upgrade)
+
     def _backend(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
         """Like ``desired_backend``, but chooses among several networks, so that replicas share the port.
 
@@ -166,7 +183,7 @@ class PublishLabels:
 
         if container.runtime is not Runtime.DOCKER:  # only Docker tells which network came first
             endpoints = sorted(endpoints, key=is_foreign)
-        default = desired_backend(container, endpoints, self._open_ports)
+        default = self._desired(container, endpoints)
         if default.endpoint is None or len(endpoints) == 1:
             return default
         holder_of = self._containers.name_holder
@@ -207,7 +224,7 @@ class PublishLabels:
     def unapplied(self) -> list[Unapplied]:
         found: list[Unapplied] = []
         for container in self._inventory.active():
-            backend = desired_backend(container, self._inventory.endpoints_of(container), self._open_ports)
+            backend = self._desired(container, self._inventory.endpoints_of(container))
             found += backend.unapplied
             if backend.names and not self._names.domain:
                 reason = "publishes no port, because this host runs with --no-dns"
