@@ -44,6 +44,7 @@ def kernel_plan(
                 for address in (options.http_addr, options.status_addr, options.metrics_addr)
             ),
             api_port=api.port if isinstance(api, TcpAddress) and not api.local_only else None,
+            mtu=options.mtu,
             has_public_dns=str(options.dns_listen_address) in ("0.0.0.0:53", f"{resolver}:53"),
         ),
         veth=VethConfig(

@@ -1,7 +1,7 @@
 """tulle's own nftables rules. They keep working without the daemon.
 
 - The main table: ``table`` loads the ``ruleset``, which has the rules of ``default_gateway``, ``after_dnat``,
-  ``other_clients``, ``missing_routes``, ``lost_marks``, ``wireguard_rules`` and ``pods``.
+  ``other_clients``, ``missing_routes``, ``lost_marks``, ``mss_clamping``, ``wireguard_rules`` and ``pods``.
 - A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``host_access``, ``resolver_port``,
   ``forwarding``, ``gwbridge_isolation``, ``overlaps`` and ``vpn``.
 - For all of them: the packet ``marks``, and the ``other_bridges`` of the host.

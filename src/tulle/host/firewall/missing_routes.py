@@ -14,10 +14,9 @@ bridge, and then a saved ruleset does not load at boot.
 from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import Gateway
 from tulle.host.netlink.own_interfaces import RESOLVER_6
-from tulle.host.nftables.expressions import ACCEPT, bits, field, match, meta, route
+from tulle.host.nftables.expressions import ACCEPT, HAS_SYN, field, match, meta, route
 from tulle.host.nftables.nft import Rule
 
-_SYN = 2
 _CLOSED_PORT = 0
 """No process can listen on it, so TCP itself sends the reset. With ``br_netfilter``, the reset of a reject
 rule would skip the reverse translation."""
@@ -30,7 +29,7 @@ def rules(gateway: Gateway, can_reject: bool) -> list[Rule]:
     from_bridge = match(meta("iifname"), gateway.bridge)
     to_host = match(field("ether", "daddr"), gateway.mac)
     unroutable = [from_bridge, to_host, match(route("oif"), 0), match(route("type"), "local", "!=")]
-    is_syn, is_not_tcp = match(bits(field("tcp", "flags"), _SYN), _SYN), match(meta("l4proto"), "tcp", "!=")
+    is_not_tcp = match(meta("l4proto"), "tcp", "!=")
     mark, is_marked = marks.give(marks.PACKET, marks.UNROUTABLE), marks.has(marks.PACKET, marks.UNROUTABLE)
     to_closed_port = match(field("tcp", "dport"), _CLOSED_PORT)
     for_host = marks.give(marks.PACKET, marks.FOR_HOST)
@@ -39,7 +38,7 @@ def rules(gateway: Gateway, can_reject: bool) -> list[Rule]:
     others: list[Rule] = [("input", "other packets without a route", [from_bridge, is_marked, reject])]
     for version, family, address in (("ipv4", "ip", gateway.address), ("ipv6", "ip6", RESOLVER_6)):
         of_version, target = match(meta("nfproto"), version), {"family": family, "addr": str(address)}
-        resetting = [of_version, is_syn, *unroutable, {"dnat": {**target, "port": _CLOSED_PORT}}]
+        resetting = [of_version, HAS_SYN, *unroutable, {"dnat": {**target, "port": _CLOSED_PORT}}]
         rejecting = [of_version, is_not_tcp, *unroutable, mark, {"dnat": target}]
         tcp.append(("unroutable", f"TCP over {version}", resetting))
         others.append(("unroutable", f"other protocols over {version}", rejecting))

@@ -18,8 +18,8 @@ from ipaddress import IPv4Network, collapse_addresses, ip_address
 from typing import Any
 
 from tulle.errors import UserError
+from tulle.host.firewall import mss_clamping, vpn
 from tulle.host.firewall import ruleset as rules
-from tulle.host.firewall import vpn
 from tulle.host.firewall.default_gateway import EGRESS_SETS, NO_EGRESS_SETS, Routed
 from tulle.host.firewall.foreign import (
     docker_user,
@@ -132,6 +132,7 @@ class Firewall:
                 for chain in await asyncio.to_thread(self.foreign.changes, None):
                     self._written_accepts[str(chain)] = [rule for rule in chain.actual if rule.is_ours]
                 can_reject = await asyncio.to_thread(nft.can_reject)
+                can_clamp = await asyncio.to_thread(mss_clamping.is_supported)
                 can_count = await asyncio.to_thread(nft.can_count)
             self._docker_ports = await asyncio.to_thread(nft.exists, docker_user.TABLE, "ip")
             has_clients = await asyncio.to_thread(nft.exists, vpn.TABLE)
@@ -141,6 +142,7 @@ class Firewall:
                 publishes=publishes,
                 has_clients=has_clients,
                 can_reject=can_reject,
+                can_clamp=can_clamp,
             )
             await self._load()
         if can_count and self.config.gateway is not None and not self.config.has_pods:

@@ -108,6 +108,9 @@ HAS_SOCKET = match({"socket": {"key": "transparent"}}, {"range": [0, 1]})
 TCP_UDP = match(meta("l4proto"), any_of(["tcp", "udp"]))
 _SYN, _ACK = 0x02, 0x10
 _HANDSHAKE_FLAGS = bits(field("tcp", "flags"), _SYN | _ACK)
+HAS_SYN = match(bits(field("tcp", "flags"), _SYN), _SYN)
+MSS: Expression = {"tcp option": {"name": "maxseg", "field": "size"}}
+"""The maximum segment size in a SYN, for ``put``."""
 IS_SYN, IS_SYN_ACK, IS_ACK = (match(_HANDSHAKE_FLAGS, flags) for flags in (_SYN, _SYN | _ACK, _ACK))
 
 IS_REQUEST, IS_REPLY = (match(connection("direction"), direction) for direction in ("original", "reply"))
