@@ -5,6 +5,7 @@ import subprocess
 import pytest
 
 from lab import Host, Lab, Mode, wait_until
+from lab.reach import ANSWERED, Echo, attempt
 
 
 def exposed_address(host: Host, *arguments: str) -> str:
@@ -44,6 +45,21 @@ def test_an_exposed_host_does_not_connect_subnets_and_bridges(lab: Lab) -> None:
     reach = ("bash", "-c", f"</dev/tcp/{two.address}/8081")
     assert one.run("timeout", "60", *reach, timeout=90).returncode == 0
     wait_until(lambda: here.run("timeout", "5", *reach, check=False).returncode, what="no way to its API")
+
+
+def test_a_client_behind_one_exposed_host_reaches_another(lab: Lab) -> None:
+    near, far = lab.cluster(2)
+    router, server = (exposed_address(host, "--without-masquerade") for host in (near, far))
+    client = lab.container("client")
+    near.ip(f"link add lan up type veth peer name eth0 netns {client.name}")
+    near.ip("address add 192.168.77.1/24 dev lan")
+    near.run("sysctl", "-w", "net.ipv4.ip_forward=1")
+    client.ip(
+        "address add 192.168.77.2/24 dev eth0", "link set eth0 up", "route add default via 192.168.77.1"
+    )
+    far.ip(f"route add 192.168.77.0/24 via {router}")
+    with Echo(far, 8080):
+        wait_until(lambda: attempt(client, server, 8080, wait=2) == ANSWERED, what="the far host responds")
 
 
 def test_addresses_that_cannot_be_exposed(pair: list[Host]) -> None:

@@ -131,9 +131,10 @@ def _passing(
 
 
 def sent_on_isolated_network() -> Expression:
-    """Match frames of any network but the shared one: the comparison of ``sent_on(0)``, with "=="."""
-    shared = sent_on(0)["match"]
-    return match(shared["left"], shared["right"])
+    """Match frames of any network but the shared one. That network has one MAC address with ``PREFIX`` too,
+    with the number 0: other hosts forward the packets of their external clients from it."""
+    first, last = (PREFIX + rest for rest in (b"\0\1\0\0", b"\xff" * 4))
+    return match(field("ether", "saddr"), {"range": [first.hex(":"), last.hex(":")]})
 
 
 def sent_on(network: int) -> Expression:
