@@ -38,7 +38,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     undecided label means that the container's labels could not be read at all.
 
     ``service`` is the name that all replicas share, ``project`` its Compose project; "" without one.
-    ``one_off``: the container was made by ``compose run``.
+    ``one_off``: the container was made by ``compose run``. ``directory``: where its Compose project is.
     """
 
     own: Mapping[str, str] = {}
@@ -49,6 +49,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     service: str = ""
     project: str = ""
     one_off: bool = False
+    directory: str = ""
 
     @classmethod
     def unread(cls, merged: Mapping[str, str]) -> "Labels":
@@ -78,7 +79,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         labels = cls(own=_declarations(own), inherited=_declarations(inherited))
         if SERVICE in merged and any(key.startswith(_COMPOSE) for key in own):
             return msgspec.structs.replace(
-                labels,
+                labels.with_directory(merged),
                 service=merged[SERVICE],
                 project=merged.get(PROJECT, ""),
                 one_off=merged.get(f"{_COMPOSE}oneoff", "").lower() == "true",
@@ -86,6 +87,10 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if any(key.startswith(_SWARM) for key in own):
             return msgspec.structs.replace(labels, service=merged.get(f"{_SWARM}service.name", ""))
         return labels
+
+    def with_directory(self, merged: Mapping[str, str]) -> "Labels":
+        """Add the project's directory, which the labels that 0.15 has stored lack."""
+        return msgspec.structs.replace(self, directory=merged.get(f"{PROJECT}.working_dir", ""))
 
     def is_on(self, key: str) -> bool | None:
         """The value of an own label that is true or false; None if it is invalid."""

@@ -6,16 +6,18 @@ runtimes of this host look for them (``installed_files``).
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.core.containers.inventory import Runtime
 from tulle.core.core import Core
-from tulle.core.feature import Feature
+from tulle.core.feature import Feature, start_refusal
 from tulle.core.networks.local_needs import LocalNeeds
-from tulle.core.requests import NetworkRequest
+from tulle.core.requests import AttachRequest, NetworkRequest
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import Check
+from tulle.networks.endpoints import id_in
 from tulle.problems import Problem
 from tulle.runtimes.cni.protocol import Cni
 from tulle.runtimes.connecting import Connecting
@@ -86,6 +88,13 @@ class Plugins(Feature):
         if arguments[:1] == ["create"]:
             self.update()  # the user may have removed a network of this name just now
         return await self._netavark(arguments, text)
+
+    def around_attach(self, request: AttachRequest) -> AbstractContextManager[object]:
+        """Let features refuse a Podman container, which ``Connecting`` has put into the inventory."""
+        container = self._core.inventory.get(id_in(request.attachment)) if request.engine.routed else None
+        if container is not None and (reason := start_refusal(self._core.features)(container)):
+            raise UserError(reason, 403)
+        return nullcontext()
 
     def networks_changed(self) -> None:
         if self._has_started:

@@ -18,6 +18,7 @@ from tulle.features.policy.store import NOTHING, StoredPolicy
 from tulle.features.published_ports.labels import desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.traefik.http_backends import desired_http_backend
+from tulle.host.containers.local_data import DataMount
 from tulle.host.state.store import Record
 from tulle.networks import options
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
@@ -85,8 +86,9 @@ def endpoint_on(network: Network) -> Endpoint:
 
 
 def running(labels: Labels, name: str = "db", volumes: tuple[str, ...] = ()) -> ContainerInfo:
+    data = tuple(DataMount(each) if each.startswith("/") else DataMount("/volume", each) for each in volumes)
     return ContainerInfo(
-        id="c", runtime=Runtime.DOCKER, name=name, labels=labels, state=RunState.RUNNING, volumes=volumes
+        id="c", runtime=Runtime.DOCKER, name=name, labels=labels, state=RunState.RUNNING, data=data
     )
 
 
@@ -243,7 +245,6 @@ def test_a_container_in_the_network_of_another_is_not_told_to_connect() -> None:
         ("shop_db_2", ("shop_data",), {}, True),
         ("shop-db-1", ("ab" * 32,), {}, True),
         ("shop-db-1", ("/srv/shop/data",), {}, True),
-        ("shop-db-1", ("/var/run/docker.sock", "/etc/localtime"), {}, False),
         ("shop-db-1", (), {}, False),
         ("database", ("shop_data",), {REPLICATED: "true"}, False),
         ("task", ("shop_data",), {"com.docker.compose.oneoff": "True"}, False),

@@ -15,9 +15,6 @@ from tulle.networks.endpoints import Endpoint
 from tulle.resources.labels import REPLICATED
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
-_SYSTEM_PATH = re.compile(r"/(dev|etc|proc|run|sys|var/log|var/run)(/|\Z)")
-"""Bind mounts from here hold sockets, settings and logs, not a service's data."""
-
 
 def unintended_replicas(
     container: ContainerInfo, endpoints: Sequence[Endpoint], elsewhere: Callable[[str, Endpoint], set[str]]
@@ -40,7 +37,7 @@ def unintended_replicas(
     parts = (re.escape(labels.project), re.escape(labels.service), r"\d+\Z")
     if not re.search("[-_]".join(parts), container.name, re.IGNORECASE):
         evidence, names = "a container_name", [container.name]
-    elif storage := [volume for volume in container.volumes if not _SYSTEM_PATH.match(volume)]:
+    elif storage := [mount.volume or mount.path for mount in container.data or ()]:
         evidence = f"{_describe(storage[0])}, of which each host has its own"
         names = [separator.join((labels.project, labels.service, "1")) for separator in "-_"]
     else:

@@ -25,7 +25,7 @@ def memfd_create(name: str) -> int:
     return call_libc("memfd_create", name.encode(), _MFD_CLOEXEC)
 
 
-def call_libc(function: str, *arguments: int | bytes) -> int:
+def call_libc(function: str, *arguments: object) -> int:
     """Raises OSError for a negative result."""
     import ctypes  # only here, because commands must start quickly
 

@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
+from datetime import datetime
 from typing import TypeVar
 from urllib.parse import quote
 
@@ -81,6 +82,11 @@ class State(msgspec.Struct, frozen=True, rename="pascal"):
     started_at: str = ""
     health: Health | None = None
     error: str = ""
+
+    @property
+    def has_run(self) -> bool:
+        """Before the first start, Docker reports Go's zero time."""
+        return self.started_at != "" and not self.started_at.startswith("0001-")
 
     def same_run(self, other: "State") -> bool:
         """Whether both states are of the same run, between one start and its end."""
@@ -212,6 +218,14 @@ class Mount(msgspec.Struct, frozen=True, rename="pascal"):
     writable: bool = msgspec.field(name="RW", default=True)
 
 
+class Volume(msgspec.Struct, frozen=True, rename="pascal"):
+    """``mountpoint`` is its directory on the host."""
+
+    driver: str = ""
+    mountpoint: str = ""
+    options: dict[str, str] | None = None
+
+
 class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
     """A container. ``hosts_path`` is the path of its hosts file on the host."""
 
@@ -224,6 +238,7 @@ class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
     network_settings: NetworkSettings = NetworkSettings()
     image: str = ""
     mounts: list[Mount] | None = None
+    created: datetime | None = None
 
     @property
     def networks(self) -> Mapping[str, EndpointSettings]:
@@ -248,6 +263,8 @@ class Summary(msgspec.Struct, frozen=True, rename="pascal"):
     state: str = ""
     host_config: HostConfig = HostConfig()
     network_settings: NetworkSettings = NetworkSettings()
+    image_id: str = msgspec.field(name="ImageID", default="")
+    mounts: list[Mount] | None = None
 
     @property
     def networks(self) -> Mapping[str, EndpointSettings]:
@@ -378,6 +395,12 @@ class DockerClient:
         """Like ``inspect``; None if there is no such container."""
         return await unless_missing(self.inspect(container))
 
+    async def find_volume(self, name: str) -> Volume | None:
+        """None if there is no such volume, or its plugin fails."""
+        with suppress(EngineRefused):
+            return await self.get(f"/volumes/{quote(name, safe='')}", Volume)
+        return None
+
     async def info(self) -> Info:
         """This is slow, above all on a swarm manager whose leader is unreachable."""
         return await self.get("/info", Info, timeout=SWARM_TIMEOUT)
@@ -421,6 +444,12 @@ class DockerClient:
         """Like ``containers``, for at least one ID."""
         filters = json.dumps({"id": sorted(container_ids)})
         return await self.get("/containers/json", list[Summary], {"all": "1", "filters": filters})
+
+    async def containers_called(self, name: str) -> list[Summary]:
+        """Like ``containers``, for an exact name: at most one."""
+        query = {"all": "1", "filters": json.dumps({"name": [name]})}  # the filter is a pattern
+        listed = await self.get("/containers/json", list[Summary], query)
+        return [summary for summary in listed if f"/{name}" in (summary.names or ())]
 
     async def startable_containers(self, name: str = "") -> list[Summary]:
         """The containers that do not run, including those that are starting. ``name`` is a pattern."""

@@ -10,6 +10,7 @@ import sqlite3
 from base64 import b64encode
 from collections.abc import Iterable
 from contextlib import closing
+from datetime import datetime
 from ipaddress import IPv4Interface
 from pathlib import Path
 
@@ -56,6 +57,7 @@ class Spec(msgspec.Struct, frozen=True):
     """The OCI runtime specification. Its mounts include Podman's own."""
 
     mounts: list[Mount] | None = None
+    hostname: str = ""
 
 
 class Config(msgspec.Struct, frozen=True):
@@ -79,6 +81,15 @@ class Config(msgspec.Struct, frozen=True):
     health_log: str | None = msgspec.field(name="healthLogDestination", default=None)
     restart_policy: str = ""
     restart_retries: int = 0
+    created: datetime | None = msgspec.field(name="createdTime", default=None)
+
+
+class VolumeConfig(msgspec.Struct, frozen=True):
+    """``mount_point`` is the volume's directory on the host."""
+
+    driver: str = msgspec.field(name="volumeDriver", default="")
+    mount_point: str = msgspec.field(name="mountPoint", default="")
+    options: dict[str, str] | None = msgspec.field(name="volumeOptions", default=None)
 
 
 class _Subnet(msgspec.Struct, frozen=True):
@@ -111,6 +122,11 @@ class State(msgspec.Struct, frozen=True):
     @property
     def runs(self) -> bool:
         return self.state in (RUNNING, PAUSED, STOPPING)
+
+    @property
+    def has_run(self) -> bool:
+        """Before the first start, Podman stores Go's zero time."""
+        return self.started_at != "" and not self.started_at.startswith("0001-")
 
     def has_any(self, addresses: Iterable[IPv4Interface]) -> bool:
         stored = {
@@ -163,6 +179,11 @@ class Database:
         """None if there is no such container."""
         text = self._value("ContainerState", container_id, b"ctr", b"state")
         return None if text is None else msgspec.json.decode(text, type=State)
+
+    def volume(self, name: str) -> VolumeConfig | None:
+        """None if there is no such volume."""
+        text = self._value("VolumeConfig", name, b"vol", b"config", column="Name")
+        return None if text is None else msgspec.json.decode(text, type=VolumeConfig)
 
     def networks_of(self, container_id: str) -> Networks | None:
         """None if the container has no list of networks, as on Podman 3's default network."""
@@ -221,8 +242,8 @@ class Database:
                 rows += database.execute(query, parameters).fetchall()
         return rows
 
-    def _value(self, table: str, key: str, bucket: bytes, field: bytes) -> bytes | None:
-        for (text,) in self._query(f"SELECT JSON FROM {table} WHERE ID = ?", key):
+    def _value(self, table: str, key: str, bucket: bytes, field: bytes, column: str = "ID") -> bytes | None:
+        for (text,) in self._query(f"SELECT JSON FROM {table} WHERE {column} = ?", key):
             return text
         values = (
             bolt.read_value(file, (bucket, key.encode(), field), _TIMEOUT) for file in self._files(_BOLT)

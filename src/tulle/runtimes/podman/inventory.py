@@ -21,9 +21,10 @@ from msgspec import structs
 
 from tulle.core.containers import Containers
 from tulle.core.containers.attachments import Attachment
-from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
+from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime, with_data
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers.endpoint_events import Subscriber
+from tulle.host.containers.local_data import DataMount, volume_mount
 from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
@@ -116,6 +117,8 @@ class PodmanInventory:
             container = structs.replace(container, labels=Labels(error=unreadable(error)))
         if known is not None and known.labels.decided:
             container = structs.replace(container, labels=known.labels)  # its image may be gone by now
+        if known is not None:
+            container = structs.replace(container, has_run=known.has_run)
         if known is not None and known.namespace == namespace:  # it runs already
             container = structs.replace(container, healthy=known.healthy)
         name, has_service_name = next(iter(names), container.name), container.labels.service in names
@@ -252,6 +255,17 @@ class PodmanInventory:
                     container = _describe(database, config)
                 if container is None:
                     continue
+                if not container.is_described:  # stored by 0.15
+                    read = _describe(database, config)
+                    labels = container.labels.with_directory(config.labels or {})
+                    container = structs.replace(
+                        container,
+                        labels=labels,
+                        data=read.data,
+                        has_older_data=read.has_older_data,
+                        hostname=read.hostname,
+                    )
+                container = structs.replace(container, has_run=state.has_run)
                 if not container.namespace:  # a connected container may still be starting: keep its state
                     container = structs.replace(container, name=config.name, state=RunState.STOPPED)
                 if state.runs:
@@ -310,15 +324,13 @@ def _with_state(container: ContainerInfo, members: readiness.Members, errors: li
 
 def _describe(database: Database, config: Config) -> ContainerInfo:
     """Blocking."""
-    volumes = [volume.name for volume in config.volumes or () if "ro" not in (volume.options or ())]
     binds = [
         mount
         for mount in config.spec.mounts or ()
         if mount.type == "bind" and mount.destination in (config.user_volumes or ())
     ]
-    volumes += [mount.source for mount in binds if "ro" not in (mount.options or ())]
     ports = [*(config.exposed_ports or ()), *(port.container_port for port in config.port_mappings or ())]
-    return ContainerInfo(
+    container = ContainerInfo(
         id=config.id,
         runtime=Runtime.PODMAN,
         name=config.name,
@@ -326,10 +338,18 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
         labels=read_labels(database, config),
         state=RunState.RUNNING,
         network_of=config.network_of,
-        volumes=tuple(sorted(volumes)),
+        hostname=config.spec.hostname,
         bind_mounts=tuple(sorted(mount.source for mount in binds)),
         lowest_port=min(ports, default=0),
     )
+    if not container.labels.project:
+        return container
+    writable = [DataMount(mount.source) for mount in binds if "ro" not in (mount.options or ())]
+    for used in config.volumes or ():
+        if "ro" not in (used.options or ()) and (volume := database.volume(used.name)) is not None:
+            directory = volume_mount(used.name, volume.driver, volume.options or {}, volume.mount_point)
+            writable += filter(None, [directory])
+    return with_data(container, writable, config.created)
 
 
 def read_labels(database: Database, config: Config) -> Labels:

@@ -46,6 +46,7 @@ from tulle.runtimes.docker.plugin.addresses.requester import Requester
 from tulle.runtimes.docker.plugin.containers.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.containers.endpoint_names import EndpointNames
 from tulle.runtimes.docker.plugin.containers.gwbridge import Gwbridge, remove_gwbridge
+from tulle.runtimes.docker.plugin.containers.start_check import StartCheck
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
@@ -90,6 +91,7 @@ class Plugin:
         is_leaving: Callable[[], bool],
         refresh: Callable[[str], None],
         is_connected: Callable[[], bool],
+        start_check: StartCheck,
     ) -> None:
         """``is_leaving``: whether a reset removes everything from this host. ``refresh`` makes the inventory
         read a container again. ``is_connected``: whether the engine's event stream is open."""
@@ -140,6 +142,7 @@ class Plugin:
             routed=routed,
             gwbridge=self._gwbridge,
             names=self._names,
+            start_check=start_check,
         )
         self._server = DriverServer(self._driver)
         containers.addresses.release_handlers.append(self._ipam.release_if_unused)

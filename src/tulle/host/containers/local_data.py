@@ -1,0 +1,166 @@
+"""Decides which mounts of a container are *local data*, and later whether that data still exists.
+
+Local data is a writable volume or bind-mounted directory that only this host has. Shared storage such as NFS,
+single files, and the system's own directories are not. Functions that look at paths are blocking.
+"""
+
+import ctypes
+import hashlib
+import logging
+import os
+import re
+import stat
+import struct
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from pathlib import Path, PurePath
+
+import msgspec
+
+from tulle.host.system.system_calls import call_libc
+
+log = logging.getLogger(__name__)
+
+_SYSTEM_TREES = re.compile(
+    r"/(boot|dev|etc|lib|proc|run(?!/media/)|sys|tmp/\.X11-unix|usr/(bin|lib|share/zoneinfo)|var/log|var/run"
+    r"|var/lib/docker/containers)(/|\Z)"
+)
+_SYSTEM_DIRECTORIES = {"/", "/tmp", "/var/lib/containers", "/var/lib/docker", "/var/lib/docker/volumes"}
+"""These and the ``_SYSTEM_TREES`` hold sockets, settings and logs, not a service's data."""
+_SHARED_FILE_SYSTEMS = re.compile(
+    r"nfs4?|cifs|smb3|ceph|gfs2|ocfs2|lustre|beegfs|gpfs|afs|glusterfs"
+    r"|fuse\.(ceph(-fuse)?|gcsfuse|glusterfs|juicefs|mfs|rclone|s3fs|seaweedfs|sshfs)"
+)
+_ROOTS = ("", "/proc/1/root")
+"""Where the host's paths are. The daemon has its own /tmp under systemd, and its own root in a container."""
+_MAX_ENTRIES = 100
+"""Entries of a directory whose age is read."""
+_CLOCK_STEP = 1.0
+"""Seconds by which the time of a file may be rounded down."""
+_AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
+
+
+class DataMount(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A directory of the host that a container writes to. ``volume`` is its name, or "" for a bind mount."""
+
+    path: str
+    volume: str = ""
+
+
+class Location(msgspec.Struct, frozen=True):
+    """What is needed to recognize a directory later. ``mount_point`` is where its file system is mounted.
+
+    ``fingerprint`` differs for a copy, and for a new directory at the same path; "" if it is not known.
+    """
+
+    path: str
+    mount_point: str
+    fingerprint: str
+
+
+def volume_mount(name: str, driver: str, options: Mapping[str, str], path: str) -> DataMount | None:
+    """The directory behind a volume of Docker or Podman. None for plugins, NFS, tmpfs and the like."""
+    kind = options.get("type", "")
+    if driver not in ("", "local") or kind == "tmpfs" or _SHARED_FILE_SYSTEMS.fullmatch(kind):
+        return None
+    is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
+    return DataMount(options.get("device", path) if is_bind else path, name)
+
+
+def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[DataMount, ...]:
+    """The mounts that are local data. A missing path is a directory, because the engine creates one."""
+    found = set()
+    for mount in writable:
+        # A project may be in a system directory, such as /etc/compose/shop.
+        is_own = mount.volume or (
+            project_directory and PurePath(mount.path).is_relative_to(project_directory)
+        )
+        if not is_own and (mount.path in _SYSTEM_DIRECTORIES or _SYSTEM_TREES.match(mount.path)):
+            continue
+        root, status = _find(mount.path)
+        is_directory = status is None or stat.S_ISDIR(status.st_mode)
+        if is_directory and not _SHARED_FILE_SYSTEMS.fullmatch(_file_system(root, mount.path)[1]):
+            found.add(mount)
+    return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
+
+
+def has_files_before(mounts: Iterable[DataMount], moment: float) -> bool:
+    """Whether a directory has an entry that has not changed since before this time of the host's clock."""
+    for mount in mounts:
+        try:
+            with os.scandir(_find(mount.path)[0] + mount.path) as entries:
+                times = (
+                    entry.stat(follow_symlinks=False).st_ctime for entry in islice(entries, _MAX_ENTRIES)
+                )
+                if any(changed < moment - _CLOCK_STEP for changed in times):
+                    return True
+        except OSError as error:  # mostly, the engine has not created it yet
+            log.debug("the age of %s is not known: %s", mount.path, error)
+    return False
+
+
+def locate(path: str) -> Location | None:
+    """None if the daemon cannot see the path."""
+    root, status = _find(path)
+    if status is None:
+        return None
+    # Hosts from one image have equal inode numbers, so only the birth time tells them apart.
+    born = _birth_time(root + path)
+    fingerprint = hashlib.sha256(repr((path, status.st_ino, born)).encode()).hexdigest()[:16] if born else ""
+    return Location(path, _file_system(root, path)[0], fingerprint)
+
+
+def is_deleted(location: Location) -> bool:
+    """Whether a directory is known to be gone. It is not if its disk has failed, or is not mounted."""
+    for root in _ROOTS:
+        try:
+            os.lstat(root + location.path)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except PermissionError:
+            if root:  # without access to the first process, only the daemon's own view applies
+                continue
+        except OSError as error:
+            log.debug("cannot look at %s: %s", location.path, error)
+        return False
+    return any(location.mount_point in _mounts(root) for root in _ROOTS)
+
+
+def _find(path: str) -> tuple[str, os.stat_result | None]:
+    """The root below which a path of the host exists, and its status; None if it exists nowhere."""
+    for root in _ROOTS:
+        try:
+            return root, os.stat(root + path)
+        except OSError as error:
+            log.debug("%s", error)
+    return "", None
+
+
+def _file_system(root: str, path: str) -> tuple[str, str]:
+    """The mount point and the type of the file system that has a path."""
+    mounts, real = _mounts(root), PurePath(path if root else os.path.realpath(path))
+    mount_point = next((str(above) for above in (real, *real.parents) if str(above) in mounts), "/")
+    return mount_point, mounts.get(mount_point, "")
+
+
+def _mounts(root: str) -> dict[str, str]:
+    """The type of the file system at each mount point."""
+    try:
+        text = os.fsdecode(Path("/proc/1/mounts" if root else "/proc/self/mounts").read_bytes())
+    except OSError as error:
+        log.debug("the mounts are not known: %s", error)
+        return {}
+    rows = (line.split(" ") for line in text.split("\n") if line)
+    return {re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), row[1]): row[2] for row in rows}
+
+
+def _birth_time(path: str) -> tuple[int, ...]:
+    """Seconds and nanoseconds, from statx(2). Empty if the file system does not record it."""
+    result = ctypes.create_string_buffer(_STATX_SIZE)
+    try:
+        call_libc("statx", _AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, result)
+    except OSError as error:
+        log.debug("the birth time of %s is not known: %s", path, error)
+        return ()
+    (known,) = struct.unpack_from("I", result)
+    return struct.unpack_from("qI", result, _BTIME_OFFSET) if known & _STATX_BTIME else ()

@@ -1,0 +1,73 @@
+"""Lets features refuse the start of a Docker container (``Feature.refuses_start``).
+
+Docker does not tell a driver which container joins a network, and ``inspect`` blocks while that container
+starts. But by ``Join``, Docker has stored the endpoint under the container's name, and lists it with the
+network (``createEndpoint`` in moby 28's libnetwork/network.go). That takes a request, which is only made
+while this host has a container that would be refused, or that is not described yet.
+
+A container that cannot be identified is never refused. That is the case while Docker itself starts, because
+its API is silent until it has started the containers with a restart policy.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime
+from tulle.errors import UserError
+from tulle.runtimes.docker.client import DockerClient
+from tulle.runtimes.docker.plugin.addresses.requester import BOOT_TIMEOUT, TIMEOUT
+from tulle.runtimes.docker.plugin.protocol.plugin_messages import EndpointReference
+
+log = logging.getLogger(__name__)
+
+
+class _ListedEndpoint(msgspec.Struct, frozen=True):
+    ident: str = msgspec.field(name="EndpointID", default="")
+    container_name: str = msgspec.field(name="Name", default="")
+
+
+class _Network(msgspec.Struct, frozen=True):
+    endpoints: dict[str, _ListedEndpoint] | None = msgspec.field(name="Containers", default=None)
+
+
+class StartCheck:
+    def __init__(
+        self,
+        engine: DockerClient,
+        inventory: Inventory,
+        describe: Callable[[str], Awaitable[ContainerInfo | None]],
+        refusal: Callable[[ContainerInfo], str],
+        is_connected: Callable[[], bool],
+    ) -> None:
+        """``describe`` reads a starting container by its name. ``refusal``: why a container must not start,
+        or "". ``is_connected``: whether the engine's events are being received."""
+        self._engine, self._inventory, self._describe = engine, inventory, describe
+        self._refusal, self._is_connected = refusal, is_connected
+
+    async def check(self, request: EndpointReference) -> None:
+        """Raise UserError if the container that joins with this endpoint must not start."""
+        if not any(map(self._may_be_refused, self._inventory)):
+            return
+        try:
+            async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
+                container = await self._identify(request)
+        except (UserError, TimeoutError) as error:
+            log.info("a container starts without checks, because it is not identified: %r", error)
+            return
+        if container is not None and (reason := self._refusal(container)):
+            raise UserError(reason, 403)
+
+    def _may_be_refused(self, container: ContainerInfo) -> bool:
+        if container.runtime is not Runtime.DOCKER:
+            return False
+        return not container.is_described or bool(self._refusal(container))
+
+    async def _identify(self, request: EndpointReference) -> ContainerInfo | None:
+        network = await self._engine.get(f"/networks/{request.network_id}", _Network)
+        for endpoint in (network.endpoints or {}).values():
+            if endpoint.ident == request.endpoint_id:
+                return await self._describe(endpoint.container_name)
+        return None
