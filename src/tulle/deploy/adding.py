@@ -227,7 +227,7 @@ def _undone(shell: Shell, place: str, before: Survey) -> str:
         )
     except Failed as error:
         return f"Not everything could be undone there: {error}"
-    if version != before.version:  # old versions cannot make a copy of their package
+    if version != before.version:
         return (
             f"The service is stopped there, but the package was not restored: it has {version or 'none'}"
             f" instead of {before.version or 'none'}"

@@ -11,6 +11,7 @@ from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import Survey, check, version_numbers
 from tulle.deploy.workplace import workplace
 from tulle.errors import UserError
+from tulle.mesh.releases import OLDEST_PEER, OLDEST_PEER_NAME, is_too_old, release_of
 
 ReportStep = Callable[[str], None]
 """Reports a host's current step."""
@@ -29,7 +30,7 @@ LOCK_TIMEOUT = 600.0
 """Seconds to wait for apt, which installs updates on a new cloud server."""
 PAUSE = 0.5
 KEPT = "/var/lib/tulle"
-"""Where the package of the old version is kept."""
+"""Where the replaced package is kept."""
 
 
 def upgrade(
@@ -46,6 +47,7 @@ def upgrade(
         if host.has_daemon:
             raise UserError("the daemon runs in a container there; run it again with the new image")
         raise UserError("no daemon runs there; `tulle host add` installs and starts one")
+    _refuse_skipping(host, package)
     package = package.for_host(host.machine, host.format)
     check(host, package)
     keeps_newer = version_numbers(host.version) > version_numbers(package.version) and not allow_downgrade
@@ -81,6 +83,17 @@ def upgrade(
         back = f"`tulle host upgrade {kept}`" if kept else "install its package again"
         raise UserError(f"{problem}. To return to {host.version or 'the old version'} there: {back}")
     return Outcome(f"{package.version} instead of {previous}", modified=True)
+
+
+def _refuse_skipping(host: Survey, package: Package) -> None:
+    """Raise UserError if the host would skip the previous release, in either direction."""
+    running = host.report["Version"] if host.report else host.version
+    older, newer = sorted([running, package.version], key=release_of)
+    if is_too_old(older) and release_of(newer) > OLDEST_PEER:
+        raise UserError(
+            f"it runs {running}, and cannot change to {package.version} directly;"
+            f" install {OLDEST_PEER_NAME} there first"
+        )
 
 
 def wait_for_dpkg(

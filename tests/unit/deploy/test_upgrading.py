@@ -100,3 +100,15 @@ def test_a_connection_that_breaks_during_the_installation(monkeypatch: pytest.Mo
 def test_a_host_that_still_runs_the_former_version_is_not_upgraded() -> None:
     with pytest.raises(UserError, match=r"still runs 0\.4"):
         upgrading.upgrade(Mock(Shell), PACKAGE, replace(GOOD, version="0.5", report=report(1)), print)
+
+
+@pytest.mark.parametrize(
+    ("installed", "running", "new"),
+    [("0.14.0", "0.14.0", "0.16.0"), ("0.15.0", "0.9.0", "0.16.0"), ("0.16.0", "0.16.0", "0.14.0")],
+    ids=["upgrade", "not restarted", "downgrade"],
+)
+def test_a_host_cannot_skip_the_previous_release(installed: str, running: str, new: str) -> None:
+    shell, host = Mock(Shell), replace(GOOD, version=installed, report=report(1) | {"Version": running})
+    with pytest.raises(UserError, match=rf"it runs {running}, .* install 0\.15 there first"):
+        upgrading.upgrade(shell, replace(PACKAGE, version=new), host, print, allow_downgrade=True)
+    assert not shell.mock_calls
