@@ -27,7 +27,7 @@ def refuse_mistyped_addresses(options: LaunchOptions, records: Sequence[Record])
     """Raise UserError if an option has a new address that this host lacks."""
     saved = next(saved_values(records, "daemon", KEY), None)
     if saved is None and has_run(records):
-        return  # an upgrade from a version without the record must not fail either
+        return  # without the record, the previous daemon may have used any of them
     used = msgspec.json.decode(saved or b"[]", type=list[tuple[str, str]])
     for flag, address in _missing(options):
         if (flag, address) not in used:

@@ -91,7 +91,7 @@ class Seniority:
         return self._is_final or wall * 1000 >= self._joined.get(self._own, math.inf) + FINAL_AFTER
 
     def begin_with(self, hosts: Iterable[bytes]) -> None:
-        """Import members from an older version, which did not record join times."""
+        """If the stored members have no join times, they all count as founders."""
         if not self._joined:
             for key in hosts:
                 self._remember(key, 0)

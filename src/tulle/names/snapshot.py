@@ -3,7 +3,6 @@ hosts whose daemons are down and so cannot gossip their names.
 """
 
 import math
-from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Self
 
@@ -14,8 +13,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.entry import Entry, Key
 
 KIND = "host-names"
-_OLD_AT_STOP, _OLD_SNAPSHOT, _OLD_IPV6 = "other-names", "names-snapshot", "other-names-ipv6"
-KINDS = KIND, _OLD_AT_STOP, _OLD_SNAPSHOT, _OLD_IPV6
+Address = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 _PAUSE, _PAUSE_PER_NAME = 1.0, 0.005
 """Minimum seconds between two updates. Each reads all names, so large clusters save less often."""
@@ -31,7 +29,7 @@ class SavedHost(msgspec.Struct, omit_defaults=True):
     containers elsewhere.
     """
 
-    names: list[tuple[str, str, Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], int]]
+    names: list[tuple[str, str, Address, int]]
     ipv6: frozenset[int] = frozenset()
     stopped: float | None = None
     failed: bool = False
@@ -49,30 +47,8 @@ class SavedHost(msgspec.Struct, omit_defaults=True):
 
 
 def decode(records: Iterable[tuple[str, str, bytes]]) -> dict[PeerName, SavedHost]:
-    """The stored names of each host. Raises ValueError if they are damaged.
-
-    It also reads the record kinds of older versions. Each update deletes those, so any that exist are more
-    recent.
-    """
-    hosts, old_lists, old_ipv6 = {}, [], {}
-    for kind, key, value in records:
-        if kind == KIND:
-            hosts[PeerName(int(key))] = msgspec.json.decode(value, type=SavedHost)
-        elif kind == _OLD_IPV6:
-            old_ipv6 = dict(msgspec.json.decode(value, type=list[tuple[PeerName, frozenset[int]]]))
-        else:
-            time, rows = msgspec.json.decode(
-                value, type=tuple[float, list[tuple[str, PeerName, str, int, int]]]
-            )
-            old_lists.append((time, kind, rows))
-    if old_lists:
-        # Older versions saved all hosts in one timestamped list, either periodically or at a clean stop.
-        time, kind, rows = max(old_lists)
-        hosts = defaultdict(lambda: SavedHost([], stopped=time if kind == _OLD_AT_STOP else None))
-        for name, peer, container, address, version in rows:
-            hosts[peer].names.append((name, container, address, version))
-            hosts[peer].ipv6 = old_ipv6.get(peer, frozenset())
-    return hosts
+    """The stored names of each host. Raises ValueError if they are damaged."""
+    return {PeerName(int(key)): msgspec.json.decode(value, type=SavedHost) for _, key, value in records}
 
 
 class Snapshot:

@@ -223,7 +223,6 @@ class FakePublished:
     """The published ports, by the port of their container on the bridge."""
 
     def __init__(self) -> None:
-        self.former: dict[str, Sequence[Published]] = {}
         self.there: dict[str, Sequence[Published]] = {}
 
     async def take_over(self, published: Mapping[str, Sequence[Published]]) -> None:

@@ -568,7 +568,7 @@ def test_a_damaged_record_is_logged_and_dropped() -> None:
     server, disk = nameserver(), Disk()
     server.add("c1", "web", A, START)
     disk.keep(server)
-    damaged = [("name", "nonsense"), ("other-names", "all")]
+    damaged = [("name", "nonsense"), ("host-names", "2")]
     disk |= dict.fromkeys(damaged, b"?")
     again = nameserver(restored=disk.records())
     assert again.lookup("web") == (A,)

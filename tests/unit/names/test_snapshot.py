@@ -1,6 +1,5 @@
 """What a daemon stores of other hosts' names, and what the next daemon resolves."""
 
-import json
 import math
 from unittest.mock import Mock
 
@@ -76,34 +75,9 @@ def test_a_clean_stop_revives_no_dormant_names_and_is_the_last_update() -> None:
     assert again.lookup("db") == (ADDRESS,)
 
 
-def old_list(name: str, age: float) -> bytes:
-    return json.dumps(
-        [START.wall - age, [[f"{name}.tulle.internal.", OTHER, "c1", int(ADDRESS), 0]]]
-    ).encode()
-
-
-@pytest.mark.parametrize(
-    ("earlier", "later"), [("names-snapshot", "other-names"), ("other-names", "names-snapshot")]
-)
-def test_the_records_of_0_10_are_read_and_replaced_even_after_a_downgrade(earlier: str, later: str) -> None:
-    running(disk := Disk(), entry("stale", THIRD))
-    disk[earlier, "all"], disk[later, "all"] = old_list("stale", 9), old_list("web", 2)
-    disk["other-names-ipv6", "all"] = json.dumps([[OTHER, [int(ADDRESS)]]]).encode()
-    server = alone(disk)
-    assert bool(server.lookup("web")) == (later == "other-names")
-    for peer in (OTHER, THIRD):
-        server.host_alive(peer, START)
-    assert (server.lookup("web"), server.lookup("stale"), server.has_ipv6(ADDRESS)) == ((ADDRESS,), (), True)
-    server.save_others(START)
-    disk.keep(server)
-    assert list(disk) == [("host-names", str(OTHER))]
-
-
 @pytest.mark.parametrize(
     ("record", "is_damaged"),
     [
-        (Record("other-names", "all", b"[1.5,[]]"), False),
-        (Record("other-names-ipv6", "all", b"[[2,[7]]]"), False),
         (Record("host-names", "2", b'{"names":[["a.","c",7,0]]}'), False),
         (Record("host-names", "x", b'{"names":[]}'), True),
         (Record("host-names", "2", b"{}"), True),

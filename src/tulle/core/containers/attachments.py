@@ -9,7 +9,6 @@ The inventory knows a Podman container by Podman's id instead, which is the reco
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Interface
-from typing import TypeVar
 
 import msgspec
 
@@ -19,13 +18,10 @@ from tulle.events import Save
 from tulle.host.containers.veth import Wiring
 from tulle.host.state.store import Record
 from tulle.networks.address_arguments import ManualAddress
-from tulle.networks.endpoints import DOCKER, ENGINES, NAMESPACE, Container, Endpoint, Engine
+from tulle.networks.endpoints import ENGINES, NAMESPACE, Container, Endpoint, Engine
 from tulle.networks.network import Network
 
-_KIND, _DOCKER_KIND = "attachment", "docker-container"
-
-
-Stored = TypeVar("Stored")
+_KIND = "attachment"
 
 
 class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -65,7 +61,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def of(cls, endpoint: Endpoint) -> "Attachment":
-        """A record for a container that an earlier version connected without storing one."""
+        """A record for a connected container whose own record was lost."""
         return cls(
             container=endpoint.container,
             network=network_key(endpoint.network),
@@ -128,6 +124,9 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def key(self) -> str:
         return _key(self.container.id, self.network)
 
+    def as_save(self) -> Save:
+        return Save(_KIND, self.key, msgspec.json.encode(self, enc_hook=str))
+
     def wiring(self, network: Network, mac: str) -> Wiring:
         return Wiring(
             network=network,
@@ -138,35 +137,6 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             has_egress=self.has_egress,
             engine=self.kind,
             engine_network=self.engine_network,
-        )
-
-
-class _DockerRecord(msgspec.Struct, frozen=True):
-    """What earlier versions have stored for an attached Docker container."""
-
-    addresses: tuple[IPv4Interface, ...] = ()
-    chosen: tuple[IPv4Interface, ...] = ()
-    hostname: str | None = None
-    derived: str | None = None
-    aliases: tuple[tuple[str, IPv4Address], ...] = ()
-    without_dns: bool = False
-    rewrite_hosts: bool = False
-    no_multicast_route: bool = False
-    extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
-
-    def attachment(self, container_id: str) -> Attachment:
-        return Attachment(
-            container=Container(container_id, "", ""),
-            engine=DOCKER.name,
-            addresses=self.addresses,
-            chosen=self.chosen,
-            hostname=self.hostname,
-            names=(self.derived,) if self.derived is not None else (),
-            aliases=self.aliases,
-            without_dns=self.without_dns,
-            multicast_route=not self.no_multicast_route,
-            rewrite_hosts=self.rewrite_hosts,
-            extra_hosts=self.extra_hosts,
         )
 
 
@@ -193,11 +163,8 @@ class Attachments:
         for kind, key, value in records:
             try:
                 if kind == _KIND:
-                    found = _decode(value, Attachment)
+                    found = msgspec.json.decode(value, type=Attachment, dec_hook=lambda to, text: to(text))
                     self._known.setdefault(found.container.id, {})[found.network] = found
-                elif kind == _DOCKER_KIND:
-                    keep(Save(kind, key, None))
-                    self.put(_decode(value, _DockerRecord).attachment(key))
             except (msgspec.MsgspecError, ValueError):
                 keep(Save(kind, key, None))  # the kernel still describes the container
 
@@ -220,7 +187,7 @@ class Attachments:
         by_network = self._known.setdefault(record.container.id, {})
         if by_network.get(record.network) != record:
             by_network[record.network] = record
-            self._keep(Save(_KIND, record.key, msgspec.json.encode(record, enc_hook=str)))
+            self._keep(record.as_save())
 
     def restore(self, container_id: str, records: Iterable[Attachment]) -> None:
         """Make these the only records of a container."""
@@ -247,7 +214,3 @@ def network_key(network: Network) -> str:
 
 def _key(container_id: str, network: str) -> str:
     return f"{network} {container_id}"
-
-
-def _decode(value: bytes, kind: type[Stored]) -> Stored:
-    return msgspec.json.decode(value, type=kind, dec_hook=lambda to, text: to(text))

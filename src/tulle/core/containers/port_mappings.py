@@ -7,16 +7,13 @@ until it has learned the cluster's DNS names, which determine the backends.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, ip_address
 from typing import NamedTuple
 
-import msgspec
-
 from tulle.core.requests import Published
 from tulle.errors import UserError
-from tulle.events import Save
 from tulle.host.concurrency.tasks import uncancelled
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.firewall.published_ports import ANY, FAMILIES, Forward, move_udp_clients, table
@@ -24,7 +21,6 @@ from tulle.host.netlink import sysctl
 from tulle.host.nftables import nft
 from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
-from tulle.host.state.store import Record
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.published_ports import Backend, Port
 
@@ -32,8 +28,6 @@ Addresses = dict[int, IPv4Address]
 """A container's address for each IP version (4, 6) over which it is reached. Both have the IPv4 address:
 the IPv6 rules derive their target from it, by putting tulle's IPv6 prefix in front."""
 
-FORMER = "published-ports"
-"""The record kind in which earlier versions stored the ports. They are now in each container's attachment."""
 TABLE = "tulle-ports-"
 """The prefix of the table name. The name of the host-side veth follows."""
 OF_DOCKER = "docker"
@@ -55,18 +49,8 @@ class _Publication(NamedTuple):
 class PortMappings:
     """Writes the tables again after another process has changed them, or their container's address has."""
 
-    def __init__(
-        self, veths: Veths, records: Iterable[Record] = (), keep: Callable[[Save], None] = lambda record: None
-    ) -> None:
-        """``keep`` saves a record soon."""
-        self._veths, self._keep = veths, keep
-        self.former = {
-            key: tuple(msgspec.json.decode(value, type=list[Published]))
-            for kind, key, value in records
-            if kind == FORMER
-        }
-        """The ports that an earlier version has stored, by host-side veth. At the start, ``takeover.py``
-        copies them into the containers' attachment records; then ``take_over`` deletes them."""
+    def __init__(self, veths: Veths) -> None:
+        self._veths = veths
         self._published: dict[str, _Publication] = {}
         """By host-side veth."""
         self._tables: dict[str, dict[int, OwnedTable]] = {}
@@ -81,9 +65,6 @@ class PortMappings:
                 for version, owned_table in self._tables_of(veth).items():
                     owned_table.expect(commands(veth, version, *self._published[veth]))
         await remove_tables(but={*self._published, OF_DOCKER})
-        for veth in self.former:
-            self._keep(Save(FORMER, veth, None))
-        self.former.clear()
 
     async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:
         """Forward connections from exactly these ports of the host to a container. Raises UserError."""

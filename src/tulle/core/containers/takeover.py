@@ -1,4 +1,4 @@
-"""Takes over the containers that a previous daemon connected, even if its state is lost or older.
+"""Takes over the containers that a previous daemon connected, even if its state is lost or outdated.
 
 The endpoints are found in the kernel and compared with the records. Addresses in use are claimed again.
 
@@ -85,7 +85,7 @@ async def compare_again(containers: AttachmentReconciler) -> None:
 def _update_record(
     containers: AttachmentReconciler, endpoint: Endpoint, names_lost: bool, names_were_off: bool
 ) -> None:
-    """Correct the record of an endpoint. An earlier version may have left none, and a crash an outdated one.
+    """Correct the record of an endpoint. A lost state leaves none, and a crash an outdated one.
 
     The record gets the allocated addresses on the interface (``ours``), and keeps its other allocated ones.
     """
@@ -101,8 +101,7 @@ def _update_record(
     had_other_namespace = record and record.container.namespace not in ("", endpoint.container.namespace)
     # Such a record is of a former container with this id, unless the engine restarts containers.
     if record is None or (had_other_namespace and not endpoint.engine.keeps_addresses):
-        ports = containers.published.former.get(endpoint.veth, ())  # as an earlier version stored them
-        record = structs.replace(Attachment.of(endpoint), published=ports)
+        record = Attachment.of(endpoint)
     wanted = dict.fromkeys([*(address for address in record.addresses if address in held), *ours])
     containers.attachments.put(structs.replace(record, addresses=tuple(wanted), container=endpoint.container))
     if len(wanted) > len(ours):  # the interface lacks some of its addresses

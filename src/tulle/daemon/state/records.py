@@ -12,6 +12,7 @@ import msgspec
 
 from tulle.core.record_kinds import CORE_KINDS, RecordKind, is_text, json_of, unchanged
 from tulle.daemon.state.identity import saved_name
+from tulle.daemon.state.migration import OLD_KINDS, migrate
 from tulle.daemon.state.password_mark import saved_salt
 from tulle.errors import StorageError
 from tulle.events import Save
@@ -41,6 +42,7 @@ def _deny_all(record: Record) -> bytes:
 # Each ``RecordKind`` has the kind, a function that validates a record, and what its loss means for the user.
 KINDS = (
     *CORE_KINDS,
+    *OLD_KINDS,
     *MEMBERSHIP_KINDS,
     TOKEN_RECORD,
     RecordKind(
@@ -102,12 +104,13 @@ KINDS = (
 
 
 def load_records(store: Store) -> list[Record]:
-    """All records that can be used. Damaged ones are reported in ``store.notes``. Raises StorageError."""
+    """All usable records, in today's form. ``store.notes`` gets the damaged ones. Raises StorageError."""
     records = store.load()
     changes, notes = _repairs(records)
     # A host that was moving to another cluster, but has lost the destination, returns to its former cluster.
     if is_stranded(repaired := _changed(records, changes)):
         changes += return_to_former(repaired)
+    changes += migrate(_changed(records, changes))
     if len(notes) > MAX_REPORTED:
         notes[MAX_REPORTED:] = [
             f"{len(notes) - MAX_REPORTED} more stored records are damaged; check the disk"
@@ -116,7 +119,7 @@ def load_records(store: Store) -> list[Record]:
     try:
         store.commit(changes)
     except StorageError as error:
-        log.error("the damaged records stay in the state file for now: %s", error)
+        log.error("damaged and old records stay in the state file for now: %s", error)
     return _changed(records, changes) if changes else records
 
 

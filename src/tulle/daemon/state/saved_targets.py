@@ -54,7 +54,7 @@ def restored_seeds(
 
 
 def _first_seeds(records: Sequence[Record], targets: Iterable[str], options: LaunchOptions) -> list[str]:
-    """At the first start, or after version 0.11, which saved no seeds: the launch peers of a join token."""
+    """Without saved seeds, as at the first start: the launch peers of a join token."""
     has_joined_by_token = was_encrypted(records) and not options.password
     by_token = options.invitation is not None or has_joined_by_token
     return [target for target in targets if by_token and target in options.peers]
@@ -87,7 +87,7 @@ def restored_targets(records: Sequence[Record], peers: Sequence[str] | None) -> 
     if peers is None:
         return targets
     former = _decoded(records, LAUNCH_PEERS, list[str])
-    if former is None:  # not saved before version 0.12
+    if former is None:  # without the record, a peer that is a target keeps its place
         former = [peer for peer in peers if peer in targets]
     return _with_launch_peers(targets, former, peers)
 

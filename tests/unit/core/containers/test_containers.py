@@ -13,7 +13,6 @@ import pytest
 from core.containers.containers_rig import BOX, FIRST, Rig, rig
 from tulle.core.containers import takeover
 from tulle.core.containers.renumbering import renumber
-from tulle.core.requests import Published
 from tulle.errors import StorageError, UserError
 from tulle.host.containers.veth import Wiring
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
@@ -269,14 +268,6 @@ async def test_a_start_without_state_waits_until_other_hosts_tell_of_a_network(r
     found = rig.veths.endpoints.at("tlshop")
     assert found == replace(forgotten, network=shop)
     networks.guard.protect.assert_called_once_with(found)
-
-
-async def test_ports_that_an_earlier_version_published_belong_to_the_record(rig: Rig) -> None:
-    there, published = rig.veths.add(BOX, "10.40.0.9/16"), (Published(80, 8080),)
-    rig.published.former[there.veth] = published
-    await takeover.take_over(rig.containers)
-    assert [one.published for one in rig.containers.attachments] == [published]
-    assert rig.published.there == {there.veth: published}
 
 
 async def test_containers_that_were_attached_without_names_get_theirs(rig: Rig) -> None:

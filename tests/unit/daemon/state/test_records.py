@@ -1,6 +1,5 @@
 """A damaged record is reported and set aside, and never opens anything."""
 
-import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 import pytest
 from membership.members_lab import Lab
 
+from testlib.released_states import write_state
 from tulle.daemon.state.records import KINDS, load_records
 from tulle.features.membership.joining import Destination, departure, return_to_former
 from tulle.features.policy.store import PolicyStore
@@ -16,21 +16,18 @@ from tulle.membership.records import STATEMENT, was_encrypted
 from tulle.mesh.peername import PeerName
 from tulle.resources.policy import NOBODY
 
-RELEASED = Path(__file__).parents[3] / "data" / "released"
 GARBAGE = b"\xff\x00garbage"
 
 
-@pytest.fixture(params=["state.sql", "state-0.6.sql", "state-0.8.sql"])
+@pytest.fixture(params=["0.1", "0.6", "0.8", "0.10", "0.15"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     """With the state of a released version."""
-    with closing(sqlite3.connect(tmp_path / "tulle.db")) as database:
-        database.executescript((RELEASED / request.param).read_text())
-    with closing(Store(tmp_path / "tulle.db")) as opened:
+    with closing(Store(write_state(request.param, tmp_path))) as opened:
         yield opened
 
 
 def test_sound_records_are_left_alone(store: Store) -> None:
-    before = store.load()
+    before = load_records(store)  # it migrates old records
     assert load_records(store) == before == store.load()
     assert store.notes == []
 
@@ -53,7 +50,7 @@ def test_a_container_whose_policy_is_damaged_denies_all(store: Store) -> None:
 
 
 def test_a_host_that_has_lost_its_destination_stays_in_its_cluster(store: Store) -> None:
-    before = store.load()
+    before = load_records(store)
     store.commit(departure(before, Destination(("192.0.2.1",))))
     store.commit([Record("joining", "destination", GARBAGE)])
     assert [record for record in load_records(store) if record.kind != "damaged:joining"] == before
