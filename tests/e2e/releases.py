@@ -6,9 +6,6 @@ from lab import Host, Lab
 from lab.released import released_source
 
 PREVIOUS_RELEASE = "8eb74acb9"
-
-RELEASED = "31844bc"
-VERSION_0_7 = "28c36038"
 ROOT = Path(__file__).resolve().parents[2]
 PASSWORD = "the-same-everywhere"
 
@@ -24,11 +21,11 @@ class ReleasedHost(Host):
         return super().environment() | source
 
 
-def released_host(lab: Lab, commit: str = RELEASED) -> ReleasedHost:
+def released_host(lab: Lab, commit: str = PREVIOUS_RELEASE) -> ReleasedHost:
     host = lab.host(kind=ReleasedHost)
     unpack_release(host, commit)
     return host
 
 
-def unpack_release(host: Host, commit: str) -> None:
+def unpack_release(host: Host, commit: str = PREVIOUS_RELEASE) -> None:
     (host.directory / "src").symlink_to(released_source(commit))

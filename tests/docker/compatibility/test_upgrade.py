@@ -1,4 +1,4 @@
-"""Containers that run keep their connection when the daemon is upgraded from a released version."""
+"""Containers that run keep their connection when the daemon is upgraded from the previous release."""
 
 from ipaddress import IPv4Address
 
@@ -6,21 +6,19 @@ import pytest
 from plugin_containers import wait_reached
 from released_engines import use_released
 
+from e2e.releases import PREVIOUS_RELEASE
 from lab import Lab, Mode, wait_until
 from lab.engines import engines
 from lab.host import Host
 
 
-@pytest.mark.parametrize("released", ["31844bc", "8275bd49"])
-def test_containers_of_all_kinds_keep_their_connection(
-    released: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_containers_of_all_kinds_keep_their_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     """A namespace, a Docker container that was attached, and one on a Docker network."""
-    with Lab(mode=Mode.BARE) as lab:  # as with the old version
+    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
         (engine,) = engines(lab, 1)
         host = engine.host
         with monkeypatch.context() as before:
-            use_released(host, released, before)
+            use_released(host, PREVIOUS_RELEASE, before)
             host.launch()
             engine.wait_network()
             box = host.container("box")
@@ -54,11 +52,10 @@ def test_containers_of_all_kinds_keep_their_connection(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("released", "mixed_prefix"), [("f6e6405f", "10."), ("e9421b3d", "172.")])
 def test_isolated_networks_survive_an_upgrade_and_a_downgrade(
-    released: str, mixed_prefix: str, lab: Lab, monkeypatch: pytest.MonkeyPatch
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each mix of versions adds a network. Version 0.11 confirms no subnet, so tulle chooses one then."""
+    """Each mix of versions adds a network."""
     first, second = both = engines(lab, 2)
     copies: dict[str, list[tuple[str, str]]] = {}
 
@@ -66,7 +63,7 @@ def test_isolated_networks_survive_an_upgrade_and_a_downgrade(
         inspected = (engine.api("GET", f"/networks/{name}")[1] for engine in both)
         return [(network["Id"], network["IPAM"]["Config"][0]["Subnet"]) for network in inspected]
 
-    def add_network_and_check_all(name: str, prefix: str) -> None:
+    def add_network_and_check_all(name: str) -> None:
         lab.wait_connected(lab.hosts)
         first.wait_network()
         first.docker("network", "create", "-d", "tulle", name)
@@ -74,7 +71,7 @@ def test_isolated_networks_survive_an_upgrade_and_a_downgrade(
         second.run(f"db-{name}", options=["--network", name])
         first.run(f"web-{name}", options=["--network", name])
         copies[name] = ids_and_subnets(name)
-        assert all(subnet.startswith(prefix) for _, subnet in copies[name])
+        assert all(subnet.startswith("172.") for _, subnet in copies[name])
         for network, before in copies.items():
             wait_reached(first, f"web-{network}", f"db-{network}")
             assert ids_and_subnets(network) == before
@@ -85,16 +82,16 @@ def test_isolated_networks_survive_an_upgrade_and_a_downgrade(
             host.relaunch()
 
     for host in lab.hosts:
-        use_released(host, released, monkeypatch)
+        use_released(host, PREVIOUS_RELEASE, monkeypatch)
     first.host.launch()
     second.host.launch(first.host)
-    add_network_and_check_all("old", "172.")
+    add_network_and_check_all("old")
     monkeypatch.undo()
     restart(first.host)
-    add_network_and_check_all("mixed", mixed_prefix)
+    add_network_and_check_all("mixed")
     restart(second.host)
-    add_network_and_check_all("new", "172.")
+    add_network_and_check_all("new")
     for host in lab.hosts:
-        use_released(host, released, monkeypatch)
+        use_released(host, PREVIOUS_RELEASE, monkeypatch)
     restart(*lab.hosts)
-    add_network_and_check_all("back", "172.")
+    add_network_and_check_all("back")

@@ -11,10 +11,8 @@ from lab import Lab, Mode, wait_until
 from lab.engines import Engine, joined_engines
 from lab.namespace import Namespace
 from lab.reachability import ProcessNamespace
-from lab.released import released_source
 from tulle.networks.ipv6 import with_prefix
 
-VERSION_0_14 = "08eeefd6"
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 OUTSIDE = "10.99.0.53", "2001:db8:7::53"
 HOST_6 = "2001:db8:7::1"
@@ -216,21 +214,3 @@ def test_a_container_with_ports_gets_egress_when_it_leaves_the_vpn_containers_ne
     assert not site.egress(app), "its own route applies as long as the interface exists"
     site.engine.docker("network", "disconnect", "front", "app")
     wait_until(lambda: len(site.egress(app)) == 4, what="the other network gives egress")
-
-
-def test_an_upgrade_ends_the_leak_of_a_running_container(monkeypatch: pytest.MonkeyPatch) -> None:
-    with Lab(mode=Mode.ALWAYS_IPV6) as lab:
-        site = Site(lab)
-        host = site.engine.host
-        released = host.environment() | {"PYTHONPATH": str(released_source(VERSION_0_14))}
-        host.stop()
-        with monkeypatch.context() as before:
-            before.setattr(host, "environment", lambda: released)
-            host.relaunch()
-            app = site.start("app", "front")
-            close_kill_switch(site.route_through_vpn(app, "front"))
-            app.run("ip", "-6", "route", "flush", "default")
-            assert site.egress(app) == {(OUTSIDE[0], TCP), (OUTSIDE[0], UDP)}
-            host.stop()
-        host.relaunch()
-        wait_until(lambda: not site.egress(app), what="nothing bypasses the VPN container")

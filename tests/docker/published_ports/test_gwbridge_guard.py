@@ -18,7 +18,6 @@ from lab.saved_firewall import assert_loads_at_boot
 from testlib.boxes import Box, exchange, start
 from tulle.runtimes.docker.plugin.containers.port_redirects import SETUP_TIMEOUT
 
-VERSION_0_13 = "94bea55e"
 PORTS = "-p", "80", "-p", "81/udp", "-p", "91"
 ETH_P_ALL, ETH_P_IP, ETH_P_ARP = 3, 0x800, 0x806
 NETLINK_NETFILTER = 12
@@ -152,11 +151,11 @@ def test_a_container_on_a_swarm_overlay_reconnects_immediately(lab: Lab) -> None
     wait_served(box, machine)
 
 
-def test_an_upgrade_guards_running_containers_and_a_downgrade_keeps_their_ports(lab: Lab) -> None:
+def test_an_upgrade_and_a_downgrade_keep_the_guard_and_the_ports(lab: Lab) -> None:
     engine, machine = Engine(lab, kind=ReleasedEngineHost), lab.host()
     host = engine.host
     assert isinstance(host, ReleasedEngineHost)
-    unpack_release(host, VERSION_0_13)
+    unpack_release(host)
     engine.start()
     host.launch()
     engine.wait_network()
@@ -170,15 +169,14 @@ def test_an_upgrade_guards_running_containers_and_a_downgrade_keeps_their_ports(
             observer.listen(host, 7000)
             return bool(observer.probe(hermit, to_host))
 
-    wait_until(lambda: leaves_through_gwbridge(box, machine, machine.address) and attached_reaches_host())
+    wait_served(box, machine)
     for upgraded in (True, False):
         host.stop()
         host.upgraded = upgraded
         host.relaunch()
-        if upgraded:
-            wait_until(lambda: not leaves_through_gwbridge(box, machine, machine.address))
-            assert not attached_reaches_host()
-            wait_until(lambda: "other containers" in namespace_of(box).run("nft", "list", "ruleset").stdout)
+        assert not leaves_through_gwbridge(box, machine, machine.address)
+        assert not attached_reaches_host()
+        wait_until(lambda: "other containers" in namespace_of(box).run("nft", "list", "ruleset").stdout)
         wait_served(box, machine)
 
 

@@ -3,24 +3,13 @@
 import pytest
 
 from e2e.large_cluster import FLAGS, SIZE, Cluster, is_direct
-from e2e.releases import PREVIOUS_RELEASE, released_host
-from lab import Lab, wait_until
-
-VERSION_0_13, VERSION_0_12, VERSION_0_11 = "94bea55e", "e9421b3d", "f6e6405f"
+from e2e.releases import PASSWORD, released_host
+from lab import Host, Lab, wait_until
 
 
-@pytest.mark.parametrize(
-    ("release", "size"),
-    [
-        (PREVIOUS_RELEASE, 2),
-        (VERSION_0_13, 2),
-        (VERSION_0_12, 2),
-        (VERSION_0_11, 2),
-        pytest.param(PREVIOUS_RELEASE, SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)]),
-    ],
-)
-def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, release: str, size: int) -> None:
-    hosts = [released_host(lab, release) for _ in range(size)]
+@pytest.mark.parametrize("size", [2, pytest.param(SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
+def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, size: int) -> None:
+    hosts = [released_host(lab) for _ in range(size)]
     cluster = Cluster(lab, hosts, {host: host.container("web") for host in hosts}, {})
     for host in hosts:
         host.launch(*FLAGS, *([] if host is hosts[0] else hosts[:1]))
@@ -44,3 +33,37 @@ def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, release
             wait_until(lambda host=host: cluster.containers[host].resolve("web") == replicas, 60)
     counts = {client: stream.stop() for client, stream in streams.items()}
     assert {client: sent - replies for client, (sent, replies) in counts.items() if replies != sent} == {}
+
+
+def test_members_stay_while_hosts_are_upgraded_one_by_one(lab: Lab) -> None:
+    one, two, revoked = old = [released_host(lab) for _ in range(3)]
+    one.launch("--password", PASSWORD)
+    for host in (two, revoked):
+        host.launch("--password", PASSWORD, one)
+    lab.wait_connected(old)
+    one.tulle("cluster", "rotate")
+    wait_until(lambda: (two.state / "password").exists(), what="the new password on all hosts")
+    one.stop()
+    one.upgraded = True
+    one.relaunch()
+    lab.wait_connected(old)
+    late = lab.host()
+    late.launch("--password-file", one.state / "password", two)  # the previous release admits it
+    lab.wait_connected([*old, late])
+    one.tulle("host", "revoke", revoked.short)
+    hosts = [one, two, late]
+    lab.wait_connected(hosts)
+    wait_until(lambda: all(members(host) == {"h1", "h2", "h4"} for host in hosts))
+    revoked.kill()
+    two.stop()
+    two.upgraded = True
+    two.relaunch()
+    lab.wait_connected(hosts)
+    wait_until(lambda: all(members(host) == {"h1", "h2", "h4"} for host in hosts))
+    files = [host.state / "password" for host in hosts]
+    wait_until(lambda: len({file.read_text() for file in files}) == 1, what="the same password everywhere")
+
+
+def members(host: Host) -> set[str]:
+    """The members as this host sees them."""
+    return {row["NickName"] for row in host.report()["Members"] if row["State"] in ("member", "outdated")}

@@ -1,4 +1,4 @@
-"""A cluster that is too large for a full mesh. It starts with version 0.7, and is upgraded under traffic."""
+"""A cluster that is too large for a full mesh. It is upgraded from the previous release, under traffic."""
 
 from collections.abc import Generator
 from ipaddress import IPv4Address
@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from e2e.large_cluster import FLAGS, SIZE, Cluster, is_direct
-from e2e.releases import VERSION_0_7, released_host
+from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.partial_mesh import idle_peers
 from tulle.mesh.config import FULL_MESH_LIMIT
@@ -27,13 +27,17 @@ def problems(host: Host) -> str:
 @pytest.fixture(scope="module")
 def cluster() -> Generator[Cluster]:
     with Lab() as lab:
-        hosts = [released_host(lab, VERSION_0_7) for _ in range(SIZE)]
+        hosts = [released_host(lab) for _ in range(SIZE)]
         containers: dict[Host, Container] = {host: host.container("web") for host in hosts}
         addresses: dict[Host, IPv4Address] = {}
         for host in hosts:
             host.launch(*FLAGS, *([] if host is hosts[0] else hosts[:1]))
             addresses[host] = host.attach(containers[host], "--hostname", "web").ip
-        wait_until(lambda: all(len(host.kernel_transports()) == SIZE - 1 for host in hosts), 90, interval=1)
+        wait_until(
+            lambda: all(len(host.report()["Router"]["UnicastRoutes"]) == SIZE for host in hosts),
+            90,
+            interval=1,
+        )
         yield Cluster(lab, hosts, containers, addresses)
 
 
@@ -43,6 +47,7 @@ def upgrade(cluster: Cluster) -> dict[str, tuple[int, int]]:
     hosts = cluster.hosts
     pairs = list(zip(hosts[: SIZE // 2], hosts[SIZE // 2 :], strict=True))
     assert all(cluster.containers[client].pings(cluster.addresses[server]) for client, server in pairs)
+    wait_until(lambda: all(is_direct(*pair) for pair in pairs), 60, "kernel paths", interval=0.5)
     streams = {client.short: cluster.stream(client, server) for client, server in pairs}
     for host in hosts:
         host.stop()

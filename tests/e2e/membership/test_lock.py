@@ -8,7 +8,6 @@ from http.client import HTTPException
 
 import pytest
 
-from e2e.releases import released_host
 from e2e.weave_lab import dialled, weave_peer
 from lab import Lab, Mode, wait_until
 from lab.container import PingStream
@@ -147,24 +146,19 @@ def are_open(hosts: list[Host]) -> bool:
         return False
 
 
-@pytest.mark.mode(Mode.BARE)  # as with the old version
-def test_a_host_that_cannot_be_a_member_is_reported(lab: Lab) -> None:
+def test_a_host_that_cannot_be_reached_over_udp_is_reported(lab: Lab) -> None:
     """Without --force nothing happens. Somebody who is left out cannot follow."""
     one, two, guest = lab.make_hosts(3)
-    old = released_host(lab)
     one.launch()
-    for host in (two, guest, old):
+    for host in (two, guest):
         host.launch(one)
-    lab.wait_connected([one, two, guest, old])
+    lab.wait_connected([one, two, guest])
     lab.switch.rules(f"ether type ip ip saddr {two.address} udp dport 6783 drop")
     refused = str(one.refuses("cluster", "encrypt", "--yes"))
-    assert f"{old.short}: " in refused
     assert f"UDP port 6783 must be open, and is not between {one.short} and {two.short}" in refused
     assert "--force" in refused
     lab.switch.rules()
-    wait_until(
-        lambda: "6783" not in str(one.refuses("cluster", "encrypt", "--yes")), what="the port is open again"
-    )
+    wait_until(lambda: "6783" not in str(one.refuses("cluster", "encrypt")), what="the port is open again")
     one.tulle(
         "cluster",
         "encrypt",

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from e2e.policy_lab import Place, notes, port_of
-from e2e.releases import released_host
+from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Container, Host, Lab, Mode, receive_all, wait_until
 from lab.echo import serve
 from lab.reach import ANSWERED, RESET, SILENT, Echo, attempt, is_allowed
@@ -325,18 +325,18 @@ def test_programs_of_other_tools_do_not_skip_the_policy(hosts: list[Host]) -> No
     wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
 
 
-@pytest.mark.mode(Mode.BARE)  # for the old version
 def test_a_host_that_enforces_no_rules_is_reported(lab: Lab) -> None:
-    one, old = lab.host(), released_host(lab)
+    one, limited = lab.make_hosts(2)
+    limited.daemon_wrapper = WITHOUT_BPF
     one.launch()
-    old.launch(one)
-    lab.wait_connected([one, old])
-    db, guest = one.container("db"), old.container("guest")
-    address, guest_address = one.attach(db, "--allow", "nobody").ip, old.attach(guest).ip
+    limited.launch(one)
+    lab.wait_connected([one, limited])
+    db, guest = one.container("db"), limited.container("guest")
+    address, guest_address = one.attach(db, "--allow", "nobody").ip, limited.attach(guest).ip
     with Echo(db, 80):
         assert db.pings(guest_address)
         assert attempt(guest, address, 80) != ANSWERED
-    assert re.search(f"Rules: not enforced on .*{old.short}", one.view("status"))
+    assert re.search(f"Rules: not enforced on .*{limited.short}", one.view("status"))
 
 
 def test_a_container_does_not_inherit_allowed_flows_with_its_address(lab: Lab) -> None:

@@ -1,4 +1,4 @@
-"""Published ports with ranges, affinity and addresses, and how hosts with version 0.6 handle them."""
+"""Published ports with ranges, affinity and addresses."""
 
 import re
 import socket
@@ -10,7 +10,6 @@ import pytest
 
 from e2e.port_backends import Answering, ask
 from e2e.port_clients import CLIENT, backend, outside_client
-from e2e.releases import released_host
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.reach import RESET, Echo, attempt, is_allowed
 from testlib.advice import followed
@@ -23,21 +22,21 @@ SECOND = "10.99.0.77"
 
 class Site(NamedTuple):
     host: Host
-    old: Host
+    other: Host
     replicas: list[Container]
     client: Container
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with Lab(mode=Mode.BARE) as lab:  # as with the old version
-        host, old = lab.host(), released_host(lab, "f3a613d3")
+    with Lab(mode=Mode.BARE) as lab:
+        host, other = lab.make_hosts(2)
         host.launch("--published-addresses", f"{host.address},fd99::/64")
-        old.launch(host)
-        lab.wait_connected([host, old])
+        other.launch(host)
+        lab.wait_connected([host, other])
         host.ip(f"address add {SECOND}/32 dev eth0", "address add fd99::1/64 dev eth0 nodad")
         yield Site(
-            host, old, [backend(host, "web", f"web{number}") for number in range(2)], outside_client(lab)
+            host, other, [backend(host, "web", f"web{number}") for number in range(2)], outside_client(lab)
         )
 
 
@@ -84,18 +83,15 @@ def test_a_range_with_other_ports_inside_spares_a_local_process(site: Site) -> N
 
 
 def test_ports_open_only_on_the_chosen_addresses(site: Site) -> None:
-    host, old, _, client = site
+    host, other, _, client = site
     host.tulle("port", "add", "127.0.0.1:8080:80", "web")
     host.tulle("port", "add", "8081:80", "web")
     with serving(site, 80):
         assert is_allowed(client, host.address, 8081)
-        assert is_allowed(client, old.address, 8081)
+        assert is_allowed(client, other.address, 8081)
         assert is_allowed(host, "127.0.0.1", 8080)
-        for address, port in ((host.address, 8080), (old.address, 8080), (SECOND, 8081)):
+        for address, port in ((host.address, 8080), (other.address, 8080), (SECOND, 8081)):
             assert attempt(client, address, port, wait=20) == RESET
-    assert "8080" not in old.tulle("port", "ls")
-    wait_until(lambda: f"({old.short}) cannot open" in provoked(Code.HOST_TOO_OLD, host.report()))
-    assert f"({host.short}) cannot" not in host.view("status")
     assert "--published-addresses" in host.json("port", "add", f"{SECOND}:8082:80", "web")["problem"]
     host.tulle("port", "rm", "127.0.0.1:8080")
 

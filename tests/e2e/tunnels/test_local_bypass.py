@@ -34,7 +34,6 @@ from tulle.networks.ipv6 import with_prefix
 
 pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 
-WITHOUT_LOCAL_BYPASS = "94bea55e"
 ETH_P_ALL, SYN, ACK = 3, 0x02, 0x10
 STATEFUL = "meta l4proto != tcp accept; ct state invalid counter drop; ct state new,established counter;"
 """Like ufw. The counters show whether conntrack tracks anything."""
@@ -309,17 +308,17 @@ def test_top_and_a_capture_in_the_container_see_all(site: Site) -> None:
 
 def test_a_connection_survives_each_change_of_the_daemon(lab: Lab) -> None:
     """Upgrade, restart, ``--no-bypass`` and downgrade, behind a firewall that drops invalid packets."""
-    host = released_host(lab, WITHOUT_LOCAL_BYPASS)
+    host = released_host(lab)
     host.launch()
     site = make_site(host)
     steps = [(True, ()), (True, ()), (True, ("--no-bypass",)), (True, ()), (False, ())]
     with firewall(host, STATEFUL), site.connect() as connection:
-        assert takes_the_bridge(host, connection)
+        wait_for_bypass(host, connection)
         for host.upgraded, flags in steps:
             host.stop()
             host.launch(*flags, wait=False)
             wait_until(lambda: connection.talk(20) or host._answers(), 120, "the daemon", interval=0.01)
-            if host.upgraded and not flags:
+            if not flags:
                 wait_for_bypass(host, connection)
             else:
                 assert takes_the_bridge(host, connection)

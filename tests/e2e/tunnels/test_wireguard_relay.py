@@ -14,8 +14,6 @@ from tulle.host.wireguard.device import is_available
 
 pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
 
-VERSION_0_12 = "e9421b3d"
-
 
 def uses_kernel_relay(host: Host) -> bool:
     return any(
@@ -99,7 +97,7 @@ def test_a_direct_path_replaces_the_relay(lab: Lab) -> None:
 
 
 def test_an_upgrade_and_a_downgrade_lose_no_direct_or_relayed_packet(lab: Lab) -> None:
-    hub, left, right = hosts = [released_host(lab, VERSION_0_12) for _ in range(3)]
+    hub, left, right = hosts = [released_host(lab) for _ in range(3)]
     lab.cut(left, right)
     launch(hub, left, right)
     here = left.container("box")

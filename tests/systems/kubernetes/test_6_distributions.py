@@ -12,13 +12,13 @@ import pytest
 from connections import assert_nodes_healthy, check_connections, check_without_loss
 from scene import PORT, Scene
 
+from e2e.releases import PREVIOUS_RELEASE
 from lab import Lab, helm, run, wait_until
 from lab.distributions import K3sLikeCluster, KubeadmCluster
 from lab.echo import ask, is_open
-from lab.kubernetes import DAEMONSET, ROOT, Cluster, Node, containerd_configuration
+from lab.kubernetes import DAEMONSET, ROOT, Cluster, containerd_configuration
 
 pytestmark = pytest.mark.timeout(1500)
-VERSION_0_7 = "28c36038"
 
 
 @contextlib.contextmanager
@@ -112,10 +112,10 @@ def test_helm_installs_without_privileges_into_other_directories_upgrades_and_un
 
 
 @pytest.fixture(scope="module")
-def build_of_0_7(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def previous_build(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory with its image and its manifest."""
-    directory = tmp_path_factory.mktemp("0.7")
-    archive = subprocess.run(["git", "archive", VERSION_0_7], cwd=ROOT, capture_output=True, check=True)
+    directory = tmp_path_factory.mktemp("previous")
+    archive = subprocess.run(["git", "archive", PREVIOUS_RELEASE], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "--extract", "--directory", directory], input=archive.stdout, check=True)
     (directory / ".venv").symlink_to(ROOT / ".venv")
     for script in ("build-image", "kubernetes-manifest"):
@@ -124,17 +124,18 @@ def build_of_0_7(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("tool", ["kubectl", "helm"])
-def test_an_upgrade_from_0_7_loses_no_packet_and_no_policy(build_of_0_7: Path, tool: str) -> None:
+def test_an_upgrade_loses_no_packet_and_no_policy(previous_build: Path, tool: str) -> None:
     with running(Cluster, "46") as (cluster, cleanup):
-        cluster.load(build_of_0_7 / "tulle-image.tar")
-        manifest = (build_of_0_7 / "tulle.yaml").read_text()
+        cluster.load(previous_build / "tulle-image.tar")
+        manifest = (previous_build / "tulle.yaml").read_text()
         cluster.kubectl(
             "apply", "-f", "-", text=manifest.replace("[--kubernetes]", "[--kubernetes, --no-pm-qos]")
         )
         cluster.wait_tulle()
         scene = Scene(cluster, cleanup)
         scene.use_kernel_path()
-        assert "bandwidth" not in network_of(scene.c.node)
+        pods = "get", "-n", "kube-system", "-o", "name", "pods"
+        before = {pod for pod in cluster.kubectl(*pods).split() if "tulle" in pod}
         manifest, password = cluster.prepare_tulle(), password_of(cluster)
 
         def upgrade() -> None:
@@ -151,14 +152,10 @@ def test_an_upgrade_from_0_7_loses_no_packet_and_no_policy(build_of_0_7: Path, t
         for version in (4, 6):
             check_connections(scene, version)
             assert wait_until(partial(is_open, scene.a, newcomer.addresses[version], PORT))
-        for node in cluster.nodes:
-            assert "bandwidth" in network_of(node), "the new version runs"
+        assert before
+        assert before.isdisjoint(cluster.kubectl(*pods).split()), "the new version runs"
         assert_nodes_healthy(cluster)
 
 
 def password_of(cluster: Cluster) -> str:
     return cluster.api("GET", "/api/v1/namespaces/kube-system/secrets/tulle")["data"]["password"]
-
-
-def network_of(node: Node) -> str:
-    return node.run("cat", "/etc/cni/net.d/99-tulle.conflist").stdout

@@ -1,6 +1,5 @@
-"""The documented steps to upgrade from the two previous versions, and to return to them, as written."""
+"""The documented steps to upgrade from the previous release, and to return to it, as written."""
 
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,6 @@ from lab.debian import Debian
 from systems.install.two_hosts import PING, Pings, can_log_in, connect_containers
 from systems.release.build import NATIVE, VERSIONS, documented_steps, released_package
 from systems.release.machines import INIT, OTHER_HOST, fresh_machine, running_version
-from tulle import __version__
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -38,10 +36,9 @@ def check_cluster(version: str, one: Debian, two: Debian) -> None:
     assert "8080" in two.sh("tulle port ls").stdout
 
 
-@pytest.mark.parametrize(("new", "old"), list(pairwise(VERSIONS[:3])))
-def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_path: Path) -> None:
-    old_package = released_package(old)
-    new_package = release / f"tulle_{new}_{NATIVE}.deb" if new == __version__ else released_package(new)
+def test_upgrade_and_downgrade(lab: Lab, release: Path, tmp_path: Path) -> None:
+    new, old = VERSIONS[:2]
+    old_package, new_package = released_package(old), release / f"tulle_{new}_{NATIVE}.deb"
     machines = one, two = fresh_machine(lab), fresh_machine(lab)
     can_log_in(one, two)
     one.sh(SOURCE_ROUTING.format(one.address))
@@ -52,8 +49,6 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     two.put(old_package)
     one.put(new_package)
     one.sh(f"apt install {one.put(old_package)}; {INIT}; tulle host add root@{two.address}", timeout=900)
-    if new == "0.7.0":  # that version closes the tunnels at the first restart after a join
-        two.sh("systemctl restart tulle")
     connect_containers(one, two)
     one.sh("tulle port add 8080 web")
 
@@ -63,10 +58,9 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     lost = {"upgrade": pings.lost()}
     wait_until(lambda: one.sh("nft list table inet tulle-uplinks"), 60, "the rules for source routing")
 
-    if new != "0.8.0":  # that version lacks the option
-        for machine in machines:
-            machine.sh(README_OPTIONS)
-        check_cluster(new, one, two)
+    for machine in machines:
+        machine.sh(README_OPTIONS)
+    check_cluster(new, one, two)
     one.sh(f"{CNI_RUNTIME}; systemctl restart tulle")
     wait_until(lambda: one.sh("test -L /opt/cni/bin/bridge"), 60, "the new version has linked the plugin")
     check_cluster(new, one, two)

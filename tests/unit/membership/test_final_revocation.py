@@ -8,6 +8,7 @@ from random import Random
 import msgspec
 import pytest
 
+from e2e.releases import PREVIOUS_RELEASE
 from lab.released import released_source
 from membership.histories import History, statements_of
 from tulle.membership import statement_contents as bodies
@@ -126,7 +127,7 @@ def test_a_void_counter_revocation_that_revives_the_revocation_of_a_removed_host
     check_cluster("95/1")
 
 
-MEMBERS_IN_0_14 = """
+MEMBERS_IN_PREVIOUS_RELEASE = """
 import pickle, random, sys
 from tulle.host_keys.host_key import HostKey
 from tulle.host_keys.statement_store import StatementStore
@@ -138,7 +139,7 @@ pickle.dump(views, sys.stdout.buffer)
 
 
 @pytest.mark.slow
-def test_version_0_14_computes_the_same_members_of_an_honest_cluster() -> None:
+def test_the_previous_release_computes_the_same_members_of_an_honest_cluster() -> None:
     disks, views = [], []
     for seed in range(30):
         history = History(f"honest/{seed}")
@@ -149,9 +150,9 @@ def test_version_0_14_computes_the_same_members_of_an_honest_cluster() -> None:
             disks.append(([(*at, value) for at, value in history.records[key].items() if value], key))
             views.append((view.present, set(view.sets.revoked), set(view.ephemeral), view.changes))
     old = subprocess.run(
-        [sys.executable, "-c", MEMBERS_IN_0_14],
+        [sys.executable, "-c", MEMBERS_IN_PREVIOUS_RELEASE],
         input=pickle.dumps(disks),
-        env={"PYTHONPATH": str(released_source("08eeefd6"))},
+        env={"PYTHONPATH": str(released_source(PREVIOUS_RELEASE))},
         stdout=subprocess.PIPE,
         check=True,
     )

@@ -14,13 +14,13 @@ from stress.operations.cluster import Cluster
 from stress.operations.containers import Container, parse_container
 from stress.operations.history import FROM_RELEASE, ONLY_RELEASE, Finding
 from stress.operations.installed.effects import Effects
-from stress.operations.installed.sites import OWNERS, PRIVATE, ROUTERS, SUBNETS, Sites
+from stress.operations.installed.sites import OWNERS, ROUTERS, SUBNETS, Sites
 from stress.operations.installed.system import System
 from stress.operations.workloads import HOSTS, SHARED_NETWORK, build_image
-from systems.release.build import documented_steps, released_package
+from systems.release.build import released_package
 from tulle import __version__
 
-RELEASE = "0.11.0"
+RELEASE = "0.15.0"
 _TESTED, _RELEASED = "/mnt/uploads/tested.deb", "/mnt/uploads/released.deb"
 
 
@@ -243,18 +243,8 @@ class InstalledCluster(Cluster):
         self.reconnections.pop(host, None)
 
     def _downgrade(self, host: str) -> None:
-        save_peers, _apt, delete_tables, restart = documented_steps(f"Downgrade to {RELEASE}").splitlines()
-        system = self.engines[host]
-        system.sh(save_peers)
-        system.apt(f"install --allow-downgrades {_RELEASED}")
-        system.host.run("sh", "-ec", delete_tables)  # with the lab's nft
-        system.sh(restart)
+        self.engines[host].apt(f"install --allow-downgrades {_RELEASED}")
         self.outdated.add(host)
-        if host in PRIVATE:
-            self.effects.preferred = ""  # the release does not store it
-        for container in self.containers():
-            if container.host == host and container.docker_port:
-                system.docker("restart", container.name)
 
     def _edit_peers(self, host: str, address: str) -> None:
         file = self.engines[host].root / "etc/default/tulle"

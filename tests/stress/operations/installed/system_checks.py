@@ -55,7 +55,7 @@ async def _check_firewall(cluster: InstalledCluster, system: System) -> str:
             raise Finding("firewall", f"{system.name}:{port} is open despite ufw's default deny")
         if not is_open and port == ALLOWED_PORT:
             return f"port {port} is closed despite `ufw allow`"
-    is_banned = system.name in cluster.banning - cluster.outdated  # the release ignores explicit rules
+    is_banned = system.name in cluster.banning
     if is_banned and await probes.accepts(outside, system.address, 6783):
         return "port 6783 is open despite `ufw deny`"
     return ""
