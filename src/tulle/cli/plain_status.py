@@ -22,7 +22,9 @@ def plain_status(program: str, arguments: list[str]) -> int | None:
         return None
     if os.path.basename(program) == "weave" or sys.stdout is None:
         return None
-    query = "?details=false" if len(arguments) == 1 and sys.stdout.isatty() else ""
+    query = ""
+    if len(arguments) == 1:
+        query = "?all=true&details=false" if sys.stdout.isatty() else "?all=true"
     request = f"GET /{'/'.join(arguments)}{query} HTTP/1.0\r\nHost: tulle\r\n\r\n"
     try:
         path = os.environ.get("TULLE_SOCKET") or DEFAULT_SOCKET

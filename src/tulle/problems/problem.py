@@ -13,12 +13,16 @@ class Problem(msgspec.Struct, frozen=True):
 
     ``facts``: what is wrong, with names and numbers. ``remedy``: what to do in this case; if it is empty, the
     catalog's remedy applies. ``hosts``: the peer IDs of the hosts that it is about, which link it to a cause.
+
+    ``topic``: set it if several hosts describe one problem in different words, for example to the name of a
+    split network. ``status`` shows problems with the same code and topic once.
     """
 
     code: Code
     facts: str
     remedy: str = ""
     hosts: tuple[str, ...] = ()
+    topic: str = ""
 
     def __str__(self) -> str:
         """One line. A semicolon precedes the remedy, unless the facts end with their own punctuation."""

@@ -19,6 +19,7 @@ def problem_report(problem: Problem) -> ProblemReport:
         facts=problem.facts.rstrip(".:") if problem.remedy else problem.facts,
         remedy=problem.remedy or problem.code.remedy,
         hosts=list(problem.hosts),
+        topic=problem.topic,
     )
 
 

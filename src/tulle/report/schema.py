@@ -443,6 +443,8 @@ class UnappliedReport(_Shape, frozen=True, kw_only=True):
 class ProblemReport(_Shape, frozen=True, kw_only=True):
     """A ``Problem``. ``text``: its line in ``status``. ``cause``: the index of the problem from which it
     follows. ``code`` and ``severity`` are strings, because a newer daemon may have more of them.
+
+    Hosts send these to each other, so a new field needs a default value.
     """
 
     code: str
@@ -451,7 +453,31 @@ class ProblemReport(_Shape, frozen=True, kw_only=True):
     facts: str
     remedy: str
     hosts: list[str] = field(default_factory=list)
+    topic: str = ""
     cause: int | None = None
+
+
+class ClusterProblem(ProblemReport, frozen=True, kw_only=True):
+    """A problem of any host. ``reported_by``: the peer IDs of the hosts that have it; the text is from the
+    first of them. ``cause`` is an index in the cluster's list.
+    """
+
+    reported_by: list[str]
+
+
+class SilentHost(_Shape, frozen=True, kw_only=True):
+    """A connected host that was asked for its problems, and did not respond."""
+
+    name: str
+    nick_name: str
+    reason: str
+
+
+class ClusterReport(_Shape, frozen=True, kw_only=True):
+    """The problems of all connected hosts, each once, and the hosts whose problems are unknown."""
+
+    problems: list[ClusterProblem] = field(default_factory=list)
+    no_response: list[SilentHost] = field(default_factory=list)
 
 
 class Report(_Shape, frozen=True, kw_only=True):
@@ -463,7 +489,8 @@ class Report(_Shape, frozen=True, kw_only=True):
     - ``mtu``: the containers' MTU. ``listen_host``: the value of ``--host``.
     - ``hosts``: all hosts of the cluster, including unreachable ones. ``members``: the hosts with a key.
     - ``kubernetes``: whether this host is a Kubernetes node, where remedies differ.
-    - ``problems``: all current problems.
+    - ``problems``: this host's current problems.
+    - ``cluster``: the problems of all hosts; None unless the other hosts were asked.
     - ``warnings``: the text of the problems that cannot be derived from the other keys.
     - ``repairs``: how often something that other processes changed on this host was restored, by kind.
     - ``plugins``: the plugins installed for engines other than Docker.
@@ -491,6 +518,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     started: str = ""
     kubernetes: bool = False
     problems: list[ProblemReport] = field(default_factory=list)
+    cluster: ClusterReport | None = None
     warnings: list[str] = field(default_factory=list)
     repairs: dict[str, int] = field(default_factory=dict)
     plugins: list[str] = field(default_factory=list)

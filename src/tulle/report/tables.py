@@ -1,13 +1,14 @@
 """Formats the report as text: the summary of ``status``, and its tables. The layout follows Weave Net."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.report.ephemeral import missing_line
 from tulle.report.hosts import listed_state
 from tulle.report.openness import openness
+from tulle.report.problem_lines import no_response_line, problem_lines
 from tulle.report.problems import ipam_status
 from tulle.report.schema import (
     CONNECTION_STATES,
@@ -19,7 +20,6 @@ from tulle.report.schema import (
     DnsReport,
     MemberReport,
     PeerReport,
-    ProblemReport,
     Report,
     RouterReport,
     Traffic,
@@ -41,29 +41,18 @@ def status(report: Report) -> str:
 
 def summary(report: Report) -> str:
     """One line about hosts and containers, and the problems."""
-    problems = attention(report)
-    first = "\n".join(
-        filter(None, [_overview(report, bool(problems)), openness(report), missing_line(report)])
-    )
-    return f"{first}\n{problems}"
+    problems, silent = attention(report), no_response_line(report)
+    overview = _overview(report, is_healthy=not (problems or silent))
+    return _lines(filter(None, [overview, openness(report), missing_line(report), silent])) + problems
 
 
 def attention(report: Report) -> str:
     """The problems, each with what to do; "" if there are none."""
-    return "\nAttention:\n" + _lines(_problem_lines(report.problems)) if report.problems else ""
+    lines = problem_lines(report)
+    return "\nAttention:\n" + _lines(lines) if lines else ""
 
 
-def _problem_lines(problems: list[ProblemReport], cause: int | None = None) -> Iterator[str]:
-    """The problems whose ``cause`` is this index, or None, each followed by its indented consequences."""
-    causes = {problem.cause for problem in problems}
-    for index, problem in enumerate(problems):
-        if problem.cause == cause:
-            yield f" * {problem.text} [{problem.code}]"
-            if index in causes:
-                yield from (f"  {line}" for line in _problem_lines(problems, index))
-
-
-def _overview(report: Report, has_problems: bool) -> str:
+def _overview(report: Report, is_healthy: bool) -> str:
     """How many hosts and containers there are, in one line."""
     connected = {host.name for host in report.hosts if host.connected}
     owners = {share.peer for share in shares(report)}
@@ -78,7 +67,7 @@ def _overview(report: Report, has_problems: bool) -> str:
     words = [
         f"{hosts} connected" if len(known) > 1 else "no other hosts",
         f"{attached} container{'' if attached == 1 else 's'} attached here",
-        *([] if has_problems else ["no problems"]),
+        *(["no problems"] if is_healthy else []),
     ]
     return ", ".join(words)
 

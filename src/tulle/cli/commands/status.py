@@ -46,7 +46,9 @@ VIEWS = {
 def status(
     session: Session, view: str | None, as_json: bool, check: bool, ignore: tuple[str, ...], verbose: bool
 ) -> int | None:
-    """Show a summary, and problems with their remedies; or one table.
+    """Show a summary, and the problems of all hosts with their remedies; or one table.
+
+    --check and the exit status describe only this host.
 
     targets: addresses that this host connects to; connections: this host's, with their transports; peers: the
     connections of all hosts; dns: DNS records; ipam: each host's address ranges; groups: multicast groups and
@@ -90,7 +92,7 @@ def _explained(session: Session, error: UserError) -> str:
 def _show_status(session: Session, view: str | None, as_json: bool, verbose: bool) -> None:
     if not as_json:
         steps = ["status", *([view] if view else [])]
-        query = _columns(session)
+        query = _columns(session) | _scope(session, view)
         if not (view or verbose) and sys.stdout is not None and sys.stdout.isatty():
             query["details"] = "false"  # scripts of released versions read the details
         text = session.client.request("GET", steps, query).text
@@ -98,10 +100,15 @@ def _show_status(session: Session, view: str | None, as_json: bool, verbose: boo
             note("note: hosts have keys only in an encrypted cluster")
         say(text)
         return
-    part: Any = session.client.get_json("report")
+    part: Any = json.loads(session.client.request("GET", ["report"], _scope(session, view)).text)
     for key in VIEWS[view] if view else ():
         part = part[key]
     say_json(part)
+
+
+def _scope(session: Session, view: str | None) -> dict[str, str | Sequence[str]]:
+    """The parameter that adds the problems of all hosts. Weave Net's status describes only this host."""
+    return {} if view or session.personality is WEAVE else {"all": "true"}
 
 
 def _columns(session: Session) -> dict[str, str | Sequence[str]]:

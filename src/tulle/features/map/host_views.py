@@ -1,24 +1,32 @@
-"""Collects each host's own view of its problems, paths and containers for ``tulle map``, by RPC."""
+"""Collects each host's own view of its problems, paths and containers by RPC.
+
+The map polls the hosts while a page is open. ``status`` and the listings ask them once.
+"""
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
 
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import TIMEOUT, Rpc
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
 from tulle.features.map.host_view import HostView, host_view, with_traffic
+from tulle.features.map.network_map import Views
 from tulle.features.traffic.meter import TrafficMeter
 from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.token_bucket import TokenBucket
 from tulle.report.schema import Report
 
 SUBJECT = "host"
 WITHOUT_TRAFFIC = "without traffic"
 """The request body for a view without traffic, which takes a second to measure. Version 0.6 ignores it."""
-MAX_CONCURRENT = 32
+MAX_CONCURRENT = 128
+"""Requests of one round at a time. Up to this many hosts can hang without delaying the others."""
+ROUND_BURST, ROUNDS_PER_SECOND = 8, 4
+"""The rate limit for ``query_all``. A script in a loop must leave room in the other hosts' limit for RPCs."""
 IDLE_TIMEOUT = 10.0
 """Seconds for which other hosts are queried after the last request of a page."""
 
@@ -33,7 +41,10 @@ CPU_SHARE, MAX_CACHE_SECONDS = 0.01, 10.0
 
 
 class HostViews:
-    """Queries other hosts, and serves their requests. ``report`` returns this daemon's report."""
+    """Queries other hosts, and serves their requests. ``report`` returns this daemon's report.
+
+    ``user_asked`` is called when a command on another host asks for this host's view.
+    """
 
     def __init__(
         self,
@@ -41,11 +52,15 @@ class HostViews:
         rpc: Rpc,
         report: Callable[[], Awaitable[Report]],
         traffic: TrafficMeter,
+        user_asked: Callable[[], None],
     ) -> None:
         self._runner = runner
         self._rpc = rpc
         self._report = report
         self._traffic = traffic
+        self._user_asked = user_asked
+        self._rounds = TokenBucket(ROUND_BURST, ROUNDS_PER_SECOND)
+        self._next_rounds: dict[float, asyncio.Task[Views]] = {}  # by timeout; they wait for ``_rounds``
         self._views: dict[PeerName, HostView | str] = {}  # a string says why a host has no view
         self._in_use_until = 0.0
         self._is_polling = False
@@ -53,7 +68,7 @@ class HostViews:
         self._response_until = 0.0
         rpc.serve(SUBJECT, self._respond)
 
-    def latest(self) -> Mapping[str, HostView | str]:
+    def latest(self) -> Views:
         """What each host that can be reached has reported, or why it has not. Returns immediately."""
         self._in_use_until = time.monotonic() + IDLE_TIMEOUT
         if not self._is_polling:
@@ -61,15 +76,27 @@ class HostViews:
             self._runner.spawn(self._poll_all())
         return {format_name(peer): view for peer, view in self._views.items()}
 
-    async def query_all(self) -> Mapping[str, HostView | str]:
-        """Ask all reachable hosts once, without waiting for them to measure their traffic."""
-        peers = self._runner.node.hosts.others()
+    async def query_all(self, timeout: float = TIMEOUT) -> Views:
+        """Ask all reachable hosts once, without waiting for them to measure their traffic.
+
+        Callers share a round of requests that has not started yet, so no response is older than the call.
+        """
+        if timeout not in self._next_rounds:
+            self._next_rounds[timeout] = asyncio.create_task(self._round(timeout))
+        return await asyncio.shield(self._next_rounds[timeout])
+
+    async def _round(self, timeout: float) -> Views:
+        start = self._rounds.ready_at(now := time.monotonic())
+        self._rounds.spend(now, 1)
+        await asyncio.sleep(start - now)
+        del self._next_rounds[timeout]
         limit = asyncio.Semaphore(MAX_CONCURRENT)
 
         async def query(peer: PeerName) -> HostView | str:
             async with limit:
-                return await self._view_of(peer, WITHOUT_TRAFFIC)
+                return await self._view_of(peer, WITHOUT_TRAFFIC, timeout)
 
+        peers = self._runner.node.hosts.others()
         return dict(zip(map(format_name, peers), await asyncio.gather(*map(query, peers)), strict=True))
 
     async def _poll_all(self) -> None:
@@ -92,9 +119,9 @@ class HostViews:
         if self._is_polling and view != self._views.get(peer):
             self._views[peer] = view
 
-    async def _view_of(self, peer: PeerName, body: str | None) -> HostView | str:
+    async def _view_of(self, peer: PeerName, body: str | None, timeout: float = TIMEOUT) -> HostView | str:
         try:
-            return await self._rpc.call_for(peer, SUBJECT, body, HostView)
+            return await self._rpc.call_for(peer, SUBJECT, body, HostView, timeout)
         except UserError as error:
             return str(error)
 
@@ -103,7 +130,10 @@ class HostViews:
         longer.
         """
         if body == WITHOUT_TRAFFIC:
-            return msgspec.to_builtins(host_view(await self._report()))
+            self._user_asked()
+            report = await self._report()
+            view = msgspec.structs.replace(host_view(report), problem_reports=report.problems)
+            return msgspec.to_builtins(view)
         if time.monotonic() >= self._response_until:
             traffic = (await self._traffic.measure(False)).hosts[0]
             before = time.thread_time()

@@ -33,4 +33,5 @@ def _problem(field: str, value: object, hosts: set[str]) -> Problem:
         Code.OPTIONS_DIFFER,
         f"{flag} is {value} here, but not on {some_of(sorted(hosts))}",
         f"all hosts need the same value: to keep this one, run `tulle set {flag} {value}` there",
+        topic=flag,
     )

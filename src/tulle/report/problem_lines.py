@@ -1,0 +1,84 @@
+"""Formats the problems in a report as the lines of ``tulle status``."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from tulle.names.short_names import some_of
+from tulle.report.schema import ClusterProblem, ProblemReport, Report, label
+
+MAX_HOSTS_PER_CODE = 5
+"""The other hosts whose problems with one code are printed in full. A large cluster could fill many pages."""
+
+
+def problem_lines(report: Report) -> list[str]:
+    """A line for each problem. If the report has the problems of other hosts, each begins with its hosts."""
+    if report.cluster is None or len(report.hosts) <= 1:
+        return list(_tree(report.problems, [problem.text for problem in report.problems]))
+    problems, me, names = report.cluster.problems, report.router.name, _host_names(report)
+
+    def listed(hosts: Iterable[str]) -> str:
+        return some_of(names.get(host, host) for host in hosts)
+
+    omitted = _beyond_limit(problems, me)
+    texts = [
+        "" if index in omitted else f"{listed(problem.reported_by)}: {problem.text}"
+        for index, problem in enumerate(problems)
+    ]
+    lines = list(_tree(problems, texts))
+    for code in dict.fromkeys(problems[index].code for index in sorted(omitted)):
+        hosts = {
+            host for index in omitted if problems[index].code == code for host in problems[index].reported_by
+        }
+        lines.append(f" * {listed(sorted(hosts))}: more such problems; see `tulle status` there [{code}]")
+    if any(problem.reported_by[0] != me for problem in problems):
+        lines.append("Each problem is described as its first host sees it. Apply the remedy on that host.")
+    return lines
+
+
+def no_response_line(report: Report) -> str:
+    """The line of the summary about the hosts whose problems are unknown; "" if there are none."""
+    if report.cluster is None or not report.cluster.no_response:
+        return ""
+    names = _host_names(report)
+    hosts = some_of(names.get(host.name, host.name) for host in report.cluster.no_response)
+    return f"No response from {hosts}, so problems there are not listed"
+
+
+def _host_names(report: Report) -> dict[str, str]:
+    """For each peer ID, the host name. Hosts with the same name also get their peer IDs."""
+    namesakes = Counter(host.nick_name for host in report.hosts)
+    return {
+        host.name: host.nick_name
+        if host.nick_name and namesakes[host.nick_name] == 1
+        else label(host.name, host.nick_name)
+        for host in report.hosts
+    }
+
+
+def _beyond_limit(problems: Sequence[ClusterProblem], me: str) -> set[int]:
+    """The indexes of the problems that ``MAX_HOSTS_PER_CODE`` omits. A cause is always printed."""
+    causes = {problem.cause for problem in problems}
+    printed_hosts: dict[str, set[str]] = {}  # by code
+    omitted = set()
+    for index, problem in enumerate(problems):
+        host, hosts = problem.reported_by[0], printed_hosts.setdefault(problem.code, set())
+        if host == me or host in hosts or index in causes:
+            continue
+        if len(hosts) < MAX_HOSTS_PER_CODE:
+            hosts.add(host)
+        else:
+            omitted.add(index)
+    return omitted
+
+
+def _tree(problems: Sequence[ProblemReport], texts: Sequence[str], cause: int | None = None) -> Iterator[str]:
+    """The problems whose ``cause`` is this index, or None, each followed by its indented consequences.
+
+    ``texts``: what to print for each problem; "": nothing.
+    """
+    causes = {problem.cause for problem in problems}
+    for index, problem in enumerate(problems):
+        if problem.cause == cause and texts[index]:
+            yield f" * {texts[index]} [{problem.code}]"
+            if index in causes:
+                yield from (f"  {line}" for line in _tree(problems, texts, index))

@@ -1,0 +1,128 @@
+"""The problems of all hosts in ``tulle status``: each once, and with its host."""
+
+import msgspec
+
+from report.reports import recorded
+from tulle.features.map.cluster_status import with_cluster
+from tulle.features.map.host_view import HostView
+from tulle.problems import Code, Problem
+from tulle.report.problem_list import problem_report
+from tulle.report.schema import HostReport, ProblemReport, Report
+from tulle.report.tables import summary
+
+TYPO = Problem(Code.SETTING_UNAPPLIED, "the label tulle.alow of db is unknown")
+
+
+def peer(number: int) -> str:
+    return f"02:00:00:00:00:{number:02x}"
+
+
+def about(code: Code, facts: str, *hosts: int) -> Problem:
+    return Problem(code, facts, hosts=tuple(map(peer, hosts)))
+
+
+def view(*problems: Problem | ProblemReport) -> HostView:
+    reports = [each if isinstance(each, ProblemReport) else problem_report(each) for each in problems]
+    return HostView(problem_reports=reports)
+
+
+def cluster(own: HostView, *others: HostView | str) -> Report:
+    """The report of h1, to which h2 and so on have responded with these views."""
+    report = recorded("three-peers")
+    hosts = [
+        HostReport(name=peer(number), nick_name=f"h{number}", role="permanent", state="up", connected=True)
+        for number in range(1, len(others) + 2)
+    ]
+    router = msgspec.structs.replace(report.router, name=peer(1), encryption=True)
+    report = msgspec.structs.replace(report, router=router, hosts=hosts, problems=own.problem_reports)
+    return with_cluster(report, {peer(number): each for number, each in enumerate(others, 2)})
+
+
+def lines(*views: HostView) -> list[str]:
+    return [line for line in summary(cluster(*views)).splitlines() if line.lstrip().startswith("*")]
+
+
+def test_another_hosts_problem_is_listed_with_that_host() -> None:
+    report = cluster(view(), view(TYPO), view())
+    text = summary(report)
+    assert " * h2: the label tulle.alow of db is unknown [setting-unapplied]\n" in text
+    assert "Apply the remedy on that host" in text
+    assert "no problems" not in text
+    assert report.problems == []
+    assert "no problems" in summary(cluster(view(), view(), view()))
+
+
+def test_a_host_without_a_response_is_listed_and_nothing_is_promised() -> None:
+    text = summary(cluster(view(), view(), "h3 has not answered within 0.8 s"))
+    assert "No response from h3" in text
+    assert "no problems" not in text
+
+
+def test_a_failed_host_is_listed_once_whatever_each_host_calls_it() -> None:
+    assert lines(
+        view(about(Code.HOST_UNREACHABLE, "h9 is unreachable", 9)),
+        view(about(Code.CONNECTION_DOWN, "1 connection is down", 9)),
+        view(about(Code.HOST_UNREACHABLE, "h8 and h9 are unreachable", 8, 9)),
+    ) == [
+        " * h1, h2: h9 is unreachable [host-unreachable]",
+        " * h3: h8 and h9 are unreachable [host-unreachable]",
+    ]
+
+
+def test_both_ends_of_a_path_share_a_line_but_other_paths_do_not() -> None:
+    assert lines(
+        view(about(Code.PATH_BLOCKED, "nothing reaches h2", 2)),
+        view(about(Code.PATH_BLOCKED, "nothing reaches h1", 1)),
+        view(about(Code.PATH_BLOCKED, "nothing reaches h2", 2)),
+    ) == [" * h1, h2: nothing reaches h2 [path-blocked]", " * h3: nothing reaches h2 [path-blocked]"]
+
+
+def test_equal_texts_and_equal_topics_share_a_line() -> None:
+    mtu = [Problem(Code.OPTIONS_DIFFER, f"--mtu is {value} here", topic="--mtu") for value in (1300, 1376)]
+    assert lines(view(mtu[0]), view(TYPO, mtu[1]), view(TYPO)) == [
+        " * h1, h2: --mtu is 1300 here [options-differ]",
+        " * h2, h3: the label tulle.alow of db is unknown [setting-unapplied]",
+    ]
+
+
+def test_containers_that_wait_for_the_same_host_are_different_problems() -> None:
+    waiting = [view(about(Code.CONTAINER_QUARANTINED, f"{name} waits", 9)) for name in ("web", "db")]
+    assert len(lines(*waiting)) == 2
+
+
+def test_a_consequence_stays_under_a_cause_that_another_host_has_reported() -> None:
+    lost = about(Code.HOST_UNREACHABLE, "h9 is unreachable", 9)
+    waits = problem_report(about(Code.CONTAINER_QUARANTINED, "db waits", 9))
+    assert lines(view(TYPO, lost), view(msgspec.structs.replace(waits, cause=1), lost))[1:] == [
+        " * h1, h2: h9 is unreachable [host-unreachable]",
+        "   * h2: db waits [container-quarantined]",
+    ]
+
+
+def test_invalid_causes_hide_no_problem() -> None:
+    problems = [
+        msgspec.structs.replace(problem_report(Problem(Code.STATE_DAMAGED, str(index))), cause=cause)
+        for index, cause in enumerate((1, 0, 2, 99, -1))
+    ]
+    assert len(lines(view(), view(*problems))) == len(problems)
+
+
+def test_the_previous_release_has_no_details_and_repeats_no_failed_host() -> None:
+    old = HostView(
+        problems=["peer h9 cannot be reached", "the disk is full"],
+        codes=[("host-unreachable", "error"), ("state-unwritable", "error")],
+    )
+    assert lines(view(about(Code.DAEMON_UNREACHABLE, "h9 has no daemon", 9)), old) == [
+        " * h1, h2: h9 has no daemon [daemon-unreachable]",
+        " * h2: the disk is full [state-unwritable]",
+    ]
+    assert len(lines(view(), old)) == 2
+
+
+def test_a_large_cluster_fills_no_pages_and_hides_no_code() -> None:
+    typos = [view(Problem(Code.SETTING_UNAPPLIED, f"typo {number}")) for number in range(7)]
+    listed = lines(view(), *typos, view(Problem(Code.STATE_UNWRITABLE, "the disk is full")))
+    assert listed[5:] == [
+        " * h9: the disk is full [state-unwritable]",
+        " * h7, h8: more such problems; see `tulle status` there [setting-unapplied]",
+    ]
