@@ -24,6 +24,8 @@ from tulle.networks.host_advertisements import (
 from tulle.networks.network import Network
 from tulle.node.keys import PublicKeys
 from tulle.node.versions import PeerVersions
+from tulle.resources.containers.channel import MIN_TOMBSTONES, ContainersChannel
+from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord
 
 NOW = Instant(1000.0, 1_700_000_000.0)
 READER = PeerName(9)
@@ -175,3 +177,34 @@ class Names(OfChannel):
         server.collect()
         server.written()
         return self.everything(server)
+
+
+class Containers(OfChannel):
+    """Containers and claims that come and go, at times so many that the author raises its floor."""
+
+    def make(self, name: PeerName) -> ContainersChannel:
+        return ContainersChannel(HostRecord(host=name))
+
+    def say(self, author: PeerName, rng: Random) -> list[bytes]:
+        channel, ident, choice = self.authors[author], f"c{rng.randrange(3)}", rng.randrange(7)
+        claim = Claim(kind=ClaimKind.DATA, project="shop", subject=ident, generation=rng.randrange(3))
+        channel.outbox.clear()
+        if choice < 2:
+            channel.put(ContainerRecord(id=ident, name=rng.choice(("web", "db"))))
+        elif choice == 2:
+            channel.remove(ident)
+        elif choice == 3:
+            channel.claim(claim)
+        elif choice == 4:
+            channel.release(claim)
+        elif choice == 5:
+            for number in range(MIN_TOMBSTONES + 1):
+                channel.put(ContainerRecord(id=f"job{number}"))
+                channel.remove(f"job{number}")
+        else:
+            return self.everything(channel)
+        return [
+            payload
+            for sent in channel.outbox[-3:]
+            for payload in channel.encode_some("weave", sent.keys, NOW)
+        ]

@@ -16,6 +16,7 @@ from channel_models import (
     NOW,
     RANGE,
     READER,
+    Containers,
     Groups,
     Keys,
     Kind,
@@ -170,6 +171,7 @@ def _laws_of(kind: type[Kind]) -> Any:
     return machine.TestCase  # type: ignore[attr-defined]
 
 
+TestContainers = _laws_of(Containers)
 TestGroups = _laws_of(Groups)
 TestKeys = _laws_of(Keys)
 TestNetworks = _laws_of(Networks)

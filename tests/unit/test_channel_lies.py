@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from channel_models import AUTHORS, NOW, Groups, Keys, Names, Networks, Notes, OfChannel, Versions
+from channel_models import AUTHORS, NOW, Containers, Groups, Keys, Names, Networks, Notes, OfChannel, Versions
 
 from tulle.errors import BadMessage
 from tulle.mesh.channel import Comparable
@@ -64,6 +64,8 @@ def _numbers(content: list[Any]) -> Any:
     for at, one in enumerate(content):
         if isinstance(one, list):
             yield from _numbers(one)
+        elif isinstance(one, dict):
+            yield from _numbers([value for value in one.values() if isinstance(value, list)])
         elif isinstance(one, int):
             yield content, at
 
@@ -94,7 +96,7 @@ def _hear(other: Any, payload: bytes, author: Any, name: PeerName) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind_of_state", [Groups, Keys, Names, Networks, Notes, Versions])
+@pytest.mark.parametrize("kind_of_state", [Containers, Groups, Keys, Names, Networks, Notes, Versions])
 @pytest.mark.parametrize("seed", range(3))
 def test_wrong_numbers_of_a_member_do_not_last(kind_of_state: type[OfChannel], seed: int) -> None:
     rng = Random(f"{kind_of_state.__name__}/{seed}")

@@ -79,6 +79,12 @@ class NetworksChanged(msgspec.Struct, frozen=True):
     """The isolated networks have changed."""
 
 
+class ContainersChanged(msgspec.Struct, frozen=True):
+    """The records of any host's containers have changed. ``claims``: so have the claims."""
+
+    claims: bool
+
+
 class ProjectsChanged(msgspec.Struct, frozen=True):
     """Another host has other names for a Compose project or Nomad job that is also on this host."""
 
@@ -118,6 +124,7 @@ NodeEvent = (
     | Fence
     | Frame
     | AddressesGiven
+    | ContainersChanged
     | NetworksChanged
     | NewPassword
     | ProjectsChanged

@@ -21,6 +21,7 @@ from tulle.node.starting_pods import StartingPods
 from tulle.node.versions import PeerVersions
 from tulle.node.wireguard_keys import WireguardKeys
 from tulle.resources.channel import SettingsChannel
+from tulle.resources.containers.channel import ContainersChannel
 
 
 class Parts(msgspec.Struct, frozen=True):
@@ -39,6 +40,7 @@ class Parts(msgspec.Struct, frozen=True):
     sleeve: SleeveTransport
     versions: PeerVersions
     ports: ClosedPorts  # each host's ports that containers must not reach
+    containers: ContainersChannel
     direct_paths: DirectPaths | None = None
     keys: PublicKeys | None = None  # for end-to-end encryption over relays
     networks: NetworkChannel | None = None

@@ -32,6 +32,8 @@ from tulle.node.versions import WITHOUT_EBPF, PeerVersions
 from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 from tulle.node.wireguard_keys import WireguardKeys
 from tulle.resources.channel import SettingsChannel
+from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.record import HostRecord
 
 _TURNED_OFF = "turned off here"
 
@@ -106,6 +108,7 @@ def create_parts(
         versions=PeerVersions(name, uid, config.version + (WITHOUT_EBPF if config.no_ebpf else "")),
         members=members,
         settings=SettingsChannel(records),
+        containers=ContainersChannel(HostRecord(host=name, name=config.mesh.nickname, uid=uid), records),
         ports=ClosedPorts(name, uid, [*range(port, port + 3), *config.closed_ports]),
         addresses=AnnouncedAddresses(name, uid, port) if mesh_config.discovery else None,
         starting_pods=StartingPods(name) if config.kubernetes else None,

@@ -1,5 +1,5 @@
 """Checks convergence: hosts that can reach each other must have the same topology, IPAM ring, DNS names,
-networks and members, and routes to each other.
+networks, containers and members, and routes to each other.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,6 +36,7 @@ def component_problem(component: Sequence[Machine], everything: bool) -> str:
         ("the ring", _ring),
         ("the names", _names),
         ("the networks", _networks),
+        ("the containers", _containers),
     ):
         different = _first_difference(component, view)
         if different:
@@ -107,6 +108,10 @@ def _members(daemon: Daemon) -> object:
 
 def _networks(daemon: Daemon) -> object:
     return list(daemon.networks.live)
+
+
+def _containers(daemon: Daemon) -> object:
+    return daemon.node.containers.digest(False, daemon.now)
 
 
 def _wrong_names(component: Sequence[Machine]) -> str:

@@ -24,6 +24,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.networks.host_advertisements import has_shared_address, uses_network
 from tulle.networks.network import Network as IsolatedNetwork
 from tulle.networks.zones import zone_of
+from tulle.resources.containers.record import ContainerRecord, EndpointRecord
 from tulle.sim.container_networks import join
 from tulle.sim.daemon import Daemon
 from tulle.sim.disk import Disk
@@ -208,7 +209,10 @@ class Machine:
             held = daemon.ipam.lookup(ident)
             for interface in sorted(container.addresses - set(held)):
                 self._adopt(daemon, ident, interface, container.hostname)
-        for ident in sorted({*daemon.ipam.held(), *daemon.names.containers()} - set(self.containers)):
+        recorded = (record.id for record in daemon.node.containers.of_host(self.name))
+        for ident in sorted(
+            {*daemon.ipam.held(), *daemon.names.containers(), *recorded} - set(self.containers)
+        ):
             self.call(lambda ident=ident: self._release(ident))  # type: ignore[misc]
 
     def _adopt(self, daemon: Daemon, ident: str, interface: IPv4Interface, hostname: str) -> None:
@@ -369,8 +373,12 @@ class Machine:
             self.watcher.released(self, ident, interface)
 
     def _describe_networks(self, daemon: Daemon) -> None:
-        """Tell the others which networks and addresses the containers use."""
+        """Tell the others about the containers, and which networks and addresses they use."""
         for ident, container in self.containers.items():
+            endpoint = EndpointRecord(addresses=tuple(str(each.ip) for each in sorted(container.addresses)))
+            daemon.node.containers.put(
+                ContainerRecord(id=ident, name=container.hostname, endpoints=(endpoint,))
+            )
             network = self.memberships[ident][0] if ident in self.memberships else None
             facts = [*map(has_shared_address, container.addresses)]
             daemon.networks.tell(ident, network, [*facts, uses_network(network)] if network else facts)
@@ -393,6 +401,7 @@ class Machine:
         self._remove_networks(daemon)
         daemon.ipam.release(ident, None, daemon.now)
         daemon.names.container_gone(ident, daemon.now)
+        daemon.node.containers.remove(ident)
         self.promised.pop(ident, None)
         self.named = {entry for entry in self.named if entry[0] != ident}
 

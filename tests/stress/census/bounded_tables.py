@@ -18,6 +18,10 @@ BOUNDED = {
         "networks.host_advertisements.AdvertisementKey",
         "records network",
     ),
+    "64 tombstones of each host, or one for each container (resources/containers/channel.py)": (
+        "resources.containers.*",
+        "records container-record",
+    ),
     "8,192 pair counters (host/bpf/pairs.h)": ("map pairs", "host.maps.traffic._Reading.saved"),
     "256 cached flows for each CPU": ("host.maps.traffic._Count", "host.maps.traffic._Reading.cached"),
     "262,144 connections, which expire (host/bpf/connections.h)": ("map tracked",),
@@ -38,6 +42,10 @@ BOUNDED_PER_HOST = {
     ),
     "131,072 entries of the ring (ipam/ring.py)": ("ipam.ring.Ring.entries", "ipam.ring.Ring.tokens"),
     "the blocks of the address range": ("networks.host_advertisements.HostAdvertisements._notes_of_block",),
+    "8,192 erased hosts (resources/containers/replica.py)": (
+        "mesh.gossip.removed_records.RemovedRecords._known",
+        "records container-record",
+    ),
     "4,096 short IDs": ("datapath.forwarding.Forwarding._last_trees",),
     "4,096 hosts (datapath/outages.py, node/host_states.py)": (
         "datapath.outages.Outages._given_up",

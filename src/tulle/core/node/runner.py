@@ -34,6 +34,7 @@ from tulle.mesh.views import DialFailure
 from tulle.node.node import Node
 from tulle.node.node_events import (
     AddressesGiven,
+    ContainersChanged,
     Fence,
     ForgetPathMtus,
     Frame,
@@ -58,6 +59,7 @@ log = logging.getLogger("tulle")
 Announced = TypeVar(
     "Announced",
     AddressesGiven,
+    ContainersChanged,
     Fence,
     HostsChanged,
     NetworksChanged,
@@ -203,6 +205,7 @@ class NodeRunner:
             await self._leave()
         if self.node.names is not None:
             self.node.names.save_others(now())
+        self.node.containers.save_now()
         self.node.mesh.save_addresses()
         with contextlib.suppress(StorageError, TimeoutError):  # already logged
             async with asyncio.timeout(LAST_WRITE):

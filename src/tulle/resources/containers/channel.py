@@ -1,0 +1,210 @@
+"""The gossip channel "tulle-containers": the records and claims of all hosts, as typed values.
+
+It has the last known state of unreachable hosts too; ``node.hosts`` tells whether a host is reachable.
+
+The first letter of an entry's key gives the type of its body. A body that this version cannot read is stored
+and passed on, but not returned.
+"""
+
+from collections.abc import Iterable, Set
+from typing import TypeVar
+
+import msgspec
+from msgspec import structs
+
+from tulle.errors import UserError
+from tulle.mesh.channel import Broadcast
+from tulle.mesh.gossip.numbers import is_version, next_version
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+from tulle.resources.containers.host_entries import Entry, Update, size_of
+from tulle.resources.containers.record import Claim, ClaimKind, ContainerRecord, HostRecord
+from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, Replica
+
+_HOST, _CONTAINER, _CLAIM = "h", "c", "o"
+MIN_TOMBSTONES = 64
+"""A host raises its floor when it has more tombstones than this, and than other entries."""
+
+Value = TypeVar("Value", HostRecord, ContainerRecord, Claim)
+
+
+class ContainersChannel(Replica):
+    """``own`` describes this host. Of the ``stored`` records, it ignores those of other modules."""
+
+    name = "tulle-containers"
+
+    def __init__(self, own: HostRecord, stored: Iterable[tuple[str, str, bytes]] = ()) -> None:
+        super().__init__(own.host)
+        self.claims_generation = 0
+        """Increases with every change of the claims."""
+        self._ephemeral: Set[PeerName] = frozenset()
+        self._claims: dict[tuple[PeerName, str], Claim] = {}
+        self._decoded: dict[PeerName, dict[str, ContainerRecord | None]] = {}
+        """The containers that were read since their last change. Most hosts never read most records."""
+        self._restore(stored)
+        self._write(_HOST, _encode(own))
+
+    # -- reading ---------------------------------------------------------------------------------------------
+
+    def hosts(self) -> dict[PeerName, HostRecord]:
+        """The hosts that have entries, including this host."""
+        return {host: self._host_record(host) or HostRecord(host=host) for host in sorted(self._hosts)}
+
+    @property
+    def peers(self) -> Set[PeerName]:
+        """The keys of ``hosts``, without the cost of decoding."""
+        return self._hosts.keys()
+
+    def reports(self, host: PeerName) -> bool:
+        """Whether a host gossips its containers, or did until it became unreachable.
+
+        False for Weave Net and tulle 0.15. After a downgrade, the host's records are left, but out of date.
+        """
+        record, current = self._host_record(host), self._topology.get(host)
+        return record is not None and (current is None or current.uid in (0, record.uid))
+
+    def get(self, host: PeerName, container_id: str) -> ContainerRecord | None:
+        return self._container(host, _CONTAINER + container_id)
+
+    def of_host(self, host: PeerName) -> list[ContainerRecord]:
+        keys = sorted(key for key in self._entries_of(host).entries if key.startswith(_CONTAINER))
+        return [record for key in keys if (record := self._container(host, key)) is not None]
+
+    def all(self) -> list[ContainerRecord]:
+        """The containers of all hosts, ordered by peer ID and container ID."""
+        return [record for host in sorted(self._hosts) for record in self.of_host(host)]
+
+    def of_project(self, project: str) -> list[ContainerRecord]:
+        return [record for record in self.all() if record.project == project]
+
+    def with_address(self, address: object) -> list[ContainerRecord]:
+        """The containers that have this IPv4 address, and then the stopped ones that had it."""
+        text = str(address)
+        found = (record for record in self.all() if any(text in each.addresses for each in record.endpoints))
+        return sorted(found, key=lambda record: not record.runs)
+
+    def claims(self, kind: ClaimKind, project: str | None = None) -> list[Claim]:
+        """The claims of all hosts: the highest generation first, then the lowest peer ID."""
+        found = (
+            claim
+            for claim in self._claims.values()
+            if claim.kind is kind and project in (None, claim.project) and claim.host not in self._ephemeral
+        )
+        return sorted(found, key=lambda claim: (-claim.generation, claim.host, claim.project, claim.subject))
+
+    # -- writing this host's entries -------------------------------------------------------------------------
+
+    def put(self, record: ContainerRecord) -> None:
+        """Add or replace the record of a container. Raises UserError if this host has too many."""
+        self._write(_CONTAINER + record.id, _encode(record))
+
+    def remove(self, container_id: str) -> None:
+        self._write(_CONTAINER + container_id, b"")
+
+    def claim(self, claim: Claim) -> None:
+        """Add a claim, or replace that with the same kind, project and subject. Raises UserError."""
+        self._write(_key_of(claim), _encode(claim))
+
+    def release(self, claim: Claim) -> None:
+        self._write(_key_of(claim), b"")
+
+    # -- calls of the node -----------------------------------------------------------------------------------
+
+    def set_ephemeral(self, hosts: Set[PeerName]) -> None:
+        """Ignore the claims of these hosts: they may vanish at any time, and must not block other hosts."""
+        changed, self._ephemeral = hosts ^ self._ephemeral, hosts
+        if any(host in changed for host, _ in self._claims):
+            self.generation += 1
+            self.claims_generation += 1
+
+    # -- inside ----------------------------------------------------------------------------------------------
+
+    def _host_record(self, host: PeerName) -> HostRecord | None:
+        entry = self._entries_of(host).entries.get(_HOST)
+        return _decode(host, entry.body, HostRecord) if entry is not None else None
+
+    def _container(self, host: PeerName, key: str) -> ContainerRecord | None:
+        if (entry := self._entries_of(host).entries.get(key)) is None:
+            return None
+        decoded = self._decoded.setdefault(host, {})
+        if key not in decoded:
+            record = _decode(host, entry.body, ContainerRecord)
+            decoded[key] = record if record is not None and key == _CONTAINER + record.id else None
+        return decoded[key]
+
+    def _entry_changed(self, host: PeerName, key: str, body: bytes) -> None:
+        if (decoded := self._decoded.get(host)) is not None:
+            decoded.pop(key, None)
+            if not decoded:
+                del self._decoded[host]
+        if key.startswith(_CLAIM):
+            before = self._claims.pop((host, key), None)
+            if (claim := _decode_claim(host, key, body)) is not None:
+                self._claims[host, key] = claim
+            if claim != before:
+                self.claims_generation += 1
+                self.save_now()
+
+    def _write(self, key: str, body: bytes) -> None:
+        own = self._entries_of(self._me)
+        if body == own.entries.get(key, Entry(0, b"")).body:
+            return
+        update = Update(own.floor, {key: Entry(next_version(own.last_version), body)})
+        if len(key) > MAX_KEY_LENGTH:
+            raise UserError(f"the name {key[1:60]}... is too long to share with other hosts")
+        if own.growth(update) > max(0, MAX_HOST_BYTES - own.size):
+            raise UserError(
+                f"the records of this host's containers exceed the limit of {MAX_HOST_BYTES >> 20} MiB;"
+                " remove stopped containers"
+            )
+        self._apply(self._me, update)
+        self.outbox.append(Broadcast(frozenset(((self._me, key),))))
+        if own.tombstones > max(MIN_TOMBSTONES, len(own.entries) - own.tombstones):
+            removed = (key for key, entry in own.entries.items() if not entry.body)
+            self._apply(self._me, Update(own.last_version, dict.fromkeys(removed)))
+            self.outbox.append(Broadcast(frozenset((self._me,))))
+
+    def _correct(self, theirs: Update) -> None:
+        """Send all entries again, above the versions that the others have.
+
+        The others have erased this host, or its disk has lost changes. The runtimes know the containers
+        better than any copy. But a claim may exist only in the copy, and must not be lost.
+        """
+        own = self._entries_of(self._me)
+        bodies = {key: entry.body for key, entry in own.entries.items() if entry.body}
+        room = MAX_HOST_BYTES - own.size
+        for key, entry in theirs.entries.items():
+            ours = self._claims.get((self._me, key))
+            copy = _decode_claim(self._me, key, entry.body) if entry is not None else None
+            if ours is not None and (entry is None or not entry.body):
+                bodies[key] = _encode(structs.replace(ours, generation=0))
+            elif (
+                entry is not None and copy is not None and (ours is None or copy.generation > ours.generation)
+            ):
+                room -= size_of(key, entry)
+                bodies |= {key: entry.body} if room >= 0 else {}
+        versions = (entry.version for entry in theirs.entries.values() if entry is not None)
+        floor = max(own.last_version, theirs.floor, *versions)
+        renewed = {key: Entry(next_version(floor), body) for key, body in bodies.items()}
+        self._apply(self._me, Update(floor, dict.fromkeys(own.entries) | renewed))
+        self.outbox.append(Broadcast(frozenset((self._me,))))
+
+
+def _key_of(claim: Claim) -> str:
+    return f"{_CLAIM}{claim.kind} {claim.project} {claim.subject}"
+
+
+def _encode(value: Value) -> bytes:
+    return msgspec.msgpack.encode(structs.replace(value, host=UNKNOWN_PEER))
+
+
+def _decode(host: PeerName, body: bytes, kind: type[Value]) -> Value | None:
+    """None for a tombstone, and for what this version cannot read."""
+    try:
+        return structs.replace(msgspec.msgpack.decode(body, type=kind), host=host)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+
+
+def _decode_claim(host: PeerName, key: str, body: bytes) -> Claim | None:
+    claim = _decode(host, body, Claim)
+    return claim if claim is not None and key == _key_of(claim) and is_version(claim.generation) else None

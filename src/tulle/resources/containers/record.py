@@ -1,0 +1,117 @@
+"""The values that a host gossips about itself, its containers and its claims.
+
+They are encoded as maps, and hosts pass on the bytes that they got. So a new fact is a new field with a
+default, which earlier versions ignore. A new member of an enum hides the whole value from them.
+
+``host`` is not encoded: the channel sets it when it reads a value.
+"""
+
+from enum import StrEnum
+from ipaddress import IPv4Address
+
+import msgspec
+
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName
+from tulle.names.readiness import Reason
+
+
+class State(StrEnum):
+    RUNNING = "running"
+    STOPPED = "stopped"
+
+
+class BackendPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One port of the label ``tulle.publish``: all hosts forward ``port`` to ``target`` of the container."""
+
+    port: str
+    """As users write it, such as "443/tcp" or "127.0.0.1:8000-8010/udp"."""
+    target: int
+    place: int = 0
+    """The position of its service in the queue for the port; 0 is first."""
+
+
+class EndpointRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container on one network. Its names are relative to ``domain``, unless they end with a dot."""
+
+    network: str = ""
+    """The name of an isolated network; "" for the shared network."""
+    addresses: tuple[str, ...] = ()
+    """IPv4, without a prefix length."""
+    has_ipv6: bool = False
+    """It also has the IPv6 addresses that follow from ``addresses``."""
+    holder: str = ""
+    """The container ID in its DNS records; "" while it can have none."""
+    domain: str = ""
+    """The DNS domain of its network, such as "shop.tulle.internal."; "" if its host has no DNS."""
+    names: tuple[str, ...] = ()
+    identities: tuple[str, ...] = ()
+    """Further names by which allow rules know it. Clients cannot resolve them."""
+    ports: tuple[BackendPort, ...] = ()
+    is_backend: bool = False
+    """A published port forwards to it, by its label or by ``tulle port add``."""
+
+    def __post_init__(self) -> None:
+        for address in self.addresses:
+            IPv4Address(address)  # raises ValueError, so readers never get an invalid address
+
+
+class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container that uses tulle's networks. While it is stopped, it keeps its last ``endpoints``."""
+
+    host: PeerName = UNKNOWN_PEER
+    id: str
+    """Its full ID in Docker or Podman. For other containers, the ID under which tulle has connected it."""
+    name: str = ""
+    runtime: str = ""
+    """Either "docker" or "podman"; "" for other containers."""
+    project: str = ""
+    """Its Compose project or Nomad job."""
+    service: str = ""
+    directory: str = ""
+    """The directory of its Compose project on its host."""
+    is_one_off: bool = False
+    """It comes from ``compose run``."""
+    state: State = State.RUNNING
+    not_ready: Reason | None = None
+    """Why it gets no new clients although it runs."""
+    is_second_copy: bool = False
+    """Another host has the data of its service, so it has no DNS names and no published ports."""
+    endpoints: tuple[EndpointRecord, ...] = ()
+
+    @property
+    def runs(self) -> bool:
+        return self.state is State.RUNNING
+
+
+class ClaimKind(StrEnum):
+    DATA = "data"
+    """The subject is a service with local data."""
+    PROJECT = "project"
+    """The project's name itself; there is no subject."""
+    PORT = "port"
+    """The subject is a published port, such as "443/tcp"."""
+
+
+class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A host's statement that something belongs to a Compose project there. It outlasts the containers.
+
+    Rival claims are decided without clocks: the highest ``generation`` wins. A first claim has generation 1,
+    and a takeover exceeds all that its host knows. A host that returns after its removal has generation 0.
+    """
+
+    host: PeerName = UNKNOWN_PEER
+    kind: ClaimKind
+    project: str
+    subject: str = ""
+    generation: int = 1
+    detail: str = ""
+    """What the kind needs to know, or to tell users, such as a mount or a directory."""
+
+
+class HostRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Says that a host gossips its containers, even if it has none."""
+
+    host: PeerName = UNKNOWN_PEER
+    name: str = ""
+    uid: int = 0
+    """Its UID in the topology, which changes with each start of the daemon."""
