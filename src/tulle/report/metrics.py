@@ -68,9 +68,6 @@ def metrics(report: Report) -> Iterator[Metric]:
         yield from _dns(report, report.dns)
     attached = [container for container in report.containers if container.container != EXPOSED_HOST]
     yield _gauge("tulle_containers", "Containers attached on this host.", len(attached))
-    yield _gauge(
-        "tulle_warnings", "A part of tulle_problems, kept for existing alerts.", len(report.warnings)
-    )
     yield _gauge("tulle_unapplied", "Labels and settings that are not in effect.", len(report.unapplied))
     repairs = CounterMetricFamily(
         "tulle_repairs", "Objects that other software changed, and tulle restored.", labels=["kind"]

@@ -107,7 +107,6 @@ def test_our_metrics() -> None:
         "tulle_ipam_conflicts": 1,
         "tulle_dns_entries": 2,
         "tulle_containers": 2,
-        "tulle_warnings": 1,
         "tulle_problems": 6,
     }
     assert {name: found[key(name)] for name in expected} == expected
