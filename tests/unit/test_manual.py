@@ -13,6 +13,7 @@ from systems.stack import guide as stack_guide
 from testlib import quick_start
 from tulle.cli.reference import context_of
 from tulle.host.firewall import marks
+from tulle.mesh.releases import OLDEST_PEER_NAME
 from tulle.networks import options
 from tulle.resources import labels, policy, published_ports
 from tulle.sim import promises
@@ -70,9 +71,9 @@ def test_the_quick_starts_services_start_again_after_a_reboot() -> None:
 def test_the_latest_release_has_its_upgrade_and_downgrade_commands() -> None:
     """The suites that run them are not part of CI."""
     changelog = ROOT / "CHANGELOG.md"
-    new, old, *_ = re.findall(r"^## \[?([\d.]+)", changelog.read_text(), re.MULTILINE)
+    new, *_ = re.findall(r"^## \[?([\d.]+)", changelog.read_text(), re.MULTILINE)
     assert f"upgrade ./tulle_{new}_amd64.deb" in "".join(blocks(changelog, "sh"))
-    assert f"./tulle_{old}_amd64.deb" in "".join(blocks(ROOT / "docs" / "upgrades.md", "sh"))
+    assert f"./tulle_{OLDEST_PEER_NAME}.0_amd64.deb" in "".join(blocks(ROOT / "docs" / "upgrades.md", "sh"))
 
 
 def test_postgres_examples_can_start() -> None:
