@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 from announcements import describe
 
@@ -94,7 +95,7 @@ class Keys(OfChannel):
     """Public keys: an author has another in each of its lives."""
 
     def make(self, name: PeerName, seed: int = 1) -> PublicKeys:
-        made = PublicKeys(name, 7, b"secret", 1376, Random(seed))
+        made = PublicKeys(name, 7, 1376, Random(seed), Mock())
         made.known_peers({one: PeerSummary(one, "", 7, 1, None, ()) for one in ALL})
         return made
 

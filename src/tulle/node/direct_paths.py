@@ -76,8 +76,8 @@ class DirectPaths:
     ) -> None:
         self._mesh, self._sleeve = mesh, sleeve
         self._local_addresses = LocalAddresses(mesh.config.port, overlay)
-        me, password = mesh.self_name, mesh.config.password
-        self._rendezvous = Rendezvous(me, password, self._local_addresses, rng, members, mesh.load)
+        me = mesh.self_name
+        self._rendezvous = Rendezvous(me, self._local_addresses, rng, members, mesh.load)
         self._sleeve_paths: dict[PeerName, _DirectPath] = {}
         self._kernel_paths = encrypted
         self._lost_links: dict[PeerName, str] = {}
@@ -153,7 +153,7 @@ class DirectPaths:
                 self._kernel_paths.take_over(peer, short_ids[peer], now)
 
     def credentials_changed(self, now: Instant) -> None:
-        """The members or the password have changed; see ``Rendezvous``."""
+        """The members have changed; see ``Rendezvous``."""
         self._rendezvous.credentials_changed(now)
 
     def refuse(self, peers: frozenset[PeerName], now: Instant) -> None:

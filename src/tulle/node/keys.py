@@ -2,15 +2,12 @@
 
 The sleeve encrypts relayed frames with a secret that it derives from these keys.
 
-Each daemon has a key pair (X25519), and announces the public key in two ways. A member publishes it with a
-signature of its host key, so no other host can announce a key for it, and the password is not needed. For
-older versions, the key is also in this channel without a signature, and the shared secret then depends on the
-password.
+Each daemon has a key pair (X25519), and publishes the public key with a signature of its host key. So no
+other host can announce a key for it. This channel has the key too, but unsigned: it only shows that the peer
+runs tulle.
 
 The key pair is renewed regularly, and no frame is lost while gossip spreads that: peers know the next public
 key in advance, and this host still decrypts with its previous private key for a while.
-
-Keys from before a peer's last start are ignored, because it no longer has the private key.
 
 A missing key fails closed: frames are dropped. The exception is a *keyless* peer, such as Weave Net, which is
 no member and has never announced a key.
@@ -31,11 +28,10 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.node.nat_traversal.agreement import End, common_secret, public_key
 from tulle.node.nat_traversal.path_offers import KEY_SIZE
-from tulle.node.nat_traversal.signatures import NEXT_RELAY_KEY
 from tulle.node.peer_values import PeerValues
 
-SIGNED = "relayed"
-"""The name under which members publish their keys."""
+SIGNED, NEXT_RELAY_KEY = "relayed", "relayed-next"
+"""The names under which members publish their current and their next key."""
 
 OVERLAP = 300.0
 """Seconds for which the previous key pair stays valid. No further renewal happens in this time."""
@@ -43,25 +39,16 @@ OVERLAP = 300.0
 KEY_DELAY = 5.0
 """Seconds within which the key of a new peer follows its description in the topology."""
 
-_PURPOSE, _SIGNED_PURPOSE = b"tulle end to end 1", b"tulle end to end 2"
-_SIGNED_MARK = b"s"
+_PURPOSE = b"tulle end to end 2"
 
 
 class PublicKeys(PeerValues):
-    """The gossip channel "tulle-keys". ``members`` is None if this host has no host key."""
+    """The gossip channel "tulle-keys"."""
 
     name = "tulle-keys"
     what = "public keys"
 
-    def __init__(
-        self,
-        me: PeerName,
-        uid: int,
-        password: bytes,
-        mtu: int,
-        rng: Random,
-        members: MembersChannel | None = None,
-    ) -> None:
+    def __init__(self, me: PeerName, uid: int, mtu: int, rng: Random, members: MembersChannel) -> None:
         self._rng = rng
         # This host's previous, current and next private key
         seed = rng.randbytes(KEY_SIZE)
@@ -71,7 +58,6 @@ class PublicKeys(PeerValues):
         self._step_at = math.inf
         """When to drop the previous key pair, or else to renew the current one."""
         super().__init__(me, uid, public_key(self._private))
-        self._first_password = password
         self._mtu = mtu
         self._members = members
         self._last_inputs: tuple[int, object, object] = (-1, None, None)
@@ -79,8 +65,7 @@ class PublicKeys(PeerValues):
         self._last_command: object = None  # the last result of ``collect``, which is not repeated
 
         # The public keys of the peers
-        self._keys: Mapping[PeerName, bytes] = {}
-        """The current key of each peer. A key that was signed has the extra byte ``_SIGNED_MARK``."""
+        self._keys: Mapping[PeerName, bytes] = {}  # the current key of each peer
         self._next_keys: Mapping[PeerName, bytes] = {}  # the key of each peer after its next renewal
         self._previous_keys: dict[PeerName, bytes] = {}
         """The keys of peers before their last renewal, for frames that gossip has overtaken."""
@@ -100,7 +85,7 @@ class PublicKeys(PeerValues):
             return
         if not self._previous_private:
             self.renew(now)
-        elif self._members is None or self._members.published(self._me, SIGNED) == public_key(self._private):
+        elif self._members.published(self._me, SIGNED) == public_key(self._private):
             self._previous_private = b""
             self.generation += 1
             self._schedule_renewal(now.mono - OVERLAP)  # counted from the last renewal
@@ -124,7 +109,7 @@ class PublicKeys(PeerValues):
 
     def collect(self, now: Instant, relay_only: frozenset[PeerName] = frozenset()) -> list[EncryptEndToEnd]:
         """The keys for the sleeve, if they or ``relay_only`` have changed; see ``EncryptEndToEnd``."""
-        view = self._members.view if self._members is not None else None
+        view = self._members.view
         generation, last_view, last_relay_only = self._last_inputs
         is_same = generation == self.generation and last_view is view and last_relay_only == relay_only
         if is_same and now.mono < self.next_deadline():
@@ -132,7 +117,7 @@ class PublicKeys(PeerValues):
         self._last_inputs = self.generation, view, relay_only
         others = self._known.keys() - {self._me}  # the topology's peers
         self._read_keys(others)
-        self._find_keyless(others.difference(view.keys, view.ephemeral) if view else others, now.mono)
+        self._find_keyless(others.difference(view.keys, view.ephemeral), now.mono)
         other_keys = {  # besides a peer's current key, the sleeve accepts its next and its previous one
             peer: (key, self._previous_keys[peer]) if peer in self._previous_keys else (key,)
             for peer, key in self._next_keys.items()
@@ -160,18 +145,18 @@ class PublicKeys(PeerValues):
         self._step_at = renewal_time(since, int.from_bytes(public_key(self._private), "little"))
 
     def _publish(self) -> None:
-        if self._members is not None:
-            self._members.publish(SIGNED, public_key(self._private))
-            self._members.publish(NEXT_RELAY_KEY, public_key(self._next_private))
+        self._members.publish(SIGNED, public_key(self._private))
+        self._members.publish(NEXT_RELAY_KEY, public_key(self._next_private))
 
     def _read_keys(self, peers: set[PeerName]) -> None:
         """Update the peers' current, previous and next keys. A peer has renewed if it uses its next key."""
-        before, self._keys = self._keys, {peer: key for peer in peers if (key := self._key_of(peer))}
+        published = self._members.published
+        before, self._keys = self._keys, {peer: key for peer in peers if (key := published(peer, SIGNED))}
         unchanged = [peer for peer in self._previous_keys if self._keys.get(peer) == before[peer]]
         renewed = [peer for peer, next_key in self._next_keys.items() if self._keys.get(peer) == next_key]
         self._previous_keys = {peer: self._previous_keys[peer] for peer in unchanged}
         self._previous_keys |= {peer: before[peer] for peer in renewed}
-        self._next_keys = {peer: key for peer in self._keys if (key := self._signed(peer, NEXT_RELAY_KEY))}
+        self._next_keys = {peer: key for peer in self._keys if (key := published(peer, NEXT_RELAY_KEY))}
 
     def _find_keyless(self, non_members: set[PeerName], now: float) -> None:
         if len(self._had_key) > MAX_PEERS:  # ephemeral hosts come and go without end
@@ -187,25 +172,10 @@ class PublicKeys(PeerValues):
         """Whether relayed frames to this peer are encrypted for it, or else dropped."""
         return peer not in self._keyless
 
-    def _key_of(self, peer: PeerName) -> bytes | None:
-        if self._members is None or not self._members.has_key(peer):
-            return self.value_of(peer)
-        return self._signed(peer, SIGNED)  # any relay could forge the unsigned key
-
-    def _signed(self, peer: PeerName, purpose: str) -> bytes | None:
-        signed = None if self._members is None else self._members.published(peer, purpose)
-        return None if signed is None else signed + _SIGNED_MARK
-
     def _shared_secret(self, private: bytes, peer: PeerName, key: bytes) -> bytes | None:
         """The secret shared with a peer that has this key; None if the key is invalid."""
-        public, is_signed = key[:KEY_SIZE], len(key) > KEY_SIZE
-        password, purpose = (None, _SIGNED_PURPOSE) if is_signed else (self._password(), _PURPOSE)
-        me, other = End(self._me, public_key(private)), End(peer, public)
+        me, other = End(self._me, public_key(private)), End(peer, key)
         try:
-            return common_secret(private, me, other, password, purpose)
+            return common_secret(private, me, other, None, _PURPOSE)
         except (BadMessage, ValueError):
             return None
-
-    def _password(self) -> bytes:
-        """The current password, on which secrets shared with older versions depend."""
-        return self._first_password if self._members is None else self._members.password

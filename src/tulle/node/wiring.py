@@ -74,7 +74,7 @@ def create_parts(
 
     ``members``: the channel of host keys; None if this host has no key. ``records``: its stored state.
     """
-    name, uid, port, password = config.mesh.name, config.mesh.uid, config.mesh.port, config.mesh.password
+    name, uid, port = config.mesh.name, config.mesh.uid, config.mesh.port
     mesh_config = replace(
         config.mesh,
         short_id=restored_short_id(records),
@@ -101,7 +101,7 @@ def create_parts(
         vxlan=VxlanTransport(None, config.mtu, port + 1, rng.getrandbits(64), sleeve.schedule),
         sleeve=sleeve,
         direct_paths=direct_paths,
-        keys=PublicKeys(name, uid, password, config.mtu, rng, members) if password else None,
+        keys=None if members is None else PublicKeys(name, uid, config.mtu, rng, members),
         networks=None
         if ip_range is None
         else NetworkChannel(name, restored_networks(records), ip_range, restored_needs(records)),

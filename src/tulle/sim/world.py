@@ -101,14 +101,14 @@ class World:
     def rotate(self, number: int, password: bytes) -> None:
         """An operator changes the password of all hosts."""
         if self.machines[number].rotate(password):
-            self._old_password |= set(self.settings.keyless)
+            self._old_password |= {*self.settings.keyless, *self.settings.weave_net}
 
     def revoke(self, number: int, victim: int, password: bytes) -> None:
         """An operator revokes a host. This is ignored if the operator's host is itself revoked."""
         if self.machines[number].revoke(self.machines[victim], password):
             if number not in self.revoked:
                 self.revoked.add(victim)
-            self._old_password |= set(self.settings.keyless)
+            self._old_password |= {*self.settings.keyless, *self.settings.weave_net}
 
     def restart_router(self, site: int, new_address: bool, keeps_ports: bool) -> None:
         router = self.routers[site]

@@ -21,6 +21,7 @@ from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import DirectPathDown, DirectPathUp, Established, Lost, Neighbour
 from tulle.instant import Instant
+from tulle.membership.channel import MembersChannel
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.load import Load
@@ -45,7 +46,6 @@ class FakeMesh:
     """As much of a mesh as direct paths ask."""
 
     self_name: PeerName
-    password: bytes | None = b"secret"
     others: set[PeerName] = field(default_factory=set)
     established: set[PeerName] = field(default_factory=set)
     channels: list[Channel] = field(default_factory=list)
@@ -55,7 +55,7 @@ class FakeMesh:
 
     @property
     def config(self) -> MeshConfig:
-        return MeshConfig(self.self_name, "me", 1, password=self.password)
+        return MeshConfig(self.self_name, "me", 1)
 
     @property
     def routes(self) -> FakeRoutes:
@@ -103,12 +103,12 @@ class Host:
         network: Network,
         ip: str,
         clock: Callable[[], Instant],
-        password: bytes | None = b"secret",
+        members: MembersChannel | None = None,
     ) -> None:
         self.name = name
-        self.mesh = FakeMesh(name, password)
+        self.mesh = FakeMesh(name)
         self.sleeve = SleeveTransport(name, 1376, PORT)
-        self.direct_paths = DirectPaths(cast(Mesh, self.mesh), self.sleeve, OVERLAY, Random(name))
+        self.direct_paths = DirectPaths(cast(Mesh, self.mesh), self.sleeve, OVERLAY, Random(name), members)
         self.log: list[str] = []
         self.linked: set[PeerName] = set()
         """Neighbours that frames reach by the link's own path."""

@@ -39,7 +39,7 @@ def fuzz_rendezvous(data: bytes) -> None:
     source, now, attempts = Source(data), Instant(1000.0, 0.0), [0]
     local_addresses = LocalAddresses(6783, None)
     local_addresses.set_local(outside([IPv4Interface("192.168.1.5/24")]))
-    rendezvous = Rendezvous(ME, b"password", local_addresses, Random(1))
+    rendezvous = Rendezvous(ME, local_addresses, Random(1))
     rendezvous.set_peers(set(PEERS), set(), set(), now)
     introduced = 0
     while source.more():

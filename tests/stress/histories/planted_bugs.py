@@ -189,8 +189,8 @@ BUGS = {
     "forgotten-key-means-plaintext": Bug(
         (Promise.NO_PLAINTEXT,),
         "node/keys.py",
-        "self._find_keyless(others.difference(view.keys, view.ephemeral) if view else others, now.mono)",
-        "self._keyless = frozenset({*others, *(view.keys if view else ())} - self._keys.keys() - {self._me})",
+        "self._find_keyless(others.difference(view.keys, view.ephemeral), now.mono)",
+        "self._keyless = frozenset({*others, *view.keys} - self._keys.keys() - {self._me})",
         "restart daemon",
     ),
     "wireguard-relays-get-plaintext": Bug(

@@ -32,8 +32,9 @@ def life(name: PeerName, uid: int = UID) -> PeerSummary:
     return PeerSummary(name, "", uid, 1, None, ())
 
 
-def keys(me: PeerName = ME, seed: int = 1, password: bytes = b"secret") -> PublicKeys:
-    made = PublicKeys(me, UID, password, 1376, Random(seed))
+def keys(me: PeerName = ME, seed: int = 1) -> PublicKeys:
+    """Of a host that knows no other member."""
+    made = PublicKeys(me, UID, 1376, Random(seed), Lab(1).hosts[1])
     made.known_peers({name: life(name) for name in (ME, FRIEND, OTHER)})
     return made
 
@@ -78,28 +79,15 @@ def test_order_and_repetition_of_messages_do_not_matter(
     assert everything(one) == everything(other)
 
 
-def test_two_peers_share_a_secret_that_depends_on_the_password() -> None:
-    pair = [keys(ME, 1), keys(FRIEND, 2)]
-    for one, other in (pair, pair[::-1]):
-        assert tell(one, everything(other))
-    mine, theirs = map(order_of, pair)
-    common = mine.common(FRIEND, mine.keys[FRIEND])
-    assert common is not None
-    assert common == theirs.common(ME, theirs.keys[ME])
-    for stranger in (keys(OTHER, 3), keys(ME, 1, b"other")):
-        assert order_of(stranger).common(FRIEND, mine.keys[FRIEND]) != common
-
-
 def test_an_invalid_public_key_gives_no_secret() -> None:
     assert order_of(keys()).common(FRIEND, bytes(32)) is None
 
 
-def test_new_keys_are_reported_once_and_forwarded() -> None:
+def test_unsigned_keys_are_forwarded_but_not_used() -> None:
     one, payload = keys(), everything(keys(FRIEND, 2))
     assert set(order_of(one).keys) == set()
     assert tell(one, payload) == {FRIEND}
     assert one.value_of(FRIEND)
-    assert set(order_of(one).keys) == {FRIEND}
     assert tell(one, payload) == frozenset()
     assert one.collect(at(0)) == []
     assert one.encode_some("weave", frozenset((FRIEND,)), at(0)) == [payload]
@@ -110,12 +98,12 @@ def test_a_peer_corrects_wrong_data_about_itself() -> None:
     now_living, former = sorted((keys(ME, 8), keys(ME, 9)), key=everything)  # the greater record wins
     friend = keys(FRIEND, 2)
     tell(friend, everything(former))
-    before = order_of(friend).keys[ME]
+    before = friend.value_of(ME)
     assert tell(now_living, everything(friend)) == {FRIEND}
     now_living.tick(at(0))
     assert now_living.outbox == [Broadcast(frozenset((ME,)))]
     assert tell(friend, everything(now_living)) == {ME}
-    assert order_of(friend).keys[ME] != before
+    assert friend.value_of(ME) != before
     lie = everything(keys(ME, 10))[:7] + (99).to_bytes(8, "big") + bytes(40)
     tell(now_living, lie, 0)
     now_living.tick(at(MIN_INTERVAL / 2))
@@ -145,16 +133,13 @@ def test_departed_and_unknown_peers_are_forgotten() -> None:
     assert not one.value_of(first)
 
 
-def test_keys_from_before_a_restart_are_not_used() -> None:
+def test_values_from_before_a_restart_are_ignored() -> None:
     one = keys()
     tell(one, everything(keys(FRIEND, 2)))
-    assert set(order_of(one).keys) == {FRIEND}
+    assert one.value_of(FRIEND)
     one.known_peers({FRIEND: life(FRIEND, UID + 1)})
     one.topology_changed()
     assert not one.value_of(FRIEND)
-    assert order_of(one).keys == {}
-    one.topology_changed()
-    assert one.collect(at(0)) == [], "nothing new"
 
 
 def test_unknown_formats_are_ignored() -> None:
@@ -186,9 +171,9 @@ def test_any_message_is_parsed_or_refused(payload: bytes) -> None:
 # -- hosts with host keys -----------------------------------------------------------------------------------
 
 
-def signing(lab: Lab, number: int, password: bytes = b"secret") -> PublicKeys:
+def signing(lab: Lab, number: int) -> PublicKeys:
     """The keys of a host that has a host key."""
-    made = PublicKeys(PeerName(number), UID, password, 1376, Random(number), lab.hosts[number])
+    made = PublicKeys(PeerName(number), UID, 1376, Random(number), lab.hosts[number])
     made.known_peers({PeerName(name): life(PeerName(name)) for name in lab.hosts})
     return made
 
@@ -203,7 +188,7 @@ def shared(one: EncryptEndToEnd, other: EncryptEndToEnd) -> bytes:
 
 def test_keys_for_relayed_traffic_of_members_do_not_depend_on_the_password() -> None:
     lab = Lab(2)
-    hosts = [signing(lab, 1, b"one"), signing(lab, 2, b"other")]
+    hosts = [signing(lab, 1), signing(lab, 2)]
     lab.introduce()
     orders = [order_of(host) for host in hosts]
     before = shared(*orders)
@@ -223,24 +208,12 @@ def test_no_other_host_can_announce_the_key_of_a_member() -> None:
     assert hosts[0].collect(at(0)) == []
 
 
-def test_with_older_versions_the_current_password_is_used() -> None:
-    lab = Lab(2)
-    ours, old = signing(lab, 1, b"one"), keys(OTHER, 5, b"a new password")
-    lab.introduce()
-    lab.hosts[1].rotate(b"a new password")
-    lab.settle()
-    ours.known_peers({OTHER: life(OTHER)})
-    tell(ours, everything(old))
-    tell(old, everything(ours))
-    shared(order_of(ours), order_of(old))
-
-
 def test_only_a_peer_that_never_announces_a_key_becomes_keyless() -> None:
     one = keys()
     tell(one, everything(keys(FRIEND, 2)))
     assert not order_of(one).keyless
     one.peers_gone([FRIEND])
-    assert not order_of(one).keyless
+    assert one.collect(at(0)) == []
     assert one.next_deadline() == KEY_DELAY
     assert [order.keyless for order in one.collect(at(KEY_DELAY))] == [{OTHER}]
 

@@ -19,9 +19,7 @@ NAMES = {ShortId(number): PeerName(number) for number in (1, 2)}
 class Pair:
     def __init__(self) -> None:
         self.lab = Lab(2)
-        self.keys = {
-            name: PublicKeys(name, 7, b"", MTU, Random(name), self.lab.hosts[name]) for name in NAMES
-        }
+        self.keys = {name: PublicKeys(name, 7, MTU, Random(name), self.lab.hosts[name]) for name in NAMES}
         self.ends = {name: End(name) for name in NAMES}
         for name in NAMES:
             self.keys[name].known_peers(dict.fromkeys(NAMES, SimpleNamespace(uid=7)))

@@ -36,6 +36,8 @@ from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.host_key import HostKey
 from tulle.mesh.mesh import MeshConfig
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Writable
 from tulle.mesh.peername import PeerName
@@ -208,7 +210,9 @@ class World:
             name, f"h{number}", uid, password=password, transports=self.transports, discovery=self.discovery
         )
         ipam, domain = (None, None) if only_mesh else (config, DOMAIN)
-        parts = create_parts(NodeConfig(mesh_config, version, 1376, ipam, domain), None, disk.load(), rng)
+        this_host = ThisHost(HostKey.from_seed(bytes([number]) * 32), name, f"h{number}", password, None)
+        members = MembersChannel(this_host, rng, disk.load()) if password else None
+        parts = create_parts(NodeConfig(mesh_config, version, 1376, ipam, domain), members, disk.load(), rng)
         parts = replace(parts, vxlan=cast(VxlanTransport, transport))
         node = Node(parts, write or synchronous(disk.commit), self.now, adopted)
         member = self.members[f"10.0.0.{number}"] = Member(f"10.0.0.{number}", node, transport, disk)

@@ -54,13 +54,13 @@ def revoked_on_two_sides(plan: Plan) -> None:
     plan.do(Converge(60))
 
 
-@scenario("new-password-among-old-versions")
-def new_password_among_old_versions(plan: Plan) -> None:
-    """Hosts without keys, such as Weave Net hosts, are normal peers. A new password disconnects only them."""
-    old = tuple(sorted(plan.rng.sample(range(1, 7), 2)))
-    plan.cluster(Settings(hosts=6, password=b"first", keyless=old))
+@scenario("new-password-among-weave-net")
+def new_password_among_weave_net(plan: Plan) -> None:
+    """Weave Net hosts, which have no keys, are normal peers. A new password disconnects only them."""
+    weave_net = tuple(sorted(plan.rng.sample(range(1, 7), 2)))
+    plan.cluster(Settings(hosts=6, password=b"first", weave_net=weave_net))
     plan.do(Converge())
-    new = [host for host in plan.hosts if host not in old]
+    new = [host for host in plan.hosts if host not in weave_net]
     plan.do(Rotate(plan.rng.choice(new), _password(plan)))
     plan.wait(plan.rng.random() * 5)
     user, victim = plan.rng.sample(new, 2)

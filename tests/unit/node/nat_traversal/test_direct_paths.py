@@ -1,6 +1,7 @@
 """Direct paths: the rendezvous and the sleeve at work together, between two peers and a wire between them."""
 
 import pytest
+from membership.members_lab import Lab as MembersLab
 
 from sim.nat.internet import Network
 from sim.nat.peers import Host, short_id
@@ -22,13 +23,15 @@ IDS = {LOW: short_id(LOW), HIGH: short_id(HIGH)}
 class World:
     """Two hosts on one LAN, which can be cut. Messages over the mesh arrive immediately."""
 
-    def __init__(
-        self, low_password: bytes | None = b"secret", high_password: bytes | None = b"secret"
-    ) -> None:
+    def __init__(self, members: tuple[PeerName, ...] = (LOW, HIGH)) -> None:
+        """``members``: the hosts that belong to an encrypted cluster."""
+        lab = MembersLab(2)
+        lab.introduce()
+        channels = {name: lab.hosts[name] for name in members}
         self.now = Instant(1000.0, 0.0)
         self.network, self.nowhere = Network(), Network()
-        self.low = Host(LOW, self.network, "192.168.1.5", lambda: self.now, low_password)
-        self.high = Host(HIGH, self.network, "192.168.1.6", lambda: self.now, high_password)
+        self.low = Host(LOW, self.network, "192.168.1.5", lambda: self.now, channels.get(LOW))
+        self.high = Host(HIGH, self.network, "192.168.1.6", lambda: self.now, channels.get(HIGH))
         self.low.know(HIGH)
         self.high.know(LOW)
 
@@ -177,22 +180,24 @@ def test_a_lost_direct_path_to_a_lost_peer_is_closed_after_a_while(world: World,
     assert low.open_paths == []
 
 
-@pytest.mark.parametrize("password", [None, b"another"])
-def test_peers_with_different_passwords_do_not_meet(password: bytes | None) -> None:
-    world = World(high_password=password)
+@pytest.mark.parametrize("member", [LOW, HIGH])
+def test_a_member_meets_no_peer_without_a_host_key(member: PeerName) -> None:
+    world = World((member,))
     world.run(20)
     assert world.low.direct_paths.hops() == {}
 
 
 def test_without_a_password_paths_are_plain() -> None:
-    world = World(None, None)
+    world = World(())
     world.run(4)
     assert world.low.direct_paths.hops() != {}
     assert [path.keys for path in world.low.open_paths] == [None]
 
 
-def test_false_offers_cause_only_a_few_small_packets(world: World, high: Host) -> None:
+def test_false_offers_cause_only_a_few_small_packets() -> None:
     """An offer that names hosts which have nothing to do with it, followed by a go."""
+    world = World(())
+    high = world.high
     victims = [UdpAddress(f"203.0.113.{number}", 53) for number in range(1, 9)]
     lie = Offer(1, public_key(b"p" * 32), tuple(Candidate(Origin.SEEN, victim) for victim in victims))
     for message in (lie, Go(1)):
