@@ -14,6 +14,7 @@ import click
 from tulle.cli.click_commands import Cli
 from tulle.cli.program_name import Personality
 from tulle.cli.session import JOIN_TOKEN, discard
+from tulle.control_characters import escape_lines
 from tulle.errors import StorageError, UserError, shortage
 
 CANNOT = 1
@@ -71,7 +72,7 @@ def _typed_command(ctx: click.Context) -> str:
 
 
 def _fail(where: str, text: str, status: int) -> int:
-    text = JOIN_TOKEN.sub("(a join token)", text)
+    text = escape_lines(JOIN_TOKEN.sub("(a join token)", text))
     line = f"{where}: {text}"
     if "JOURNAL_STREAM" in os.environ:
         from logging import ERROR

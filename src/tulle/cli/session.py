@@ -16,6 +16,7 @@ from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.api.validation import check_name
 from tulle.cli.program_name import WEAVE, Personality
 from tulle.config.lists import split_list
+from tulle.control_characters import escape_line, escape_lines
 from tulle.errors import UserError
 
 DEFAULT_STATE_DIR = "/var/lib/tulle"
@@ -102,7 +103,12 @@ def may_be_missing(session: Session, *others: type[UserError]) -> Generator[None
 
 
 def say(text: str) -> None:
-    """Print a result."""
+    """Print a result, with its control characters escaped."""
+    say_raw(escape_lines(text))
+
+
+def say_raw(text: str) -> None:
+    """Print a result whose control characters are intended."""
     if sys.stdout is None:
         raise UserError("nothing can be printed: standard output is closed")
     click.echo(text, nl=not text.endswith("\n") if text else False)
@@ -124,6 +130,7 @@ def discard(stream: TextIO) -> None:
 
 def say_table(rows: Sequence[Sequence[str]]) -> None:
     """Print rows in aligned columns; the first row is the header."""
+    rows = [list(map(escape_line, row)) for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     say("\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows))
 
@@ -145,7 +152,7 @@ def text_output(as_json: bool) -> AbstractContextManager[object]:
 def note(text: str) -> None:
     """Print a message to standard error. A closed terminal must not stop a command between two steps."""
     try:
-        click.echo(text, err=True)
+        click.echo(escape_lines(text), err=True)
     except OSError:
         discard(sys.stderr)
 

@@ -1,8 +1,10 @@
-"""Formats log lines for journald, with priorities."""
+"""Formats log lines: with control characters escaped, and for journald with priorities."""
 
 import logging
 import os
 from typing import TextIO
+
+from tulle.control_characters import escape_line, escape_lines
 
 PLAIN = "%(asctime)s %(levelname)s %(message)s"
 
@@ -23,7 +25,18 @@ def with_priority(level: int, text: str) -> str:
     return "\n".join(f"<{priority}>{line}" for line in text.splitlines())
 
 
-class JournalFormatter(logging.Formatter):
+class EscapingFormatter(logging.Formatter):
+    """Keeps each message on one line, so that a name in it cannot forge another message."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return escape_line(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        """A traceback keeps its lines."""
+        return escape_lines(super().format(record))
+
+
+class JournalFormatter(EscapingFormatter):
     """Leaves out the time, which the journal adds itself."""
 
     def format(self, record: logging.LogRecord) -> str:
@@ -34,4 +47,4 @@ class JournalFormatter(logging.Formatter):
 def formatter_for(stream: TextIO | None) -> logging.Formatter:
     """The formatter for log lines on this stream; None is a file."""
     journal = stream is not None and is_journal(stream)
-    return JournalFormatter("%(message)s") if journal else logging.Formatter(PLAIN)
+    return JournalFormatter("%(message)s") if journal else EscapingFormatter(PLAIN)

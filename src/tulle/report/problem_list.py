@@ -2,6 +2,7 @@
 
 from msgspec import structs
 
+from tulle.control_characters import escape_line
 from tulle.problems import Problem
 from tulle.problems.causes import CAUSES
 from tulle.report.ephemeral import without_ephemeral_hosts
@@ -12,12 +13,13 @@ _CAUSES = {str(code): list(map(str, causes)) for code, causes in CAUSES.items()}
 
 
 def problem_report(problem: Problem) -> ProblemReport:
+    """The texts are escaped here, because hosts with version 0.15 print them as they are."""
     return ProblemReport(
         code=str(problem.code),
         severity=problem.code.severity.value,
-        text=str(problem),
-        facts=problem.facts.rstrip(".:") if problem.remedy else problem.facts,
-        remedy=problem.remedy or problem.code.remedy,
+        text=escape_line(str(problem)),
+        facts=escape_line(problem.facts.rstrip(".:") if problem.remedy else problem.facts),
+        remedy=escape_line(problem.remedy or problem.code.remedy),
         hosts=list(problem.hosts),
         topic=problem.topic,
     )

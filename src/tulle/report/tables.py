@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
+from tulle.control_characters import escape_line
 from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.report.ephemeral import missing_line
@@ -415,4 +416,4 @@ def _switch(enabled: bool) -> str:
 
 
 def _lines(rows: Iterable[str]) -> str:
-    return "".join(f"{row}\n" for row in rows)
+    return "".join(f"{escape_line(row)}\n" for row in rows)

@@ -14,7 +14,8 @@ def test_each_line_has_the_priority_of_its_level() -> None:
     form = JournalFormatter("%(message)s")
     levels = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3}
     for level, priority in levels.items():
-        record = logging.LogRecord("tulle", level, "", 0, "one\ntwo", (), None)
+        record = logging.LogRecord("tulle", level, "", 0, "one", (), None)
+        record.exc_text = "two"
         assert form.format(record) == f"<{priority}>one\n<{priority}>two"
 
 

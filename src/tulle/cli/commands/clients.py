@@ -23,6 +23,7 @@ from tulle.cli.session import (
     pass_session,
     say,
     say_json,
+    say_raw,
     say_result,
     say_table,
 )
@@ -83,7 +84,7 @@ def _print_configurations(name: str, added: Mapping[str, Any]) -> None:
     for gateway in added["gateways"]:
         say(f"# {name} through {gateway['host']}\n{gateway['configuration']}\n")
         if sys.stdout.isatty():
-            say(qr_code(gateway["configuration"]))
+            say_raw(qr_code(gateway["configuration"]))
     _advise(added["gateways"])
     if _may_be_local(IPv4Network(added["subnet"])):
         note(

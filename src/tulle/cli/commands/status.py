@@ -13,7 +13,17 @@ from tulle.cli.commands.health_check import health_check
 from tulle.cli.completion import complete_containers
 from tulle.cli.plain_status import may_have_pending_options
 from tulle.cli.program_name import WEAVE
-from tulle.cli.session import Session, checked, json_option, may_be_missing, note, pass_session, say, say_json
+from tulle.cli.session import (
+    Session,
+    checked,
+    json_option,
+    may_be_missing,
+    note,
+    pass_session,
+    say,
+    say_json,
+    say_raw,
+)
 from tulle.errors import UserError
 from tulle.networks.container_reference import EXPOSED_HOST, parse_container
 
@@ -129,7 +139,7 @@ def report(session: Session, template: str | None) -> None:
     if template is None:
         say(session.client.get("report"))
     else:
-        say(_filled_in(session.client, template))
+        say_raw(_filled_in(session.client, template))
 
 
 def _filled_in(client: Client, template: str) -> str:

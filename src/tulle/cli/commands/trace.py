@@ -8,6 +8,7 @@ import click
 
 from tulle.cli.completion import complete_containers
 from tulle.cli.session import Session, json_option, pass_session, say, say_json
+from tulle.control_characters import escape_line
 from tulle.mesh.peer_addresses import parse_ip_address
 
 NOT_REACHED = 1
@@ -42,7 +43,8 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
         say_json(result)
     else:
         target = f"{'UDP ' * udp}port {port} of {end}" if port is not None else f"{end}{'/udp' * udp}"
-        say(f"{table(result['steps'])}\n{verdict(start, target, result['reached'], result['steps'])}")
+        last_line = escape_line(verdict(start, target, result["reached"], result["steps"]))
+        say(f"{table(result['steps'])}\n{last_line}")
     return 0 if result["reached"] else NOT_REACHED
 
 
@@ -57,7 +59,8 @@ def table(steps: Sequence[Mapping[str, Any]]) -> str:
     width, remarks = max(map(len, hops)), map("; ".join, remarks_at.values())
     lines = [f"{hop:<{width}}   {text}" for hop, text in zip(hops, remarks, strict=True)]
     advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])
-    return "\n".join([*lines, *([""] if advice else []), *(f" * {line}" for line in advice), ""])
+    lines += [*([""] if advice else []), *(f" * {line}" for line in advice), ""]
+    return "\n".join(map(escape_line, lines))
 
 
 def verdict(start: str, target: str, reached: bool, steps: Sequence[Mapping[str, Any]]) -> str:

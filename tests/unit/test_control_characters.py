@@ -1,0 +1,56 @@
+"""Text from labels, names and other hosts reaches no terminal or log with its control characters."""
+
+import json
+import logging
+
+import pytest
+from report.reports import recorded, with_problems
+
+from tulle.cli import session
+from tulle.cli.commands import trace
+from tulle.control_characters import escape_line, escape_lines
+from tulle.daemon.journald import JournalFormatter, formatter_for
+from tulle.features.map.cluster_status import with_cluster
+from tulle.features.map.host_view import HostView
+from tulle.problems import Code, Problem
+from tulle.report import tables
+
+FORGED = "x\x1b[2J\x1b]0;title\x07\x9b\r\nno problems\u202e"
+ESCAPED = r"x\x1b[2J\x1b]0;title\x07\u009b\r\nno problems\u202e"
+
+
+def test_only_control_characters_change() -> None:
+    assert escape_line(FORGED) == escape_line(ESCAPED) == ESCAPED
+    assert escape_lines("l\u00e4den \u2192 h2\n\tnext") == "l\u00e4den \u2192 h2\n\tnext"
+
+
+def test_json_keeps_its_meaning() -> None:
+    assert json.loads(escape_lines(json.dumps([FORGED + "\x7f"], ensure_ascii=False))) == [FORGED + "\x7f"]
+
+
+def test_status_escapes_its_own_problems_and_those_of_other_hosts() -> None:
+    report = with_problems(recorded("three-peers"), Problem(Code.SETTING_UNAPPLIED, FORGED, FORGED))
+    assert report.problems[0].text == f"{ESCAPED}; {ESCAPED}"
+    other = HostView(problems=[FORGED], codes=[(FORGED, "error")])
+    text = tables.status(with_cluster(report, {"02:00:00:00:00:02": other}))
+    assert f"h2: {ESCAPED} [{ESCAPED}]\n" in text
+
+
+def test_commands_escape_what_they_print(capsys: pytest.CaptureFixture[str]) -> None:
+    session.say_table([("NAME", "HOST"), (FORGED, "h1")])
+    assert capsys.readouterr().out.splitlines()[1:] == [f"{ESCAPED}  h1"]
+    session.say(FORGED)
+    session.note(FORGED)
+    assert list(capsys.readouterr()) == [ESCAPED.replace(r"\n", "\n") + "\n"] * 2
+    step = {"place": "db", "detail": "", "status": "ok", "text": FORGED, "advice": FORGED}
+    assert trace.table([step]) == f"db   {ESCAPED}\n\n * {ESCAPED}\n"
+
+
+@pytest.mark.parametrize("formatter", [formatter_for(None), JournalFormatter()])
+def test_a_log_message_is_one_line_and_its_traceback_is_escaped(formatter: logging.Formatter) -> None:
+    error = ValueError(FORGED)
+    record = logging.LogRecord("tulle", logging.ERROR, "", 1, "%s", (FORGED,), (ValueError, error, None))
+    message, *traceback = formatter.format(record).split("\n")
+    assert message.endswith(ESCAPED)
+    assert traceback
+    assert all(line.isprintable() for line in traceback)
