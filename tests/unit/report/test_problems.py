@@ -135,7 +135,7 @@ def test_many_lost_peers_share_a_line() -> None:
     entries = [entry(f"02:00:00:00:01:{number:02}", known=False) for number in range(99)]
     *single, rest = lines_of(with_ipam(entries=entries))
     assert len(single) == 5
-    assert rest.endswith("and 89 more; `tulle status ipam` lists all")
+    assert rest.endswith("and 89 more; the same remedy applies, and `tulle status ipam` lists all")
 
 
 def test_hosts_that_share_a_line_keep_their_codes() -> None:
@@ -193,7 +193,8 @@ def test_one_line_says_all_about_a_missing_host() -> None:
     router = msgspec.structs.replace(report.router, connections=[down])
     report = msgspec.structs.replace(report, router=router)
     line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(report))
-    assert "25.0% of the addresses (no route to host); if it is gone for good, run `tulle host rm" in line
+    assert "25.0% of the addresses (no route to host); check that h3 is powered on" in line
+    assert "Only if it is gone for good, run `tulle host rm" in line
     member = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="revoked")
     line = provoked_alone(
         Code.ADDRESSES_STRANDED, find_problems(msgspec.structs.replace(report, members=[member]))
@@ -242,9 +243,9 @@ def test_a_host_that_may_be_restarting_is_not_removed() -> None:
     router = msgspec.structs.replace(report.router, awaited=[lost.name], unreachable=[lost])
     report = msgspec.structs.replace(report, router=router)
     line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(report))
-    assert line.endswith(
-        "(h3) has been unreachable for a short time and owns 25.0% of the addresses; it may be restarting"
-    )
+    assert "(h3) has been unreachable for a short time and owns 25.0% of the addresses" in line
+    assert "check that h3 is powered on and runs tulle, and that TCP and UDP port 6783 pass" in line
+    assert "host rm" not in line
     assert "host rm" not in ipam_status(report)
 
 
@@ -254,8 +255,8 @@ def test_a_new_daemon_does_not_know_how_long_a_host_has_been_away() -> None:
     line = provoked_alone(
         Code.HOST_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
     )
-    assert line.endswith(
-        "(h3) has not been reached since this daemon started, and owns 25.0% of the addresses"
+    assert (
+        "(h3) has not been reached since this daemon started, and owns 25.0% of the addresses; check" in line
     )
 
 
