@@ -22,7 +22,11 @@ class Mode(enum.Flag):
     UNAUTHENTICATED = enum.auto()
     VXLAN = KERNEL_PATH | NO_WIREGUARD
     BARE = UNAUTHENTICATED | ALWAYS_IPV6
-    """The daemon's own defaults: the lab adds nothing to the arguments of ``launch``."""
+    """No encryption, and IPv6 everywhere: the lab adds nothing to the arguments of ``launch``."""
+
+    def environment(self) -> dict[str, str]:
+        """The variables for every command and daemon. Released versions ignore those that they lack."""
+        return {"TULLE_UNAUTHENTICATED": "1"} if Mode.UNAUTHENTICATED in self else {}
 
     def settings(self) -> dict[str, str]:
         """The variables in the service's settings file."""

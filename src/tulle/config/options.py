@@ -54,6 +54,7 @@ class LaunchOptions(ProxyOptions):
     resume: bool = False
     password: str | None = field(default=None, repr=False)
     invitation: Invitation | None = None
+    unauthenticated: bool = False  # permits a first start without credentials; credentials take precedence
     name: PeerName | None = None  # None: the saved peer ID, or a random ID at the first start
     nickname: str = field(default_factory=lambda: socket.gethostname() or "localhost")
     host: str | None = None  # None: accept peers on every address
@@ -99,7 +100,6 @@ class LaunchOptions(ProxyOptions):
     socket: str = DEFAULT_SOCKET
     # Users cannot set the rest.
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
-    unconfigured: bool = False  # no option concerns a cluster, except one that the host has left
     is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
     trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
     # What the user has set, if anything, because a Kubernetes node replaces the defaults.
@@ -172,7 +172,7 @@ def _path(text: str) -> str:
 
 def _password(text: str) -> str:
     if not text:
-        raise UserError("the password is empty; leave the flag out to run without encryption")
+        raise UserError("the password is empty; give one, or replace the flag with --unauthenticated")
     if _NEXT_SETTING.search(text):
         raise UserError("the password continues with the next setting; a quotation mark is missing after it")
     try:
@@ -251,7 +251,7 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
     "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # users write -H=ADDR, as for Docker
 }
-_DERIVED = ("settings_problems", "unconfigured", "is_upgraded", "trusts_no_subnet")
+_DERIVED = ("settings_problems", "is_upgraded", "trusts_no_subnet")
 """Fields that users cannot give as flags."""
 
 SWITCHES = tuple(

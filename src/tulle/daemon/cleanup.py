@@ -38,7 +38,6 @@ from tulle.host.nftables.stale_tables import StaleTables
 from tulle.host.state import safeguards
 from tulle.host.state.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.state.store import STATE_FILE, Store
-from tulle.host.system.service_manager import is_supervised
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard import relay
 from tulle.host.wireguard.device import remove_wireguard
@@ -88,8 +87,6 @@ def remove_state(options: LaunchOptions) -> None:
     TraefikFiles(options.state_dir).remove()
     if (files := installed_files(options.plugin_name, options.socket)) is not None:
         files.remove()
-    if is_supervised() and safeguards.is_encrypted(options.state_dir):  # an API client disables no service
-        safeguards.departure_file(options.state_dir).touch()
     safeguards.forget_encryption(options.state_dir)  # last: until now, a restart needs credentials
     log.info("left the cluster; nothing of it remains on this machine")
 

@@ -95,7 +95,7 @@ class Cluster:
         """How to move a host from another cluster to this cluster."""
         address = self.address(caller) or "HOST"
         if not self._client.get_json("report")["Router"]["Encryption"]:
-            return f"run `tulle join {address}` there"
+            return f"run `tulle join --unauthenticated {address}` there"
         return f"run `tulle join --invitation TOKEN {address}` there, with a token from `tulle host invite`"
 
     def invite(self, caller: str, on_failure: ExitStack, report_step: ReportStep) -> dict[str, str | None]:
@@ -114,6 +114,7 @@ class Cluster:
         return {
             "TULLE_PEERS": " ".join(dict.fromkeys(peers)),
             "TULLE_INVITATION": response["invitation"] or None,
+            "TULLE_UNAUTHENTICATED": None if response["invitation"] else "1",
             "TULLE_PASSWORD": None,
             "TULLE_PASSWORD_FILE": None,
             **as_settings(dict(zip(response["options"][::2], response["options"][1::2], strict=True))),
@@ -184,12 +185,12 @@ def _join(
     report_step("starts, and connects")
     with ExitStack() as on_failure:
         _change_settings(shell, cluster.invite(host.caller, on_failure, report_step))
-        shell.run("/usr/bin/tulle enable >/dev/null")
+        shell.run("/usr/bin/tulle up >/dev/null")
         report = json.loads(shell.run("tulle report"))
         if not cluster.wait_for(report["Router"]["Name"]):
             raise UserError(_why_not_connected(shell))
         on_failure.pop_all()
-    _change_settings(shell, {"TULLE_INVITATION": None})  # the join token has been used
+    _change_settings(shell, {"TULLE_INVITATION": None, "TULLE_UNAUTHENTICATED": None})  # for the first start
     return f"connected, as {report['Router']['NickName']}"
 
 

@@ -270,8 +270,8 @@ class Code(Enum):
     )
     NOT_SET_UP = (
         Severity.INFO,
-        "The daemon was first started without credentials, peers and options, so it is unauthenticated.",
-        "Run `tulle init` or `tulle join`. To stay unauthenticated, run `tulle enable`.",
+        "Before its upgrade, the daemon was started without credentials, so it is unauthenticated.",
+        "Run `tulle init` or `tulle join`. To stay unauthenticated, give them `--unauthenticated`.",
     )
     OPEN_TO_ANYBODY = (
         Severity.WARNING,

@@ -22,8 +22,8 @@ def test_detach_takes_an_interface_that_the_container_has_changed(pair: list[Hos
 @also_over_ipv6
 def test_two_commands_bring_up_a_cluster(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
-    one.tulle("daemon", "run")
-    two.tulle("daemon", "run", one.address)
+    one.tulle("daemon", "run", "--unauthenticated")
+    two.tulle("daemon", "run", "--unauthenticated", one.address)
     here, there = one.container("a"), two.container("b")
     ours, theirs = one.attach(here), two.attach(there)
     assert ours.ip != theirs.ip

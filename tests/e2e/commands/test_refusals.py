@@ -97,7 +97,7 @@ def test_a_port_in_use(lab: Lab) -> None:
         "python3", "-c", "import socket,time; s=socket.create_server(('',6783)); time.sleep(1000)"
     )
     wait_until(lambda: "6783" in one.run("ss", "-lnt").stdout)
-    failed = one.refuses("daemon", "run")
+    failed = one.refuses("daemon", "run", "--unauthenticated")
     assert "6783" in failed.stderr
     listener.kill()
     listener.wait()
@@ -155,7 +155,7 @@ def test_the_control_socket_comes_back(lab: Lab) -> None:
 def test_a_range_that_the_host_routes_elsewhere(lab: Lab) -> None:
     one = lab.host()
     one.ip("route add 10.40.0.0/16 via 10.99.0.200")
-    failed = one.refuses("daemon", "run")
+    failed = one.refuses("daemon", "run", "--unauthenticated")
     assert "10.40.0.0/16" in failed.stderr
     one.tulle(*INIT, "--ipalloc-range", "10.200.0.0/16")
 

@@ -20,7 +20,7 @@ def allowed() -> set[str]:
 def launch_as_systemd_would(host: Host, notify: Path) -> None:
     capabilities = ",".join(["-all", *(f"+{name}" for name in sorted(allowed()))])
     confined = ["setpriv", "--bounding-set", capabilities, "--inh-caps", capabilities, "--no-new-privs"]
-    environment = host.environment() | {"NOTIFY_SOCKET": str(notify)}
+    environment = host.environment() | {"NOTIFY_SOCKET": str(notify), "TULLE_UNAUTHENTICATED": "1"}
     with host.log.open("w") as output:
         host.process = host.start(
             *confined, *tulle_program(), "daemon", "run", "--foreground", output=output, env=environment

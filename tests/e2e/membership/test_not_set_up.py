@@ -1,28 +1,38 @@
-"""A daemon whose first start had no credentials, peers or options."""
+"""A host on which the previous release was started without credentials, peers or options."""
+
+import shlex
 
 import pytest
 
 from e2e.public_hosts import OTHER_PUBLIC, PUBLIC, reaches
-from lab import Lab, Mode, wait_until
+from e2e.releases import PREVIOUS_RELEASE, released_host
+from lab import Host, Lab, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
-
-pytestmark = pytest.mark.mode(Mode.BARE)
 
 DEFAULT_DENY = """table inet filter { chain input {
     type filter hook input priority 0; policy drop; iif lo accept; ct state established accept
 }; }"""
 
 
+def upgraded_host(lab: Lab) -> Host:
+    """Its daemon is stopped."""
+    host = released_host(lab, PREVIOUS_RELEASE)
+    host.tulle("daemon", "run")
+    host.tulle("daemon", "stop")
+    host.upgraded = True
+    return host
+
+
 def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peers(lab: Lab) -> None:
-    host, other = lab.host(), lab.host()
+    host, other = upgraded_host(lab), lab.host()
     host.nft(DEFAULT_DENY)
     host.tulle("daemon", "run")
     assert "`tulle init" in provoked(Code.NOT_SET_UP, host.report())
     assert "`tulle init" in (host.state / "tulle.log").read_text()
     host.tulle("status", "--check", "--ignore", "host-overloaded")
 
-    other.launch(host)
+    other.tulle("daemon", "run", "--unauthenticated", host.address)
     wait_until(lambda: "not-set-up" not in host.view("status"), what="a private cluster has no note")
 
     host.ip(f"address add {PUBLIC}/24 dev eth0")
@@ -40,12 +50,29 @@ def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peer
 
 
 def test_a_public_peer_of_a_private_host_fails_the_check(lab: Lab) -> None:
-    host, other = lab.host(), lab.host()
+    host, other = upgraded_host(lab), lab.host()
     other.ip(
         f"address add {OTHER_PUBLIC}/32 dev eth0", f"route add {host.address} dev eth0 src {OTHER_PUBLIC}"
     )
     host.ip(f"route add {OTHER_PUBLIC} dev eth0")
     host.tulle("daemon", "run")
-    other.launch(host)
+    other.tulle("daemon", "run", "--unauthenticated", host.address)
     wait_until(lambda: f"{OTHER_PUBLIC} has joined" in provoked(Code.OPEN_TO_ANYBODY, host.report()))
     assert host.try_tulle("status", "--check").returncode == 1
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("command", ["init", "init --unauthenticated", "join"])
+def test_init_and_join_set_it_up(lab: Lab, command: str, is_running: bool) -> None:
+    host, words = upgraded_host(lab), command.split()
+    if is_running:
+        host.tulle("daemon", "run")
+        host.attach(host.container("web"))
+    if command == "join":
+        (other,) = lab.cluster(1, *(["--container-ipv6", "always"] if is_running else []))
+        words = shlex.split(other.tulle("host", "invite"))[1:]
+    host.tulle(*words)
+    report = host.report()
+    assert report["Router"]["Encryption"] == ("--unauthenticated" not in words)
+    assert len(report["Containers"] or ()) == is_running
+    assert "not set up" not in host.view("status")

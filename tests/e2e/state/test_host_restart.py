@@ -45,7 +45,7 @@ def test_a_new_route_does_not_stop_a_host_that_has_no_container_yet(lab: Lab) ->
 def test_a_conflicting_route_prevents_a_new_cluster_but_not_a_join(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     two.ip(f"route add 10.0.0.0/8 via {one.address}")
-    refused = str(two.refuses("daemon", "run"))
+    refused = str(two.refuses("daemon", "run", "--unauthenticated"))
     assert "overlaps 10.0.0.0/8" in refused
     assert "--ipalloc-range" in refused
     one.launch()

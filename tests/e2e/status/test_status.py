@@ -109,7 +109,7 @@ def test_an_interrupted_launch_leaves_nothing(lab: Lab, interruption: signal.Sig
         return host.run("ip", "link", "show", "tulle", check=False).returncode == 0
 
     for wait_for_step in (wait_for_database, wait_for_first_link):
-        launching = host.start_tulle("daemon", "run")
+        launching = host.start_tulle("daemon", "run", "--unauthenticated")
         wait_for_step(host)
         launching.send_signal(interruption)
         assert launching.wait(60) == 130

@@ -40,7 +40,7 @@ def first(lab: Lab, debian_packages: tuple[Path, Path]) -> Debian:
     """The first host of an encrypted cluster. Its root may log in to the others."""
     machine = Debian(lab, "bookworm", packages=SSH)
     machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
-    machine.sh(f"echo '{SETTINGS}' >>/etc/default/tulle; tulle enable")
+    machine.sh(f"echo '{SETTINGS}' >>/etc/default/tulle; tulle up")
     return machine
 
 
@@ -149,7 +149,9 @@ def test_a_host_that_cannot_be_added_stays_unchanged(
     assert asked[0] == 0, asked[1]
     assert f"bob@{other.address}: connected, as " in asked[1]
 
-    closed.sh(f"apt-get install -y {closed.put(debian_packages[0])}; tulle enable; ip netns add web")
+    closed.sh(
+        f"apt-get install -y {closed.put(debian_packages[0])}; tulle init --unauthenticated; ip netns add web"
+    )
     closed.sh("tulle container attach netns:web")
     refused = first.sh(f"tulle host add root@{closed.address}", check=False)
     assert f"run `tulle join --invitation TOKEN {first.address}`" in refused.stderr
@@ -165,7 +167,7 @@ def test_a_new_host_undoes_everything_if_the_command_never_returns(
 ) -> None:
     machine = Debian(lab, "bookworm", packages=SSH)
     with workplace(MachineShell(machine), "remove_package") as place:
-        machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}; tulle enable")
+        machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}; tulle init --unauthenticated")
         timer = Path(place).name
         assert timer in machine.sh("systemctl list-timers").stdout
         machine.sh(f"systemctl start {timer}.service")  # what the timer does later

@@ -26,7 +26,7 @@ def test_from_the_package_to_a_ping_by_name(
             said = machine.sh(f"apt-get install -y {machine.put(first)}").stdout
             assert "on the first host: tulle init --container-ipv6 on-request" in said
             assert "tulle enable" not in said
-            machine.sh(f"tulle enable {peer}")
+            machine.sh(f"tulle {'join' if peer else 'init'} --unauthenticated {peer}")
         connect_containers(one, two)
         stack = one.sh("grep -F '[stack]' /proc/$(systemctl show --value --property=MainPID tulle)/maps")
         assert stack.stdout.split()[1] == "rw-p"

@@ -40,7 +40,7 @@ class Clients:
         far = other.attach(other.container("far"), "--hostname", "far").ip
         machine.sh(f"apt-get install -y {machine.put(package)}")
         machine.sh(f"rm -f /etc/resolv.conf; echo nameserver {NAME_SERVER} >/etc/resolv.conf")
-        machine.sh(f"tulle enable {other.address}")
+        machine.sh(f"tulle join --unauthenticated {other.address}")
         wait_until(lambda: machine.sh("tulle dns lookup far").stdout, 60, "far is known")
         self._names = {"far": far, EXTERNAL_NAME: EXTERNAL_ADDRESS}
         resolvers, self._outcomes = build_clients(lab.directory / "clients"), []
@@ -106,7 +106,7 @@ def test_no_name_is_denied_during_an_upgrade_or_a_hang(debian_packages: tuple[Pa
 def test_a_daemon_with_other_options_releases_the_sockets(debian_packages: tuple[Path, Path]) -> None:
     with Lab() as lab:
         machine = Debian(lab, "bookworm")
-        machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}; tulle enable")
+        machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}; tulle init --unauthenticated")
         assert service(machine, "NFileDescriptorStore") != "0"
         machine.sh("echo TULLE_OPTIONS=--no-dns >>/etc/default/tulle; systemctl restart tulle")
         assert machine.sh("ss -Hlntu 'sport = 5354 or sport = 6753'").stdout == ""

@@ -42,7 +42,7 @@ def test_without_systemd(debian_packages: tuple[Path, Path]) -> None:
         first, second = (machine.put(package) for package in debian_packages)
         machine.sh(f"apt-get install -y {first}")
         assert "use `tulle daemon run`" in refused(machine, "tulle enable")
-        machine.sh("tulle daemon run")
+        machine.sh("tulle daemon run --unauthenticated")
         ping = attach_two(machine)
         assert (
             "run `tulle daemon stop`, then start it again"
@@ -58,8 +58,8 @@ def test_without_root_and_ebpf(debian_packages: tuple[Path, Path]) -> None:
     with Lab() as lab:
         machine = Debian(lab, "bookworm")
         machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
-        assert "only root can change the services" in refused(machine, f"{AS_NOBODY} tulle enable")
-        machine.sh(f"{WITHOUT_BPF} tulle enable")
+        assert "only root can change the services" in refused(machine, f"{AS_NOBODY} tulle up")
+        machine.sh(f"{WITHOUT_BPF} tulle init --unauthenticated")
         assert "eBPF is missing" in machine.sh("tulle status").stdout
         machine.sh(attach_two(machine))
 
@@ -70,7 +70,7 @@ def test_systemd_restarts_a_daemon_that_hangs(debian_packages: tuple[Path, Path]
         machine = Debian(lab, "bookworm")
         machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
         machine.sh(IMPATIENT)
-        machine.sh("tulle enable")
+        machine.sh("tulle init --unauthenticated")
         ping = attach_two(machine)
         process = machine.sh(MAIN_PROCESS).stdout
         machine.sh(f"kill -STOP {process}")
@@ -90,11 +90,11 @@ def test_wrong_settings_and_a_second_installation(debian_packages: tuple[Path, P
         assert "--mtu: 'wide' is not an MTU" in refused(machine, "tulle enable")
         machine.sh("sed -i 's/ --mtu wide/ --port 0/' /etc/default/tulle")
         assert "--port: '0' is not a port" in refused(machine, "tulle enable")
-        machine.sh("sed -i 's/ --port 0//' /etc/default/tulle; tulle enable")
+        machine.sh("sed -i 's/ --port 0//' /etc/default/tulle; tulle enable --unauthenticated")
         ping = attach_two(machine)
         machine.sh("apt-get remove -y tulle")
         assert "To start it again: tulle up" in machine.sh(f"apt-get install -y {second}").stdout
-        machine.sh("tulle enable")
+        machine.sh("tulle up")
         assert "(web1)" in machine.sh("tulle status").stdout
         assert len(machine.sh("tulle ps").stdout.splitlines()) == 2
         machine.sh(ping)

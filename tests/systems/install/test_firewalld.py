@@ -40,7 +40,8 @@ def test_it_works_as_installed_and_respects_restrictions(
     machine.sh(f"echo '{ZONE_OF_OPENSUSE}' >/usr/lib/firewalld/zones/docker.xml; firewall-cmd --reload")
     before = machine.sh("firewall-cmd --list-all-zones").stdout
     machine.sh("rm /usr/bin/busctl")  # the image has none
-    machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle enable")
+    machine.sh(f"dpkg --install {machine.put(debian_packages[0])}")
+    machine.sh("tulle init --unauthenticated --container-ipv6 always")
     other.launch(machine.address)
     web = backend(other, "web")
     machine.sh(BOX)

@@ -35,7 +35,7 @@ def test_the_image_configures_firewalld(lab: Lab, image: Path) -> None:
     machine = Debian(lab, "trixie", packages=("docker.io", "docker-cli", "firewalld", "dbus"))
     machine.sh(IN_THE_LAB["docker"])
     machine.sh(f"docker load -i {machine.put(image)}")
-    machine.sh("docker run -d --privileged --network host -v /run/dbus:/run/dbus:ro tulle")
+    machine.sh("docker run -d --privileged --network host -v /run/dbus:/run/dbus:ro tulle --unauthenticated")
     configured = (
         "firewall-cmd --zone=trusted --query-interface=tulle; firewall-cmd --list-all | grep 6783.*tcp"
     )

@@ -13,7 +13,7 @@ SIGNALLING_SSH = """\
 tee /run/script | /usr/bin/ssh "$@" || exit
 ! tail -n 4 /run/script | grep -qaF "$STEP" || kill -"$SIGNAL" $PPID
 """
-STEPS = ("copy_atomically", "install_package", "TULLE_PEERS", "tulle enable")
+STEPS = ("copy_atomically", "install_package", "TULLE_PEERS", "tulle up")
 """A part of each script that changes the host."""
 FILES = "find / -xdev -iname '*tulle*' ! -path '/mnt/*'"
 TIMERS_EXPIRE = "for script in /tmp/tulle-*/abandoned; do sh $script; done"
@@ -64,5 +64,5 @@ def test_only_the_attempts_own_changes_are_undone(hosts: tuple[Debian, Debian]) 
     for preparation in ("systemctl enable tulle", "dpkg --remove tulle"):
         new.sh(preparation)
         before = new.sh(f"set +e; {describe}", check=False).stdout
-        interrupt(first, new, "tulle enable", "HUP")
+        interrupt(first, new, "tulle up", "HUP")
         assert new.sh(f"set +e; {describe}", check=False).stdout == before

@@ -105,21 +105,21 @@ def test_from_the_package_to_a_ping_by_name(
                 machine.sh(command.replace("./tulle-*.whl", wheel))
 
         install(0)
-        one.sh("tulle enable")
-        two.sh(f"tulle enable {one.address}")
+        one.sh("tulle init --unauthenticated")
+        two.sh(f"tulle join --unauthenticated {one.address}")
         connect_containers(one, two)
 
         pings = Pings(two, tmp_path / "upgrade")
         install(1)
         for machine in machines:
-            machine.sh("tulle enable")
+            machine.sh("tulle up")
             assert f"Version: {__version__}.post1\n" in machine.sh("tulle status").stdout
         assert pings.lost() == 0
 
         pings = Pings(two, tmp_path / "both")
         said = two.sh(f"apt-get install -y {two.put(debian_packages[0])}").stdout
         assert "/usr/local/bin/tulle down && /usr/bin/tulle up" in said
-        refused = two.sh("/usr/bin/tulle enable", check=False)
+        refused = two.sh("/usr/bin/tulle up", check=False)
         assert "run `/usr/local/bin/tulle down` first" in refused.stderr
         two.sh("apt-get purge -y tulle; systemctl restart tulle; tulle status")
         assert one.address in two.sh("cat /etc/default/tulle").stdout

@@ -42,7 +42,8 @@ SETTINGS = {
 def test_a_unit_on_the_network(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     one, two = Debian(lab, "trixie", packages=["podman"]), Debian(lab, "trixie")
     for machine, peer in ((one, ""), (two, one.address)):
-        machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}; tulle enable {peer}")
+        machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
+        machine.sh(f"tulle {'join' if peer else 'init'} --unauthenticated {peer}")
     one.sh("mkdir -p /etc/containers/systemd")
     for name, text in SETTINGS.items():
         lines = "\n".join(line.strip() for line in text.splitlines())

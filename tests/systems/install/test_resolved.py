@@ -61,7 +61,8 @@ def test_curl_on_the_host(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     others = "ip route; cat /run/systemd/resolve/resolv.conf /etc/resolv.conf; getent hosts printer.example"
     before = wait_until(lambda: one.sh(others).stdout, what="the DNS server of the LAN answers")
 
-    one.sh(f"apt-get install -y {one.put(debian_packages[0])}; tulle enable")
+    one.sh(f"apt-get install -y {one.put(debian_packages[0])}")
+    one.sh("tulle init --unauthenticated --container-ipv6 always")
     two.launch(one.address)
     box = two.container("web")
     two.attach(box, "--hostname", "web")
@@ -117,7 +118,8 @@ def test_no_name_is_denied_while_the_service_restarts(lab: Lab, debian_packages:
     router.ip(f"address add {ROUTER}/24 dev eth0")
     router.start("dnsmasq", "--keep-in-foreground", "--conf-file=", "--pid-file=", "--local=/#/", "-R")
     one.sh(f"ip route add default via {ROUTER}; {OF_THE_LAN}")
-    one.sh(f"apt-get install -y {one.put(debian_packages[0])}; tulle enable")
+    one.sh(f"apt-get install -y {one.put(debian_packages[0])}")
+    one.sh("tulle init --unauthenticated --container-ipv6 always")
     two.launch(one.address)
     address = str(two.attach(two.container("db"), "--hostname", "db").ip)
     one.sh("ip netns add client; tulle container attach netns:client")

@@ -32,6 +32,12 @@ case $1 in disable | restart) step ;; esac
 exit $status
 """
 """The steps: after the password, the settings, `enable` and the start; before and after `disable`."""
+NOT_SET_UP = """tulle init --unauthenticated; systemctl stop tulle; echo >/etc/default/tulle
+/usr/lib/tulle/bin/python3 -I -c "from tulle.host.state.store import Store
+from tulle.features.membership.setup import NOT_SET_UP
+Store('/var/lib/tulle/tulle.db').commit([NOT_SET_UP])"
+systemctl start tulle"""
+"""Gives a host the state that it has after `systemctl enable --now tulle` with 0.15."""
 SIGNALS = pytest.mark.parametrize("signal", ["HUP", "KILL"])
 
 
@@ -68,9 +74,27 @@ def runs_after_boot(machine: Debian) -> bool:
     return runs
 
 
-def test_init_and_join_work_after_a_start_by_systemctl(lab: Lab, machine: Debian) -> None:
+def test_init_works_after_a_refused_start_by_systemctl(machine: Debian) -> None:
+    assert not succeeds(machine, "systemctl enable --now tulle")
+    assert machine.sh("ss -Htln sport = 6783").stdout == ""
+    assert "`tulle init`" in machine.sh("tulle status", check=False).stderr
+    machine.sh("tulle init")
+    assert runs_after_boot(machine)
+
+
+def test_the_choice_of_an_unauthenticated_cluster_ends_with_that_cluster(machine: Debian) -> None:
+    machine.sh("tulle init --unauthenticated; systemctl restart tulle; tulle cluster leave")
+    assert not succeeds(machine, "systemctl is-enabled tulle")
+    for command in ("systemctl start tulle", "tulle up", "tulle enable"):
+        assert not succeeds(machine, command)
+    # As `host add` of 0.15 does it.
+    machine.sh("echo TULLE_PEERS=10.99.0.200 >/etc/default/tulle; tulle enable")
+    assert not report(machine)["Router"]["Encryption"]
+
+
+def test_init_and_join_work_on_a_host_that_is_not_set_up(lab: Lab, machine: Debian) -> None:
     current = partial(report, machine)
-    machine.sh("systemctl start tulle")
+    machine.sh(f"{NOT_SET_UP}; systemctl disable tulle")
     with followed(Code.SERVICE_DISABLED, current) as advice:
         advice.run(machine.sh, "tulle up")
     assert "`tulle init" in machine.sh("tulle logs").stdout
@@ -78,7 +102,7 @@ def test_init_and_join_work_after_a_start_by_systemctl(lab: Lab, machine: Debian
         advice.run(machine.sh, "tulle init")
     assert (current()["Router"]["Encryption"], current()["ContainerIPv6"]) == (True, "on-request")
 
-    start_again = "tulle cluster leave --force; echo >/etc/default/tulle; systemctl enable --now tulle"
+    start_again = f"tulle cluster leave --force; echo >/etc/default/tulle; {NOT_SET_UP}"
     machine.sh(start_again)
     (other,) = lab.cluster(1)
     machine.sh(other.tulle("host", "invite"))
@@ -91,12 +115,12 @@ def test_init_and_join_work_after_a_start_by_systemctl(lab: Lab, machine: Debian
         advice.run(machine.sh, "tulle init")
     assert (current()["Router"]["Encryption"], len(current()["Containers"])) == (True, 1)
 
-    machine.sh(f"{start_again}; tulle enable")
+    machine.sh(f"{start_again}; tulle init --unauthenticated")
     assert "not set up" not in machine.sh("tulle status").stdout
 
 
 def test_a_failed_init_restores_the_service_that_is_not_set_up(machine: Debian) -> None:
-    machine.sh("systemctl enable --now tulle; tulle set --nickname early")
+    machine.sh(f"{NOT_SET_UP}; tulle set --nickname early")
     assert not succeeds(machine, "tulle init --ipalloc-range 10.99.0.0/24")  # the underlay
     machine.sh("systemctl is-enabled tulle; systemctl is-active tulle")
     assert "not set up" in machine.sh("tulle status").stdout
@@ -104,20 +128,16 @@ def test_a_failed_init_restores_the_service_that_is_not_set_up(machine: Debian) 
     assert runs_after_boot(machine)
 
 
-def test_the_options_of_a_cluster_that_was_left_set_no_host_up(machine: Debian) -> None:
-    machine.sh("tulle init --container-ipv6 on-request; tulle cluster leave; systemctl enable --now tulle")
-    assert "not set up" in machine.sh("tulle status").stdout
-
-
 @pytest.mark.parametrize("by_api", [False, True])
-def test_the_peers_of_a_cluster_that_was_left_set_no_host_up(lab: Lab, machine: Debian, by_api: bool) -> None:
+def test_the_peers_of_a_cluster_that_was_left_start_no_daemon(
+    lab: Lab, machine: Debian, by_api: bool
+) -> None:
     machine.sh(lab.cluster(1)[0].tulle("host", "invite"))
     request = "from tulle.api.client import Client; Client('/run/tulle/tulle.sock').post('reset', wait=True)"
     machine.sh(f'/usr/lib/tulle/bin/python3 -I -c "{request}"' if by_api else "tulle cluster leave")
     wait_until(lambda: not succeeds(machine, "systemctl is-active tulle"), 60, "the daemon exits")
-    for verb in ("start", "restart"):
-        assert "not set up" in machine.sh(f"systemctl {verb} tulle; tulle status").stdout
-    assert "not set up" not in machine.sh("tulle enable; tulle status").stdout
+    assert not succeeds(machine, "systemctl start tulle")
+    assert machine.sh("ss -Htln sport = 6783").stdout == ""
 
 
 def test_a_full_disk_uses_up_no_join_token(lab: Lab, machine: Debian) -> None:
@@ -137,7 +157,7 @@ def test_status_notes_the_change_of_a_killed_set(machine: Debian) -> None:
 
 
 def test_set_ends_the_trusted_subnets_of_cluster_encrypt(machine: Debian) -> None:
-    machine.sh("tulle enable; tulle cluster encrypt --yes --trusted-subnets 10.99.0.0/16")
+    machine.sh("tulle init --unauthenticated; tulle cluster encrypt --yes --trusted-subnets 10.99.0.0/16")
     machine.sh("tulle set --unset trusted-subnets")
     assert not report(machine)["Router"]["TrustedSubnets"]
 
@@ -219,12 +239,13 @@ def test_firewalld_opens_to_private_addresses_until_init(
     wait_until(lambda: succeeds(machine, "firewall-cmd --state"), 120, "firewalld runs")
     other.ip(f"address add {OTHER_PUBLIC}/24 dev eth0")
     machine.sh(f"ip address add {PUBLIC}/24 dev eth0; dpkg --install {machine.put(debian_packages[0])}")
-    machine.sh("systemctl enable --now tulle")
+    machine.sh(NOT_SET_UP)
     wait_until(lambda: reaches(other, machine.address), 120, "the port is open to private addresses")
     machine.sh("systemctl restart tulle")  # it must recognize its own rules
     assert reaches(other, machine.address)
     assert not reaches(other, PUBLIC)
-    assert "removeRichRule" not in machine.sh("tulle logs").stdout
+    this_run = "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID tulle)"
+    assert "removeRichRule" not in machine.sh(this_run).stdout
     machine.sh("tulle init")
     wait_until(lambda: reaches(other, PUBLIC), 120, "the port is open")
     assert "source" not in machine.sh("firewall-cmd --list-rich-rules").stdout

@@ -42,7 +42,9 @@ MAIN_PROCESS = "systemctl show --property=MainPID --value tulle"
 def test_a_shutdown_drains_and_a_restart_does_not(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     (observer,) = lab.cluster(1)
     machine = Debian(lab, "bookworm")
-    machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle enable {observer.address}")
+    machine.sh(
+        f"dpkg --install {machine.put(debian_packages[0])}; tulle join --unauthenticated {observer.address}"
+    )
     machine.sh(ENGINE + QUADLET)
 
     def drains() -> list[dict[str, object]]:

@@ -62,7 +62,9 @@ def test_upgrades_respect_the_administrator(manager: Manager) -> None:
     assert machine.sh("systemctl is-active tulle", check=False).stdout == "inactive\n"
     assert machine.sh("cat /etc/default/tulle").stdout == settings
 
-    machine.sh(f"export PYTHONHOME=/opt/conda {MOVED_STATE}; tulle daemon run; tulle daemon stop")
+    machine.sh(
+        f"export PYTHONHOME=/opt/conda {MOVED_STATE}; tulle daemon run --unauthenticated; tulle daemon stop"
+    )
     assert "a state directory outside" in machine.sh(f"systemctl mask tulle; {purge}").stderr
     assert machine.sh("find /etc -name 'tulle*'").stdout == "/etc/systemd/system/tulle.service\n"  # the mask
 

@@ -54,7 +54,7 @@ def test_a_daemon_starts_and_stops(tulle: Run, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_new_host_without_credentials_is_warned(tulle: Run, tmp_path: Path) -> None:
-    assert "the cluster is unauthenticated" in tulle("daemon", "run").err
+    assert "the cluster is unauthenticated" in tulle("daemon", "run", "--unauthenticated").err
     tulle("daemon", "stop")
     (tmp_path / "state" / "password").write_text("wabbit\n")
     assert tulle("daemon", "run").err == ""

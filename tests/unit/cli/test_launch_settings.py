@@ -13,7 +13,6 @@ from tulle.cli import daemon_process
 from tulle.cli.program_name import TULLE, WEAVE, Personality
 from tulle.cli.service import systemctl
 from tulle.config.options import LaunchOptions, parse_options
-from tulle.host.state.safeguards import departure_file
 
 Launch = Callable[..., LaunchOptions]
 PRIVATE = "TULLE_PUBLISHED_ADDRESSES=127.0.0.1"
@@ -81,14 +80,6 @@ def test_a_password_that_systemd_ignores_is_not_lost(launch: Launch) -> None:
 
 def test_a_daemon_with_other_state_has_none_of_the_settings(launch: Launch, tmp_path: Path) -> None:
     assert not launch(PRIVATE, "--state-dir", f"{tmp_path}/other").published_addresses
-
-
-def test_the_settings_of_a_former_cluster_do_not_set_a_host_up(launch: Launch, tmp_path: Path) -> None:
-    assert not launch(PRIVATE).unconfigured
-    mark = Path(departure_file(f"{tmp_path}/state"))
-    mark.parent.mkdir(exist_ok=True)
-    mark.touch()
-    assert launch(PRIVATE).unconfigured
 
 
 def test_a_second_start_points_to_set() -> None:

@@ -70,36 +70,20 @@ def leave(session: Session, force: bool, yes: bool, as_json: bool) -> None:
 
     Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
-    from tulle.host.state.safeguards import departure_file
-
     service.adopt_settings(session)
     if not yes and session.personality is TULLE and _is_interactive():  # `weave reset` never asks
         _confirm_loss_of_containers(session)
     password_file = os.path.join(session.state_dir, "password")
     is_service = session.socket == DEFAULT_SOCKET or service.manages(session)
     starts_at_boot = is_service and os.path.lexists(systemctl.AT_BOOT)
-    uses_settings = starts_at_boot or session.service_flags is not None  # the service's settings apply
-    loses_password = (
-        uses_settings
-        and _is_encrypted(session)
-        and not service_settings.has_password(except_file=password_file)
-    )
-    # Without a password, the service would start an unauthenticated cluster with its former peers. So it is
-    # disabled, and the departure file tells a later start that its options belong to a former cluster.
-    disables_service = starts_at_boot and loses_password
-    departure = departure_file(session.state_dir)
-    marks_departure = loses_password and os.path.isdir(session.state_dir) and not os.path.exists(departure)
+    # Without a password, the service would fail at each boot.
+    disables_service = starts_at_boot and not service_settings.has_password(except_file=password_file)
     with despite_hangup(), text_output(as_json):
-        # Both steps precede the request, because the daemon deletes the password.
-        if disables_service:
+        if disables_service:  # before the request, after which the command may be interrupted
             systemctl.set_enabled(False)
-        if marks_departure:
-            departure.touch()
         try:
             modified = _leave(session, force)
         except Refused:
-            if marks_departure:
-                departure.unlink(missing_ok=True)
             if disables_service:
                 systemctl.set_enabled(True)
             raise

@@ -12,7 +12,8 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, nullcontext
 from importlib.resources import files
 from pathlib import Path
 
@@ -60,8 +61,12 @@ def install(
     invitation: str | None,
     shared: Mapping[str, str | None],
     cni: bool | None = None,
+    unauthenticated: bool = False,
 ) -> None:
-    """Store these settings, and start or restart the service, now and at boot. Raises UserError."""
+    """Store these settings, and start or restart the service, now and at boot. Raises UserError.
+
+    ``unauthenticated`` applies to this start only, so that it does not outlast a ``cluster leave``.
+    """
     import asyncio
 
     from tulle.cli.service.forgotten_peers import connect_forgotten
@@ -115,8 +120,20 @@ def install(
             systemctl.must("try-restart", _DOCKER_RESPONDER)
         systemctl.must("enable", "--quiet", "--now", _DOCKER_RESPONDER)
     systemctl.set_enabled(True)
-    systemctl.restart()
+    with _without_credentials() if unauthenticated else nullcontext():
+        systemctl.restart()
     connect_forgotten(session.client, peers)
+
+
+@contextmanager
+def _without_credentials() -> Generator[None]:
+    """Let the service start without credentials during the block."""
+    before = service_settings.variables().get("TULLE_UNAUTHENTICATED")
+    change_settings({"TULLE_UNAUTHENTICATED": "1"})
+    try:
+        yield
+    finally:
+        change_settings({"TULLE_UNAUTHENTICATED": before})
 
 
 def _refuse_other_installation(session: Session, program: str, installed: str | None) -> None:
@@ -276,7 +293,7 @@ def units_for(program: str) -> dict[str, str]:
 def _changed_settings(
     peers: tuple[str, ...], cni: bool | None, invitation: str | None, shared: Mapping[str, str]
 ) -> dict[str, str | None]:
-    """What ``enable`` writes into the settings file; other settings stay."""
+    """What ``install`` writes into the settings file; other settings stay."""
     options = shared if cni is None else {**shared, "cni": str(int(cni))}
     changes = changed_variables(service_settings.variables(), options)
     if peers:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tulle.cli.service import systemctl
 from tulle.cli.service.service_options import Value, configured_path, current_options
-from tulle.cli.service.settings_file import SETTINGS, read_settings
+from tulle.cli.service.settings_file import PASSWORD, SETTINGS, lost, read_settings
 from tulle.cli.session import Session
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file, write_private
@@ -35,6 +35,11 @@ def has_password(except_file: str = "") -> bool:
     stored = variables()
     has_file = configured_path(stored, "password_file") not in ("", except_file)
     return has_file or "password" in current_options(stored)
+
+
+def has_credentials() -> bool:
+    """Whether the settings give the service a password or a join token, or a user has tried to set one."""
+    return has_password() or "invitation" in current_options(variables()) or bool(lost(content(), PASSWORD))
 
 
 def variables_in_use(session: Session) -> dict[str, str] | None:
@@ -64,9 +69,9 @@ def pending_options(session: Session) -> list[str]:
 
 
 def _without_credentials(environment: Mapping[str, str]) -> dict[str, Value]:
-    """The options except password and join token, which ``join`` removes from the file without a restart."""
-    options = current_options(environment)
-    return {field: value for field, value in options.items() if field not in ("password", "invitation")}
+    """The options except those for a first start, which ``join`` removes from the file without a restart."""
+    removed = ("password", "invitation", "unauthenticated")
+    return {field: value for field, value in current_options(environment).items() if field not in removed}
 
 
 def content() -> bytes:

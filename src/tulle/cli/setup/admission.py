@@ -34,7 +34,7 @@ def wait_for_admission(session: Session) -> str:
         router = report["Router"]
         connections = router["Connections"] or ()
         is_connected = any(connection["State"] in _CONNECTED for connection in connections)
-        if is_connected and (password.exists() or _has_lease(report)):
+        if is_connected and (password.exists() or _has_lease(report) or not router["Encryption"]):
             return ""
         now = time.monotonic()
         if not connections or any(connection.get("Failure") not in _REFUSED for connection in connections):

@@ -33,6 +33,7 @@ from tulle.mesh.links.handshake import OPTIONS, QUERY
 from tulle.mesh.peer_addresses import parse_target
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol import Features
+from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
 _CONNECT_TIMEOUT, _PEER_TIMEOUT, _PAUSE = 2.0, 5.0, 1.0
 """Seconds for the TCP handshake, for each further step of a query, and between two rounds."""
@@ -132,8 +133,12 @@ def _features_of(address: tuple[str, int], credentials: Credentials) -> Mapping[
     name, key = PeerName(rng.randrange(1, 1 << 48)), HostKey.from_seed(rng.randbytes(SEED_SIZE))
     password = credentials.password.encode() if credentials.password else None
     invitation = parse_invitation(credentials.invitation) if credentials.invitation else None
-    members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
-    session = HostKeySession(True, {QUERY: "1"}, members, rng.randbytes(32), name)
+    session: HostKeySession | WeaveSession
+    if password is None and invitation is None:
+        session = WeaveSession(True, {QUERY: "1"}, None, rng.randbytes(32))
+    else:
+        members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
+        session = HostKeySession(True, {QUERY: "1"}, members, rng.randbytes(32), name)
     with socket.create_connection(address, _CONNECT_TIMEOUT) as connection:
         connection.settimeout(_PEER_TIMEOUT)
         connection.sendall(session.start())

@@ -48,9 +48,7 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
     elif "password" not in flags:
         for name in (variable, f"{variable}_FILE"):  # click ignores empty variables
             if name in os.environ:
-                raise click.UsageError(
-                    f"{name}: the password is empty; unset the variable to run without encryption", ctx
-                )
+                raise click.UsageError(f"{name}: the password is empty; set one, or unset the variable", ctx)
     _report_lost_settings(ctx, session, flags, settings)
     note_mistakes(str(flags.get("password", "")))
 

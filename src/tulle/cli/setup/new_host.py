@@ -1,4 +1,4 @@
-"""Starts the daemon for the first time, in an encrypted cluster: the common part of ``init`` and ``join``.
+"""Starts the daemon for the first time: the common part of ``init`` and ``join``.
 
 Writes the password file, and under systemd the settings file and the units. After a failure the host is new
 again, so the command can be repeated, and nothing starts at boot without the password. A killed command
@@ -20,7 +20,7 @@ from tulle.cli.service.service_options import configured_path
 from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
 from tulle.cli.setup import not_set_up
-from tulle.cli.setup.admission import wait_for_admission
+from tulle.cli.setup.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.host.state.atomic_files import write_private
@@ -41,6 +41,7 @@ def start(
     peers: tuple[str, ...] = (),
     password: str | None = None,
     invitation: str | None = None,
+    unauthenticated: bool = False,
 ) -> None:
     """Start the service, or else a daemon in the background, and wait until one of the peers admits it."""
     session: Session = ctx.obj
@@ -56,9 +57,10 @@ def start(
         if uses_service:
             if password is not None:
                 _remove_stored_credentials()
-            service.install(session, peers, invitation, shared)
+            service.install(session, peers, invitation, shared, unauthenticated=unauthenticated)
         else:
-            _launch(ctx.find_root(), [*option_words({**shared, "invitation": invitation}), *peers])
+            words = [*option_words({**shared, "invitation": invitation}), *peers]
+            _launch(ctx.find_root(), ["--unauthenticated", *words] if unauthenticated else words)
         if peers:
             _require_admission(session)
     if not uses_service:
@@ -68,6 +70,18 @@ def start(
     if invitation is not None:
         service_settings.change_settings({"TULLE_INVITATION": None})
     inform(service.RUNNING)
+    if unauthenticated:  # without a service, ``daemon run`` has printed it
+        note(UNAUTHENTICATED)
+
+
+def require_no_credentials(session: Session) -> None:
+    """For ``--unauthenticated``: raise UserError if the daemon would find credentials, and use them."""
+    if (file := Path(session.state_dir, "password")).exists():
+        raise UserError(f"{file} has the password of an encrypted cluster; remove that file first")
+    if safeguards.is_encrypted(session.state_dir):
+        raise UserError(service.lost_state(session.state_dir))
+    if service.manages(session) and service_settings.has_credentials():
+        raise UserError(f"{SETTINGS} has a password or a join token; remove it first")
 
 
 def _note_missing_features() -> None:
@@ -80,7 +94,7 @@ def _note_missing_features() -> None:
 
 
 def _check_state_dir(session: Session) -> None:
-    """Raise UserError if the service would not find the password, and so start unauthenticated."""
+    """Raise UserError if the service would not find the password."""
     state_dir = configured_path(service_settings.effective_variables(), "state_dir") or DEFAULT_STATE_DIR
     if Path(state_dir).resolve() != Path(session.state_dir).resolve():
         raise UserError(

@@ -1,8 +1,7 @@
-"""Lets ``init`` and ``join`` start afresh on a host whose daemon was started before it was set up.
+"""Lets ``init`` and ``join`` start afresh on a host that was upgraded before anybody had set it up.
 
-That happens if a user runs ``systemctl enable --now tulle`` right after the installation. The daemon then
-forms an unauthenticated cluster of one host, and stores the marker ``NOT_SET_UP``. While the marker exists,
-the daemon opens the host's firewalls only to private addresses, and ``status`` asks for ``init`` or ``join``.
+Its daemon forms an unauthenticated cluster of one host, and its state has the marker ``NOT_SET_UP``
+(``features/membership/setup.py``).
 
 If that daemon has stored nothing for a user, this module discards its state, so the host is new and takes any
 options. Otherwise the commands keep the running daemon and its containers: ``init`` turns on encryption, and
@@ -16,6 +15,7 @@ from pathlib import Path
 from tulle.cli.commands.lifecycle import remove_leftovers
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.service import service, systemctl
+from tulle.cli.service.forgotten_peers import targets
 from tulle.cli.service.stored_state import stored_records
 from tulle.cli.session import Session, note
 from tulle.errors import StorageError, UserError
@@ -32,6 +32,12 @@ def awaits_setup(session: Session) -> bool:
     if NOT_SET_UP not in records or any(record.kind == KEYS for record in records):
         return False
     return not session.client.is_running() or len(session.client.get_json("report")["Hosts"]) == 1
+
+
+def stay_unauthenticated(session: Session) -> None:
+    """Remove the running daemon's marker, by repeating its current peers, or none, in a request."""
+    peers = targets(session.client)
+    session.client.request("POST", ["connect"], {"peer": peers} if peers else {"replace": "true"})
 
 
 def is_disposable(session: Session) -> bool:
@@ -81,8 +87,7 @@ def _restore(session: Session, was_enabled: bool, was_running: bool) -> None:
     if was_running:
         systemctl.stop()  # it may still be removing its state
     if not (file := Path(session.state_dir, STATE_FILE)).exists():
-        # Store the marker before the daemon starts. A new daemon that has options does not store it, and
-        # would open the firewall to public addresses.
+        # Without the marker, the daemon would refuse to start.
         with closing(Store(file)) as store:
             store.commit([NOT_SET_UP])
     if was_enabled:

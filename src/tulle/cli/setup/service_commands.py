@@ -1,5 +1,5 @@
-"""The commands that start and stop the systemd service: ``up``, ``down``, and the released command
-``enable``.
+"""The commands that start and stop the systemd service: ``up``, ``down``, and the hidden command ``enable``,
+which the previous release's ``host add`` runs.
 """
 
 from pathlib import Path
@@ -7,11 +7,9 @@ from pathlib import Path
 import click
 
 from tulle import __version__
-from tulle.cli.flags import shared_options
+from tulle.cli.flags import shared_options, unauthenticated_option
 from tulle.cli.service import service, service_settings, systemctl
-from tulle.cli.service.forgotten_peers import targets
 from tulle.cli.service.service_options import current_options
-from tulle.cli.service.settings_file import PASSWORD, lost
 from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result, text_output
 from tulle.cli.setup.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.errors import UserError
@@ -31,14 +29,13 @@ def up(session: Session, as_json: bool) -> None:
     service.adopt_settings(session)
     state_dir = service.state_dir_of(session)
     has_state = any(Path(state_dir, name).exists() for name in ("tulle.db", "password"))
-    has_token = "invitation" in current_options(service_settings.variables())
-    has_password = service_settings.has_password() or lost(service_settings.content(), PASSWORD)
-    if not (has_state or has_token or has_password):  # peer addresses alone would be unauthenticated
+    is_open_by_choice = "unauthenticated" in current_options(service_settings.effective_variables())
+    if not (has_state or service_settings.has_credentials() or is_open_by_choice):
         if safeguards.is_encrypted(state_dir):
             raise UserError(service.lost_state(state_dir))
         raise UserError(
-            "this host is in no cluster yet: `tulle init --container-ipv6 on-request` starts an encrypted"
-            " cluster, and `tulle host invite` on a host of an existing one prints the `tulle join` command"
+            "this host is in no cluster yet: `tulle init` starts an encrypted cluster, and `tulle host"
+            " invite` on a host of an existing one prints the `tulle join` command"
         )
     if systemctl.is_active() and systemctl.is_enabled() and not _runs_another_version(session):
         _tell("the service tulle is already running; `tulle status` shows its state", as_json, modified=False)
@@ -82,6 +79,7 @@ def down(session: Session, as_json: bool) -> None:
 
 @click.command()
 @click.option("--invitation", metavar="TOKEN", help="Use a join token; `host invite` prints the command.")
+@unauthenticated_option
 @shared_options
 @click.argument("peers", nargs=-1, metavar="[ADDRESS...]")
 @click.option(
@@ -97,14 +95,14 @@ def enable(
     peers: tuple[str, ...],
     cni: bool | None,
     invitation: str | None,
+    unauthenticated: bool,
     as_json: bool,
     **shared: str | None,
 ) -> None:
-    """Install and start the service, now and at boot. `join`, `set` and `up` are the current spellings.
+    """Install and start the service, now and at boot. Use `init`, `join`, `set` and `up` instead.
 
-    Each ADDRESS is written as for `join`. Addresses and options are written to
-    /etc/default/tulle; other settings there stay. On a new host without a join token or a password, this
-    starts an unauthenticated cluster.
+    Each ADDRESS is written as for `join`. Addresses and options are written to /etc/default/tulle; other
+    settings there stay.
     """
     service.adopt_settings(session)
     if invitation is not None:
@@ -115,25 +113,17 @@ def enable(
         shared |= without_defaults(
             if_reachable(shared, peers, Credentials(None, invitation), service_settings.variables())
         )
-    service.install(session, peers, invitation, shared, cni)
+    # In an unauthenticated cluster, 0.15's `host add` writes only the peers, and gives no argument.
+    elif not peers:
+        has_peers = bool(service_settings.variables().get("TULLE_PEERS"))
+        unauthenticated |= has_peers and not service_settings.has_credentials()
+    service.install(session, peers, invitation, shared, cni, unauthenticated)
     if invitation is not None:
         if reason := wait_for_admission(session):
             note(f"no host has admitted this host yet, and the daemon keeps trying: {reason}")
         else:
             service_settings.change_settings({"TULLE_INVITATION": None})
-    elif service.is_unauthenticated(session):
-        _confirm_unauthenticated(session)
     _tell_running(session, as_json)
-
-
-def _confirm_unauthenticated(session: Session) -> None:
-    """End the state "not set up" by repeating the current peers, or none, in a ``connect`` request."""
-    departure = safeguards.departure_file(session.state_dir)
-    if not (peers := targets(session.client)):
-        session.client.post("connect", replace="true")
-    elif departure.exists():
-        session.client.request("POST", ["connect"], {"peer": list(peers)})
-    departure.unlink(missing_ok=True)
 
 
 def _tell_running(session: Session, as_json: bool) -> None:

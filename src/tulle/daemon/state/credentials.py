@@ -1,4 +1,6 @@
-"""Chooses the password of a starting daemon. A host of an encrypted cluster never starts without one."""
+"""Chooses the password of a starting daemon. A host of an encrypted cluster never starts without one, and a
+new host only with ``--unauthenticated``.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,6 +16,16 @@ from tulle.host.state import safeguards
 from tulle.host.state.store import Record
 from tulle.membership.records import was_encrypted
 from tulle.text import decode
+
+_HOST_IS_NEW = (
+    "this host is in no cluster yet, and has no password or join token: `tulle init` starts a cluster, and"
+    " `tulle host invite` on a host of an existing cluster prints the command that joins it. Without these"
+    " commands, give the daemon --password-file or --invitation. To admit any machine, add --unauthenticated"
+)
+_PLUGIN_IS_NEW = (
+    "the plugin has no password: give it one with `docker plugin set tulle TULLE_PASSWORD=...`. To admit any"
+    " machine, set TULLE_UNAUTHENTICATED=true instead"
+)
 
 
 class Credentials(NamedTuple):
@@ -50,6 +62,15 @@ def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credential
     if is_encrypted:
         raise NoCredentials(_refusal(options, has_state=bool(records), has_password=bool(given or found)))
     return None
+
+
+def require_credentials(options: LaunchOptions, records: Sequence[Record] = ()) -> None:
+    """Raise NoCredentials if a new host would admit any machine, and its user has not chosen that.
+
+    Also raises what ``credentials`` raises.
+    """
+    if credentials(options, records) is None and not options.unauthenticated:
+        raise NoCredentials(_PLUGIN_IS_NEW if options.plugin_v2 else _HOST_IS_NEW)
 
 
 def _was_replaced(password: bytes, options: LaunchOptions, records: Sequence[Record]) -> bool:

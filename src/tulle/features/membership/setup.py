@@ -1,8 +1,9 @@
-"""Recognizes a host that was never set up: its first start had no credentials, peers or options.
+"""Reports a host that was upgraded before anybody had set it up.
 
-That is what ``systemctl enable --now tulle`` does after the installation. The daemon works as in any
-unauthenticated cluster, but opens other firewalls only to private addresses, and asks for ``init`` or
-``join``. Credentials or peers end this state. A later option, or a host that connects, does not.
+0.15 started without credentials after ``systemctl enable --now tulle``, and stored the marker ``NOT_SET_UP``.
+A host with that marker still starts, and works as in any unauthenticated cluster. But it opens other
+firewalls only to private addresses, and asks for ``init`` or ``join``. Credentials, ``--unauthenticated`` and
+``host connect`` remove the marker. A host that connects does not.
 """
 
 import logging
@@ -20,7 +21,7 @@ NOT_SET_UP = Record("daemon", "not-set-up", b"1")
 SET_UP = Save(NOT_SET_UP.kind, NOT_SET_UP.key, None)
 
 _INIT_OR_JOIN = (
-    "run `tulle init --container-ipv6 on-request` for a new cluster, or the `tulle join` command that"
+    "run `tulle init` for a new cluster, or the `tulle join` command that"
     " `tulle host invite` prints on another host"
 )
 _ENCRYPT_OR_LEAVE = (

@@ -73,13 +73,6 @@ def forget_encryption(state_dir: str) -> None:
     remove(path_of(state_dir, ENCRYPTED))
 
 
-def departure_file(state_dir: str) -> Path:
-    """The file that exists if the service's options and peers belong to an encrypted cluster that the host
-    has left.
-    """
-    return Path(state_dir, "left-encrypted-cluster")
-
-
 def remove(path: Path) -> None:
     """Remove a file, and /etc/tulle if it was the last file there. Raises OSError."""
     if not os.path.lexists(path):  # on a read-only file system, even unlinking a missing file fails

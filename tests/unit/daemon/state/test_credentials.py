@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tulle.config.options import LaunchOptions
-from tulle.daemon.state.credentials import Credentials, credentials
+from tulle.daemon.state.credentials import Credentials, credentials, require_credentials
 from tulle.daemon.state.saved_targets import targets_records
 from tulle.errors import NoCredentials, UserError
 from tulle.host.state import safeguards
@@ -21,8 +21,23 @@ def options(tmp_path: Path) -> LaunchOptions:
     return LaunchOptions(state_dir=str(tmp_path / "state"))
 
 
-def test_a_new_host_may_be_unauthenticated(options: LaunchOptions) -> None:
-    assert credentials(options, []) is None
+def test_a_new_host_is_unauthenticated_only_on_request(options: LaunchOptions) -> None:
+    for refused in (options, replace(options, peers=("192.0.2.1",)), replace(options, resume=True)):
+        with pytest.raises(NoCredentials, match=r"`tulle init`.*--unauthenticated"):
+            require_credentials(refused)
+    with pytest.raises(NoCredentials, match="TULLE_UNAUTHENTICATED=true"):
+        require_credentials(replace(options, plugin_v2=True))
+    require_credentials(replace(options, unauthenticated=True))
+    require_credentials(replace(options, password="secret"))
+    require_credentials(replace(options, kubernetes=True))
+
+
+def test_the_request_turns_no_encryption_off(options: LaunchOptions) -> None:
+    options = replace(options, unauthenticated=True)
+    assert credentials(replace(options, password="secret"), []) == Credentials(b"secret")
+    safeguards.record_encryption(options.state_dir)
+    with pytest.raises(NoCredentials, match="belongs to an encrypted cluster"):
+        require_credentials(options)
 
 
 @pytest.mark.parametrize("content", [None, b"", b"\0\xff"])
