@@ -25,7 +25,7 @@ from tulle.mesh.links.required_settings import RequiredSetting
 from tulle.mesh.peername import PeerName
 
 USE_FEATURE = "AddressDivisionUse"
-"""The handshake feature that carries a ``Use``. Versions up to 0.12 send none, and cannot merge."""
+"""The handshake feature that carries a ``Use``. Weave Net sends none, and cannot merge."""
 
 MAX_MERGES = 16
 """The number of recent merges that a host remembers, so that failed attempts cannot fill its memory."""

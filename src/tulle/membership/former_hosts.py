@@ -17,7 +17,7 @@ DAY = 86_400.0
 
 def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
     """The ``gone`` hosts that have a removal and published nothing that must be kept, such as a password."""
-    # The removals of versions up to 0.3.3 have no number, and are left out.
+    # Removals without a number are left out: see ``Removal``.
     removed = {signed.slot for signed, content in contents(statements, REMOVAL, Removal) if content.number}
     candidates = removed.intersection(gone)
     if not candidates:

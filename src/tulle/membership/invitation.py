@@ -29,9 +29,7 @@ _CHECK_SIZE = 3
 _ID_SIZE = 6
 _KEY_SIZE = 32
 _EPHEMERAL = b"eph"
-"""Follows the secret in a token for ephemeral hosts. Versions up to 0.8 reject the longer token, as they
-should: they cannot cut their containers off when their lease expires.
-"""
+"""Follows the secret in a token for ephemeral hosts."""
 NEEDS_NEW_HOST = (
     "a host cannot change between permanent and ephemeral; run `tulle cluster leave`, and then `tulle join`"
 )

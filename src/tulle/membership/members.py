@@ -269,7 +269,7 @@ def _gone(
         for signed, removal in contents(statements, REMOVAL, Removal)
         if signed.signer in members
         and (removal.number or 1) > undone_removals.get(signed.slot, 0)
-        # Removals by versions up to 0.3.3 have no number, and also end with the host's next description.
+        # A removal without a number also ends with the host's next description.
         and (removal.number or removal.version >= description_versions.get(signed.slot, 0))
     }
     return removed | {signed.signer for signed, host in described if host.gone}

@@ -158,7 +158,7 @@ class OpenInvitations:
     def update(self, now: Instant) -> None:
         """Start the lifetime of new join tokens, and remove tokens without a statement."""
         self._now = now.mono
-        self._withdraw(self._cancelled())  # versions up to 0.7 ignore a cancellation
+        self._withdraw(self._cancelled())
         offers = {offer.public: (statement.place, offer) for statement, offer in self._offers()}
         for public in self._received_at.keys() - offers.keys():
             del self._received_at[public]
@@ -166,7 +166,7 @@ class OpenInvitations:
         ends = {}
         for public, (place, offer) in offers.items():
             if public not in self._received_at:
-                may_be_old = offer.end and place not in self.just_made  # versions up to 0.3.3 send no ``end``
+                may_be_old = offer.end and place not in self.just_made  # a stored token may have no ``end``
                 begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if may_be_old else now.wall
                 self._received_at[public] = max(begun, 0.0)
                 self._store.events.append(received_record(public, self._received_at[public]))

@@ -28,7 +28,7 @@ _SHARE = sealing.KEY_SIZE + sealing.OVERHEAD
 
 _RANDOM_SIZE, _TAG_SIZE = 24, 4
 _HAS_TAG = b"knew"
-"""Between the random part of a key and its tag. The keys of versions up to 0.13 are all random."""
+"""Between the random part of a key and its tag. A stored key may have no tag."""
 
 
 class Passwords:

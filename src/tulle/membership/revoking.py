@@ -286,7 +286,7 @@ def _is_admitted_only_by(terms: Terms, admitted: list[_Admitted], seniority: Sen
 
 
 def _revocations(terms: Terms, stay: Set[bytes], view: View, sets: MemberSets) -> list[Statement]:
-    """The drafts. This host signs even if the owner key does: versions up to 0.3.3 do not know that key."""
+    """The drafts. This host signs even if the owner key does."""
     host = view.hosts[terms.key]
     # A host with older Unicode tables finds a new character unprintable, and would ignore the revocation.
     nickname = host.nickname if host.nickname.isascii() else ""

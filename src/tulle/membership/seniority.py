@@ -46,7 +46,7 @@ _OWNER, _FINAL = "owner", "settled"  # the keys of stored records
 class Memory(msgspec.Struct, frozen=True, array_like=True):
     """What a host tells a host that it has admitted: when each host joined, and the owner key.
 
-    ``at``: its clock, for the times of revocations and removals; 0: versions up to 0.5.0 do not send it.
+    ``at``: its clock, for the times of revocations and removals; 0 if it is unknown.
     """
 
     owner: bytes
@@ -151,7 +151,7 @@ class Seniority:
         """Accept a host's published join time: from ``earliest`` on if it is new here, else only if later."""
         if published.isdigit():
             claimed = min(int(published), LATEST)
-        else:  # an older version: it joined just now, unless the cluster is still being founded
+        else:  # no time was published: it joined just now, unless the cluster is still being founded
             claimed = earliest + FINAL_AFTER if earliest else 0
         if key not in self._joined:
             self._heard[key] = now.mono

@@ -50,7 +50,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The signer admits the host whose key is the slot, which has proved the password or a join token."""
 
     name: int
-    after: bytes = b""  # the marks of the hosts that were revoked before, for versions up to 0.3.3
+    after: bytes = b""  # the marks of the hosts that were revoked before; ``knew`` is more exact
     invitation: bytes = b""  # the public key of the join token, if one was used
     knew: bytes = b""  # the ids of the valid revocations that the signer knew
     at: int = 0  # Unix time in seconds
@@ -62,13 +62,12 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
     """A join token with this public key. One host that proves it may be admitted, or any number if it is
-    ``reusable``. Versions up to 0.7 ignore that field.
+    ``reusable``.
 
     Each host accepts it for ``seconds`` after it has received this statement, and at most until the Unix time
     ``end``. ``after`` and ``knew``: see ``Admission``.
 
-    With a ``lease`` in seconds, it is for ephemeral hosts. Its statement then has another kind, because
-    versions up to 0.8 would ignore the field and admit a permanent host.
+    With a ``lease`` in seconds, it is for ephemeral hosts. Its statement then has another kind.
     """
 
     public: bytes
@@ -154,7 +153,7 @@ class Removal(msgspec.Struct, frozen=True, array_like=True):
 
     ``number``: how often it was removed.
 
-    Versions up to 0.3.3 have no number. Their removal is valid until the host publishes a description with a
+    A removal that 0.3.3 signed has no number. It is valid until the host publishes a description with a
     version above ``version``.
     """
 

@@ -1,7 +1,7 @@
 """Names of containers that are not ready, for peers that only know plain names.
 
-A container that is not ready is called ``_unhealthy.web`` (see ``catalog``). Weave Net and older versions of
-tulle look for ``web`` alone. So while no ready container is called ``web``, its host also registers this
+A container that is not ready is called ``_unhealthy.web`` (see ``catalog``). Weave Net
+looks for ``web`` alone. So while no ready container is called ``web``, its host also registers this
 plain name for it: a *stand-in*. Current peers recognize a stand-in by the ``_unhealthy`` record beside it.
 """
 

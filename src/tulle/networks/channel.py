@@ -58,8 +58,7 @@ PER_MESSAGE = 512
 """Maximum number of networks in one message."""
 
 EXISTS, REMOVED = 0, LAST_TIME
-"""The values of ``Entry.removed``. Versions up to 0.5 write the Unix time of the removal, and ignore it after
-30 days by their own clock. For them, ``REMOVED`` is in the future."""
+"""The values of ``Entry.removed``. A removal that 0.5 stored has its Unix time instead."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):

@@ -29,7 +29,7 @@ def is_same_file(wanted: Network, existing: Network) -> bool:
     """Whether both come from the same Compose definition.
 
     Compose gives networks a digest since 2.31 (``NetworkHash`` in its pkg/compose/hash.go). The networks of
-    earlier versions count as changed.
+    an older Compose count as changed.
     """
     return compose_digest(wanted) is not None and compose_digest(wanted) == compose_digest(existing)
 
@@ -105,7 +105,7 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
         found.append("--subnet")
     if wanted.engine_ipv6_subnet != existing.engine_ipv6_subnet and _file_changed(wanted, existing):
         found.append("IPv6 --subnet")
-    # Networks from version 0.7 have not recorded their range, so a missing one alone is no difference.
+    # A stored network may lack its range, so a missing one alone is no difference.
     range_is_comparable = existing.ip_range is not None and (is_compose or wanted.ip_range is not None)
     if wanted.ip_range != existing.ip_range and (range_is_comparable or _file_changed(wanted, existing)):
         found.append("--ip-range")

@@ -27,7 +27,7 @@ time until a new route is noticed."""
 
 MAX_HELD = len(DOCKER) - MIN_FREE - 3
 """If tulle networks hold more, new networks may fail: ``docker0``, ``docker_gwbridge`` and a LAN take one
-subnet each. Networks of version 0.9 or earlier, or with subnets that users chose, can hold that many."""
+subnet each. Networks with subnets that users chose can hold that many."""
 
 GWBRIDGE = "docker_gwbridge"
 """The network and the bridge through which Docker publishes the ports of containers on tulle networks."""

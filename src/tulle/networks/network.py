@@ -15,7 +15,7 @@ from tulle.networks import options as chosen_options
 from tulle.networks.mac_address import MIN_PREFIX_LENGTH, NetworkNumber
 
 MAX_PREFIX_LENGTH = 29
-"""The longest prefix length of a subnet. Versions up to 0.10 ignore a network with this length."""
+"""The longest prefix length of a subnet."""
 
 MAX_BODY_SIZE = 16_384
 """Maximum bytes of all properties of a network."""
@@ -67,7 +67,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     shared: tuple[str, ...] = ()  # addresses that all containers of the network may use
     options: dict[str, str] = {}
     labels: dict[str, str] = {}
-    generation: int = msgspec.field(name="attempt", default=0)  # always 0 up to version 0.6
+    generation: int = msgspec.field(name="attempt", default=0)
     """Counts changes of the definition. Each makes a new network, which takes over the name."""
 
     @cached_property

@@ -21,7 +21,7 @@ RUNNING = range(1, 257)
 """The networks with running containers, by the first byte of the network's ID."""
 
 LEGACY_NAMES = 257
-"""The networks whose interfaces are named as in version 0.7."""
+"""The networks whose interfaces are named ``tulle0``: see ``NetworkLinks``."""
 
 PROJECTS = range(512, 768)
 """The Compose projects, by a hash of the project's name."""

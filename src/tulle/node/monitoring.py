@@ -42,9 +42,11 @@ class Monitoring:
         """Choose the monitored hosts again, and probe the hosts that may have failed."""
         mesh, before = self._mesh, self._neighbours_of
         self._neighbours_of = {peer: mesh.routes.neighbours_of(peer) for peer in mesh.neighbours}
-        # Older versions send no suspicions, and expect our probes.
-        older = mesh.neighbours_without(Suspicions.name)
-        self._monitored = older | {peer for peer in self._neighbours_of if self._is_monitor_of(peer, older)}
+        # Weave Net sends no suspicions, and expects our probes.
+        weave_net = mesh.neighbours_without(Suspicions.name)
+        self._monitored = weave_net | {
+            peer for peer in self._neighbours_of if self._is_monitor_of(peer, weave_net)
+        }
         if self._monitors_all:  # includes direct paths, which are not in the topology
             self._monitored |= mesh.peers().keys()
         self._apply(now)
@@ -96,13 +98,13 @@ class Monitoring:
             # Our own uplink or firewall is the likelier cause, and suspicions would arrive after its repair.
             self._check(self._neighbours_of, now)
             return
-        older = self._mesh.neighbours_without(Suspicions.name)
+        weave_net = self._mesh.neighbours_without(Suspicions.name)
         for peer in sorted(missed):
-            links = self._neighbours_of.get(peer, set()) - older
+            links = self._neighbours_of.get(peer, set()) - weave_net
             if len(links) > RINGS:  # otherwise all its neighbours are monitors
                 self._suspicions.report(peer, links, now)
 
-    def _is_monitor_of(self, peer: PeerName, older: Set[PeerName]) -> bool:
+    def _is_monitor_of(self, peer: PeerName, weave_net: Set[PeerName]) -> bool:
         """Whether this host is one of the peer's successors on the hash rings, among the peer's neighbours.
 
         Neighbours that may have failed are skipped, because a host may fail together with its monitors. So
@@ -110,7 +112,7 @@ class Monitoring:
         crosses when it fails, so it needs monitors in each.
         """
         me, routes = self._mesh.self_name, self._mesh.routes
-        neighbours = routes.neighbours_reached_without(peer) - older
+        neighbours = routes.neighbours_reached_without(peer) - weave_net
         return me in successors(peer, (host for host in neighbours if not routes.may_have_failed(host)))
 
     def _apply(self, now: Instant) -> None:

@@ -67,7 +67,7 @@ def hash_buckets(targets: frozenset[Backend], by_address: bool = False) -> Bucke
     """The shares of each backend.
 
     ``by_address``: hash only a backend's address, so that a container gets the same shares on all its
-    ports. Otherwise its port is hashed too, as in version 0.6.
+    ports. Otherwise its port is hashed too. All hosts must compute the same.
     """
     divide = _rendezvous if share_count(len(targets)) == SHARES else _dealt
     return divide(targets, by_address)

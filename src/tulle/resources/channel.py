@@ -55,10 +55,7 @@ class PublishedPort(msgspec.Struct, frozen=True, tag="port", array_like=True, or
 
 
 class ExtendedPort(PublishedPort, frozen=True, tag="extended-port"):
-    """A published port in a form that version 0.6 lacks: see ``published_ports.Port`` for the fields.
-
-    It has its own tag, because 0.6 would ignore further fields of a "port" and open it on all addresses.
-    """
+    """A published port with a range, an address or affinity: see ``published_ports.Port``."""
 
     size: int = 1
     address: str = ""

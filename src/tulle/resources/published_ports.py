@@ -17,8 +17,7 @@ Compose projects' services with one name queue like two names. A backend whose p
 project.
 
 Further DNS labels in front give a range, affinity or one address:
-``_range-101._affinity._at-7f000001._443-…``. Version 0.6 does not read such a name as a claim, so it opens
-nothing for it.
+``_range-101._affinity._at-7f000001._443-…``.
 
 The names of a container that is not ready have a prefix, which ``when_ready`` removes.
 """
@@ -90,7 +89,7 @@ class Port(NamedTuple):
 
     @property
     def is_extended(self) -> bool:
-        """Whether it has a form that version 0.6 lacks."""
+        """Whether it has a range, an address or affinity."""
         return self.size > 1 or bool(self.address) or self.affinity
 
     @property
@@ -197,7 +196,7 @@ def port_of(setting: PublishedPort) -> Port:
 
 
 def setting_for(port: Port, name: str, target: int, network: str) -> PublishedPort:
-    """The cluster setting that publishes a port, if possible in the form that version 0.6 understands."""
+    """The cluster setting that publishes a port, in the plain form if possible."""
     plain = port.protocol, port.number, name, target, network
     if port.is_extended:
         return ExtendedPort(*plain, port.size, port.address, port.affinity)
@@ -436,8 +435,8 @@ def parts_outside(port: Port, gaps: Iterable[range]) -> list[Port]:
 def overridden(places: Mapping[Port, int]) -> dict[Port, list[Port]]:
     """For each port that overlaps others, the ports that take precedence, the same on all hosts.
 
-    The earlier of their ``places`` in the queue decides. On a tie, the plain form comes first, because hosts
-    with version 0.6 know no other; then the shorter range.
+    The earlier of their ``places`` in the queue decides. On a tie, the plain form comes first, and then
+    the shorter range.
     """
     if not any(port.is_extended for port in places):
         return {}  # plain ports never overlap

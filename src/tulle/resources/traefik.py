@@ -49,7 +49,7 @@ Options = dict[str, Any]
 
 class Labelled(msgspec.Struct, frozen=True):
     """A container with such labels. ``name``: the name that all its replicas share.
-    ``project``: its Compose project; hosts up to version 0.8 do not send it. ``port``: its lowest exposed
+    ``project``: its Compose project. ``port``: its lowest exposed
     port, for services without a port label; 0 if it is not known."""
 
     name: str

@@ -25,7 +25,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}\Z")
 
 class InstalledFiles:
     """``name`` is the shared network's name in engines. ``cni``: whether there are networks for CNI; None:
-    only if an earlier version has installed them. ``has_pods``: this host is a Kubernetes node.
+    only if they are installed already. ``has_pods``: this host is a Kubernetes node.
     """
 
     def __init__(

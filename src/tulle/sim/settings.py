@@ -61,7 +61,7 @@ class Settings:
     both: tuple[int, ...] = ()  # they are dual-stack; all other hosts have only IPv4
     full_mesh_limit: int = FULL_MESH_LIMIT  # a larger cluster is a partial mesh
     wireguard: bool = False  # kernels have WireGuard; it needs ``frames``, ``sleeve`` and a ``password``
-    without_kernel_relays: tuple[int, ...] = ()  # they neither use nor offer them, like version 0.11
+    without_kernel_relays: tuple[int, ...] = ()  # they neither use nor offer them
     readdressed: tuple[int, ...] = ()  # a host is listed once for each change of its IPv4 address
 
     def addresses(self, number: int, families: str = "46") -> tuple[str, ...]:

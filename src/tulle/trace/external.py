@@ -164,7 +164,7 @@ def from_host(path: TracedPath) -> Trace:
         steps.append(end.refusal)
     elif not replies.any:
         advice = (
-            f"see `tulle status` on {start}; containers on hosts before 0.6, or on others without eBPF,"
+            f"see `tulle status` on {start}; containers on Weave Net hosts, or on hosts without eBPF,"
             " answer only after `tulle daemon expose` there"
         )
         steps[0] = start.step("problem", f"gets no answer from {end}", advice)

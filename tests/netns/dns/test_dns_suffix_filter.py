@@ -178,15 +178,6 @@ def test_without_the_match_the_daemon_gets_all_queries(lab: Lab, monkeypatch: py
         assert not failures.problems()
 
 
-def test_an_earlier_versions_table_is_no_problem(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(failures, "_failures", {})
-    with client_in(lab, PassTo.NONE) as client:
-        client.space.run("nft", "flush chain inet tulle-dns zones; delete chain inet tulle-dns passthrough")
-        client.set_scope()
-        assert not client.passes("example.org")
-        assert not failures.problems()
-
-
 def test_a_program_that_the_kernel_refuses_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failures, "_failures", {})
     with patch.object(BpfObject, "load", side_effect=OSError(errno.ENOMEM, "no memory")):

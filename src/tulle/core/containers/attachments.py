@@ -103,7 +103,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             aliases=known.aliases,
             without_dns=request.without_dns,
             multicast_route=not request.no_multicast_route,
-            has_egress=request.leads_out,
+            has_egress=request.has_egress,
             published=request.published,
             rewrite_hosts=request.rewrite_hosts,
             extra_hosts=request.extra_hosts or known.extra_hosts,

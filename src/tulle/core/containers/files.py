@@ -116,7 +116,7 @@ def _report(container_id: str, error: Exception) -> None:
 
 def _write_hosts(name: str, entries: Iterable[tuple[str, IPv4Address]]) -> None:
     path = NETNS_DIRECTORY / name / "hosts"
-    # Versions up to 0.13 left an empty file on a full disk.
+    # An empty file has nothing to keep, and a full disk may have left it.
     if path.exists() and path.stat().st_size and not _is_ours(path):
         raise UserError(f"{path} was not written by tulle, so it stays as it is")
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -22,7 +22,7 @@ from tulle.report.schema import Report
 
 SUBJECT = "host"
 WITHOUT_TRAFFIC = "without traffic"
-"""The request body for a view without traffic, which takes a second to measure. Version 0.6 ignores it."""
+"""The request body for a view without traffic, which takes a second to measure."""
 MAX_CONCURRENT = 128
 """Requests of one round at a time. Up to this many hosts can hang without delaying the others."""
 ROUND_BURST, ROUNDS_PER_SECOND = 8, 4

@@ -4,7 +4,7 @@ It writes the gossiped member statements, the state file and the password file. 
 encrypt`` change the state file in one transaction and restart the daemon, so an interruption leaves the host
 in exactly one cluster.
 
-To *lock* means to encrypt the cluster, after the command's earlier name; no mutex is involved. ``membership``
+To *lock* means to encrypt the cluster, as in ``POST /lock``; no mutex is involved. ``membership``
 has the terms of the protocol.
 
 - ``feature`` creates the parts, and ``routes`` serves them.

@@ -19,7 +19,7 @@ def differing_options(mesh: Mesh, options: LaunchOptions) -> list[Problem]:
     for link in mesh.links():
         try:
             theirs = msgspec.json.decode(link.cluster_options, type=dict[str, str])
-        except msgspec.MsgspecError:  # Weave Net and older versions send none
+        except msgspec.MsgspecError:  # Weave Net sends none
             continue
         for field in _COMPARED:
             if not is_same(field, ours.get(field), theirs.get(field)):

@@ -49,7 +49,7 @@ class UnownedAddresses:
         everybody = self._hosts.connected()
         for hosts in (everybody & {likely}, everybody - {likely}):
             for host, response in (await self._rpc.call_each(hosts, SUBJECT, address, bool)).items():
-                if response is True:  # an error means an older version or a silent host, which are reported
+                if response is True:  # an error means Weave Net or a silent host, which are reported
                     return host
         return None
 

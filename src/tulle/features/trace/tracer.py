@@ -366,14 +366,14 @@ class Tracer:
         """Where the host of one end sees further packets."""
         probe = msgspec.structs.replace(probe, seconds=WATCHING)
         seen, _ = await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + QUERY_TIMEOUT)
-        return seen if seen is not None and seen.version == probe.version else None
+        return seen
 
     async def _replies(self, location: Location, probe: Probe, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
         await asyncio.sleep(after)
         timeout = probe.seconds + FOLLOW_UP_TIMEOUT
         replies, _ = await self._rpc.try_call(location.peer, "send", probe, Replies, timeout)
-        return replies if replies is not None and replies.version == probe.version else None
+        return replies
 
     async def _dns_answer(self, path: TracedPath, probe: Probe) -> DnsAnswer | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""

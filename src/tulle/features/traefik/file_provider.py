@@ -117,7 +117,7 @@ class FileProvider:
                 yield Unapplied("Traefik", reason, "create its network with `-d tulle`")
         for peer, error in self._exchange.errors().items() if own.proxies else ():
             host = self._node.hosts[peer].display_name
-            remedy = f"upgrade {host} if it runs an older version, or else see `tulle status` there"
+            remedy = f"see `tulle status` on {host}"
             yield Unapplied("Traefik", f"gets no new labels from {host} ({error})", remedy)
 
     # -- this host's containers

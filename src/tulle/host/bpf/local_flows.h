@@ -18,7 +18,7 @@
 #include "pairs.h"
 #include "pods.h"
 
-/* Added to flow->ifindex. The programs of 0.13 share the flow cache during an upgrade, and must not send these flows to a peer. */
+/* Added to flow->ifindex. Marks a flow between two containers of this host, which must not be sent to a peer. */
 #define LOCAL_FLOW 0x80000000
 #define INSPECTED 0x7479        /* skb->tc_index: another tool has a program on the egress of this veth (early_checks.h) */
 #define ALL_VETHS 0

@@ -25,7 +25,7 @@ static __always_inline int is_over_ipv6(__u32 remote)
 }
 
 /* Put a neighbour's IPv6 addresses into a tunnel key, and return the key's flags. Unlike for IPv4, they ask for a UDP checksum: many
- * networks drop datagrams without one, and so do earlier versions. Not inlined, so that the IPv4 code stays in few cache lines.
+ * networks drop datagrams without one. Not inlined, so that the IPv4 code stays in few cache lines.
  */
 static __noinline __u32 address_ipv6_tunnel(struct bpf_tunnel_key *key, __u32 remote)
 {

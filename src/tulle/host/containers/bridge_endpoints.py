@@ -549,7 +549,7 @@ class Veths:
         await wait_until(is_over, _NAMESPACE_TIMEOUT, _NAMESPACE_PAUSE)
 
     async def _find_namespace(self, veth_name: str) -> None:
-        """Find the id of a container's namespace, which engines and earlier versions do not tell."""
+        """Find the id of a container's namespace, which engines do not tell."""
         if (endpoint := self._without_namespace(veth_name)) is None:
             return
         try:

@@ -59,7 +59,7 @@ _PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
 _INPUT = nft.Chain("input", "input", "nat", 110)
 _OUTPUT = nft.Chain("output", "output", "route", -140)
 _FIRST_RULE = "other containers"
-"""The comment that ``_has_rules`` looks for. Tables of version 0.13 lack it, and so are replaced."""
+"""The comment that ``_has_rules`` looks for."""
 _VISIBLE_ADDRESS = "visible address"  # a key for ``failures``
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
@@ -128,9 +128,7 @@ def reconcile(
             return sandbox.reconcile(links, wanted, ports, hide, guard)
         if wanted is None:
             return None
-        raise NotRedirected(
-            "it was started under an earlier version of tulle, without eBPF, or while the daemon stopped"
-        )
+        raise NotRedirected("it was started without eBPF, or while the daemon stopped")
 
 
 def remove(former: Endpoint) -> None:
@@ -490,7 +488,7 @@ def _reaches(route: Any, address: IPv4Address) -> bool:
 
 
 def _settings_of(program: int | None) -> Redirect | None:
-    """None for a program of the container itself, or of version 0.11."""
+    """None for a program of the container itself, or with another layout of the map."""
     with maps_of_programs([program] if program else []) as maps:
         found = maps.get(_SETTINGS.name)
         if found is None or found.shape != _SHAPE:

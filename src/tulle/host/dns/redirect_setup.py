@@ -138,10 +138,9 @@ def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
     elif _try_send(changes, scope.passthrough, program):
         if scope.passthrough is not PassTo.NONE:
             failures.cured(Code.DNS_PASSTHROUGH_OFF)
-    elif _try_send(changes, PassTo.NONE, program):  # the table is current, but the kernel lacks xt_bpf
+    else:  # the kernel lacks xt_bpf; any other error is raised here
+        nft.send([*changes, *redirect_rules.passthrough(PassTo.NONE, program)])
         _report_missing_match()
-    else:  # an earlier version's table, without the passthrough's chains
-        nft.send(changes)
 
 
 def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:

@@ -46,7 +46,7 @@ HOST_SOURCES = IPv4Network("169.254.64.0/18")
 HOST_SOURCES_6 = IPv6Network((PREFIX[1 << 16], PREFIX.prefixlen + HOST_SOURCES.prefixlen))
 ON_GWBRIDGE = match(meta("priority"), 0x74750000)
 """Match what containers of tulle networks send on docker_gwbridge: see ``containers.gwbridge_guard``. Unlike
-a mark, a priority is not overwritten by other firewalls, and earlier versions ignore it."""
+a mark, a priority is not overwritten by other firewalls."""
 
 
 @dataclass(frozen=True, slots=True)

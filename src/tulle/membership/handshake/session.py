@@ -6,7 +6,7 @@ Otherwise the hosts authenticate each other (``Handshake``). The messages after 
 versions.
 
 In version 2, each end sends a message that is encrypted with the password, and this allows an attacker to
-test guesses. Weave Net and older versions send it immediately. This end first waits for the message of the
+test guesses. Weave Net sends it immediately. This end first waits for the message of the
 other end, so it sends nothing to hosts that do not know the password.
 """
 
@@ -30,8 +30,8 @@ from tulle.mesh.wire_protocol.weave.sealing import KEY_SIZE, public_key
 VERSION = 3
 
 NEEDS_PASSWORD = (
-    "the peer is Weave Net or an older version of tulle, which knows hosts by the password alone: launch this"
-    " host with the password, too"
+    "the peer is Weave Net, which authenticates with the password alone: launch this host with the password,"
+    " too"
 )
 
 DIFFERENT_PASSWORD = (
@@ -63,7 +63,6 @@ class HostKeySession:
 
     ``features`` are the key-value pairs that each end sends first after the handshake. A ``QUERY`` is a
     connection that only reads the other end's features. Its own have no "Name", so it passes ``name``.
-    Versions up to 0.7 do not know queries, but they too answer features without a name, and admit nobody.
     """
 
     dialect = "weave"
@@ -226,15 +225,15 @@ class HostKeySession:
             self._members.was_admitted()
 
     def _check_old_peer(self, text: str) -> None:
-        """Reject a peer with the old version if its peer ID belongs to a host with a key."""
+        """Reject a peer with Weave Net's handshake if its peer ID belongs to a host with a key."""
         try:
             name = parse_name(text)
         except ValueError:
             return  # an invalid name is rejected later
         if self._members.has_key(name):
             reason = (
-                f"{format_name(name)} is a host with a key, and a peer of this name shows none: if it went"
-                f" back to an older version, run `tulle host forget --key {format_name(name)}` elsewhere"
+                f"{format_name(name)} is a host with a key, and a peer of this name shows none: if it runs"
+                f" Weave Net again, run `tulle host forget --key {format_name(name)}` elsewhere"
             )
             assert self._stream is not None
             self._to_send += self._stream.data_to_send() + self._stream.encode(CloseReason(reason))

@@ -5,7 +5,6 @@ with its own new public key, and from then on accepts the new secret beside the 
 switches when the reply arrives. So nothing is lost, however late either message is.
 
 The messages accompany heartbeats and probes, so the current keys authenticate them, and they need no timer.
-Versions up to 0.10 ignore them.
 """
 
 import struct

@@ -20,7 +20,7 @@ from tulle.mesh.wire_protocol.weave import gob
 
 HEARTBEAT, GOSSIP, UNICAST, BROADCAST, CONTROL = 0, 4, 5, 6, 7
 BARE_CONTROL = (1, 2, 3)
-"""Tags of control messages of old peers, which have only one transport, and do not send its index."""
+"""Tags of control messages of old Weave Net peers, which have one transport, and send no index of it."""
 
 ENQUIRY, CLOSE_REASON, KEY_EXCHANGE = 0x65, 0x66, 0x67  # ENQUIRY is a ``HeartbeatRequest``
 """Tags that only tulle uses. Weave Net ignores unknown tags."""

@@ -1,6 +1,6 @@
 """Finds the options of Docker's networks and containers that have no effect, for ``status``.
 
-They are reported and not refused, because version 0.6 accepted them. They are read from the engine's
+They are reported and not refused, so that files for a bridge work. They are read from the engine's
 descriptions: in the requests to a driver, they are mixed with options that Docker adds.
 """
 

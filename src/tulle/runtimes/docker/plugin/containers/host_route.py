@@ -36,7 +36,7 @@ def host_route(
     if not others_routed:
         return HostRoute(prefixes[0])
     taken = others_routed.count(is_routed)  # a starting container may not have their routes yet
-    has_foreign_route = not taken and prefixes[0] in existing  # of `container attach`, or of version 0.6
+    has_foreign_route = not taken and prefixes[0] in existing  # of `container attach`
     free = [prefix for prefix in prefixes[taken:] if prefix not in existing]
     if free and not has_foreign_route:
         return HostRoute(free[0])

@@ -6,7 +6,7 @@ is *pending* until Docker has moved it into the container (``host.containers.int
 - ``interface_name: db0`` needs only the prefix ``db``.
 - ``interface_name: db`` gets a temporary prefix, and is renamed.
 - Without a chosen name, the prefix is ``eth``, and ``eth0`` gets the altname ``tulle0``, which is its name on
-  networks of version 0.7 and earlier.
+  networks without ``eth_names``.
 """
 
 import logging

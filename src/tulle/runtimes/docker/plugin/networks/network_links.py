@@ -15,13 +15,13 @@ class NetworkLinks:
     def __init__(self, networks: IsolatedNetworks, records: NetworkRecords) -> None:
         self._networks, self._records = networks, records
         self._legacy: set[str] = set()
-        """The ids of the networks whose interfaces are named as in version 0.7."""
+        """The ids of the networks whose interfaces are named ``tulle0``."""
 
     def linked(self, record: NetworkRecord, network: Network) -> NetworkRecord:
         """The record with the ID and the gateway of its cluster-wide network. Docker's own gateway setting
         is ignored: Docker reports one even if the user chose none, and the host is the gateway.
 
-        A network of version 0.7 keeps its interface names when the engine gets it again.
+        A network keeps the name ``tulle0`` when the engine gets it again.
         """
         is_legacy = network.id in self._legacy or network.id in self._networks.channel.hosts.legacy_networks()
         return msgspec.structs.replace(
@@ -34,7 +34,7 @@ class NetworkLinks:
     def share_interface_names(self) -> None:
         """Exchange with the other hosts which networks have the old interface names, and update the records.
 
-        Only the engines that had a network in version 0.7 know its age, so they tell the others.
+        Only the engines that have kept such a network know its age, so they tell the others.
         """
         records, channel = self._records.all(), self._networks.channel
         self._legacy |= {

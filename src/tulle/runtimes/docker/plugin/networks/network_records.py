@@ -31,8 +31,7 @@ SWARM = "tulle.swarm"
 """An option that managers of a swarm add: the name of the network, which the swarm's nodes isolate."""
 
 KEEP_ID = f"{OWN_LABELS}keep-id"
-"""The option that says whether a network must keep its Docker ID (``id_keeping``). It is not named tulle.*,
-because hosts with version 0.12 refuse a copy with an unknown option of that form."""
+"""The option that says whether a network must keep its Docker ID (``id_keeping``)."""
 
 _UNKNOWN = "?"
 
@@ -75,7 +74,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     internal: bool = False
     multicast: bool = True
     mtu: int | None = None
-    own_ipam: bool = msgspec.field(name="dealt_here", default=True)  # as version 0.1 stores it
+    own_ipam: bool = msgspec.field(name="dealt_here", default=True)
     """tulle's IPAM driver allocates its addresses, not Docker's."""
     reserved: tuple[str, ...] = ()
     """Addresses that are not allocated automatically (``--aux-address``)."""

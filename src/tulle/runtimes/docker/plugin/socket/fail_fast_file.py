@@ -24,7 +24,7 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
     path = directory / f"{driver}.json"
     wanted = {"Name": driver, "Addr": f"{_NO_PROTOCOL}{REFUSAL['Err']}"}
     try:
-        # Up to version 0.12, a full disk or a power failure could leave an empty file.
+        # An empty file has nothing to keep, and a full disk may have left it.
         is_foreign = path.exists() and path.stat().st_size > 0 and not exists(driver, directory)
         if path.with_suffix(".spec").exists():
             remove(driver, directory)
