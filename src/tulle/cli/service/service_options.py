@@ -21,7 +21,7 @@ Value = str | tuple[str, ...]
 
 _OPTIONS = "TULLE_OPTIONS"
 _WITH_COMMAS = ("published_ports", "published_addresses")
-"""Lists that are one text in the file and in JSON, because version 0.7 takes them only in that form."""
+"""Lists that are one text in the file and in JSON."""
 _BY_FIELD = {flag.field: flag for flag in FLAGS}
 _BY_SPELLING = {spelling: flag for flag in FLAGS for spelling in (flag.spelling, flag.short) if spelling}
 

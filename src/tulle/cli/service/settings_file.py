@@ -1,19 +1,19 @@
-"""Reads the file with the settings of the service, as systemd does (``EnvironmentFile=``).
+"""Reads the file with the settings of the service, and finds its mistakes.
 
 systemd ignores what it does not understand, and reads some things differently from a shell
-(``parse_env_file_internal`` in its src/basic/env-file.c). ``Settings`` lists these places, so that no setting
-is lost silently.
+(``tulle.environment_file``). ``Settings`` lists these places, so that no setting is lost silently.
 """
 
 import difflib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
+from tulle.environment_file import IgnoredLine, parse
 from tulle.text import INVISIBLE
 
 SETTINGS = Path("/etc/default/tulle")
@@ -32,20 +32,12 @@ _OWN_NAME = re.compile(r"TULLE_[A-Z0-9_]+\Z")
 _CREDENTIAL = re.compile("(?<!BY)PASS|TOKEN|INVIT|SECRET|KEY|TLS")
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z")
-_UP_TO_EQUALS = re.compile(rb"[^=\r\n]*=")
-# The groups: a single-quoted text and its closing mark, or a double-quoted text and its closing mark.
-_QUOTED = re.compile(rb"""[ \t]*(?:'([^']*)('?)|"((?:\\.|[^"\\])*)("?))""", re.DOTALL)
-_UNQUOTED = re.compile(rb"(?:\\.|[^\r\n])*", re.DOTALL)
-_CHARACTER = re.compile(rb"\\(.|\Z)|(.)", re.DOTALL)  # an escaped or a plain character
-_COMMENT = re.compile(rb"(?:\xef\xbb\xbf)?[#;](?:\\.|[^\r\n])*", re.DOTALL)
-"""Before version 254 of systemd, a backslash at its end continues it in the next line."""
-_REST_OF_LINE = re.compile(rb"[^\r\n]*")
-_SPACE, _LINE_ENDS = b" \t\r\n", b"\r\n"
-_ESCAPED_IN_QUOTES = re.compile(rb'\\(["\\`$]|(\n))')
 _CONTROL = re.compile(r"[^\t\n\x20-\x7e\x80-\U0010ffff]")
 _CURLY_QUOTES = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 """Typographic quotation marks, which systemd treats as part of a value."""
-_NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
+_NO_PORTS = (
+    "an empty TULLE_PUBLISHED_PORTS allows the default ports; `tulle set --published-ports ''` allows none"
+)
 
 PASSWORD = re.compile(r"(?<!by)pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
 PEERS = re.compile(r"peers?[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
@@ -69,12 +61,6 @@ class Settings:
 
     variables: dict[str, str] = field(default_factory=dict)
     problems: list[Problem] = field(default_factory=list)
-
-
-class _Value(NamedTuple):
-    data: bytes
-    end: int  # the offset in the file after the value
-    problem: str = ""
 
 
 def lost(data: bytes, wanted: re.Pattern[str]) -> str:
@@ -103,12 +89,13 @@ def read_settings(data: bytes) -> Settings:
         settings.problems.append(Problem(0, text))
         return settings
     readable = True
-    for line, name, value in _assignments(data):
-        if value is None:
-            settings.problems.append(_problem_of_ignored_line(line, name))
+    for entry in parse(data):
+        line = entry.line
+        if isinstance(entry, IgnoredLine):
+            settings.problems.append(_problem_of_ignored_line(line, entry.text))
             continue
         try:
-            key, text = name.decode(), value.data.decode()
+            key, text = entry.name.decode(), entry.value.decode()
         except UnicodeDecodeError:
             readable = False
             problem = "it is not UTF-8 text, so systemd ignores the whole file; save it as UTF-8"
@@ -116,7 +103,9 @@ def read_settings(data: bytes) -> Settings:
             continue
         why_ignored = _why_ignored(key)
         # Only a known name is shown: another word may be a password.
-        value_problem = f"{key}: {value.problem}" if value.problem and key in KNOWN else value.problem
+        value_problem = f"{key}: {entry.problem}" if entry.problem and key in KNOWN else entry.problem
+        if entry.swallows_next and not value_problem:
+            value_problem = f"the value of {key} continues with the next setting; a quotation mark is missing"
         problem = why_ignored or value_problem or _why_unexpected(key, text)
         if not problem and settings.variables.get(key, "") not in ("", text):
             problem = f"{key} is set a second time, and only this one applies; remove one of them"
@@ -124,67 +113,13 @@ def read_settings(data: bytes) -> Settings:
             settings.problems.append(Problem(line, problem))
         elif is_of_later_version(key):
             settings.problems.append(_unknown_option(line, key))
+        elif key == "TULLE_PUBLISHED_PORTS" and not text:
+            settings.problems.append(Problem(line, _NO_PORTS, blocks_commands=False))
         if not why_ignored:
             settings.variables[key] = text
     if not readable:  # systemd ignores the whole file
         settings.variables.clear()
     return settings
-
-
-def _assignments(data: bytes) -> Iterator[tuple[int, bytes, _Value | None]]:
-    """The line, the name and the value of each assignment. Any other line: its text, and None."""
-    at, start, line = 0, 0, 1
-    while at < len(data):
-        line += data.count(b"\n", start, at)
-        start = at
-        if data[at] in _SPACE:
-            at += 1
-        elif (comment := _COMMENT.match(data, at)) is not None:
-            at = comment.end()
-            if b"\n" in comment[0]:  # it hides the next line
-                yield line, comment[0], None
-        elif (assigned := _UP_TO_EQUALS.match(data, at)) is None:
-            ignored = _REST_OF_LINE.match(data, at)
-            assert ignored is not None
-            at = ignored.end()
-            yield line, data[start:at], None
-        else:
-            value = _value(data, assigned.end())
-            at = value.end
-            yield line, assigned[0][:-1].strip(_SPACE), value
-
-
-def _value(data: bytes, at: int) -> _Value:
-    """Parse the value at this offset. Quotation marks only count at its start, or after a quoted part."""
-    value, problem = b"", ""
-    while (quoted := _QUOTED.match(data, at)) is not None:
-        single, closed_single, double, closed_double = quoted.groups()
-        value += single if single is not None else _ESCAPED_IN_QUOTES.sub(_unescaped, double)
-        at = quoted.end()
-        if not (closed_single or closed_double):
-            return _Value(value, len(data), "the quotation mark at the beginning of the value is not closed")
-    while data[at : at + 1] in (b" ", b"\t"):
-        at += 1
-    plain = _UNQUOTED.match(data, at)
-    assert plain is not None
-    if re.search(rb"(\A|[ \t])#", plain[0]):
-        problem = "a comment needs a line of its own; for a value with #, use quotation marks"
-    kept = len(value)  # the length without trailing spaces, unless these are quoted or escaped
-    for match in _CHARACTER.finditer(plain[0]):
-        escaped, char = match.groups()
-        if escaped is not None and escaped in _LINE_ENDS:  # a continued line, or b"" at the end of the file
-            kept = len(value)
-            continue
-        value += escaped or char
-        if escaped is not None or char not in _SPACE:
-            kept = len(value)
-        if escaped is not None and escaped.isalnum():
-            problem = "systemd removes the backslash; put the value between single quotation marks"
-    return _Value(value[:kept], plain.end(), problem)
-
-
-def _unescaped(found: re.Match[bytes]) -> bytes:
-    return b"" if found[2] else found[1]
 
 
 def _problem_of_ignored_line(line: int, content: bytes) -> Problem:
@@ -210,8 +145,6 @@ def _why_unexpected(key: str, value: str) -> str:
     """Why a variable does not have the effect that its author expects; "" if it does."""
     if _CONTROL.search(value):
         return f"the value of {key} has a control character; if this is a line end of Windows, remove it"
-    if _NEXT_SETTING.search(value):
-        return f"the value of {key} continues with the next setting; a quotation mark is missing"
     if INVISIBLE.search(value):
         return f"the value of {key} has an invisible character, such as a non-breaking space; type it again"
     if value[:1] in _CURLY_QUOTES and value:

@@ -19,7 +19,7 @@ from tulle.cli.interruptions import despite_hangup, interruptible
 from tulle.cli.program_name import Personality
 from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.service.service_options import Value, changed_variables, current_options, normalized
-from tulle.cli.service.settings_file import KNOWN
+from tulle.cli.service.settings_file import KNOWN, SETTINGS, read_settings
 from tulle.cli.session import Session, inform, note, say_json, say_result, say_table
 from tulle.cli.setup.launch import Launch
 from tulle.cli.weave.flags import with_current_names
@@ -91,8 +91,8 @@ def set_options(personality: Personality) -> click.Command:
             click.Option(["--json", "as_json"], is_flag=True, help="Print JSON."),
         ],
         help="Change options of the service, and restart it if they differ. Containers stay connected.\n\n"
-        "Without options, show those that are set. They are stored in /etc/default/tulle. If the daemon does"
-        " not start with the new options, the former ones are restored.",
+        "Without options, show those that are set, and any mistakes. They are stored in /etc/default/tulle."
+        " If the daemon does not start with the new options, the former ones are restored.",
     )
 
 
@@ -278,10 +278,16 @@ def _shown_options() -> dict[str, Value]:
 
 
 def _show(as_json: bool) -> None:
-    shown = _shown_options()
+    """Print the options and peers that the service gets, and the mistakes in its settings file."""
+    settings = read_settings(service_settings.content())
+    for problem in settings.problems:
+        note(f"warning: {SETTINGS}: {problem}")
+    shown, peers = _shown_options(), split_list(settings.variables.get("TULLE_PEERS", ""))
     if as_json:
-        say_json({"options": shown})
+        say_json({"options": shown, "peers": peers, "problems": list(map(str, settings.problems))})
         return
+    if peers:
+        shown["peers"] = peers
     rows = [
         (spelling, (" ".join(value) if isinstance(value, tuple) else value) or "''")
         for spelling, value in shown.items()

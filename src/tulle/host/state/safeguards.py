@@ -12,6 +12,7 @@ from collections.abc import Set
 from hashlib import blake2b
 from pathlib import Path
 
+from tulle.environment_file import assignments
 from tulle.host.state.atomic_files import write_private
 
 DIRECTORY = Path("/etc/tulle")
@@ -42,13 +43,13 @@ def _is_of_service(state_dir: str) -> bool:
     """Whether /etc/default/tulle gives the service this state directory. Its files are then in /etc/tulle
     too: a place beside the directory could be lost with the same disk.
     """
-    # TULLE_STATE_DIR=PATH, or --state-dir PATH among the options, outside of a comment.
-    setting = rf"""^[^#\n]*state[-_]dir[= \t"']+{re.escape(state_dir)}/*(?![^\s"'])"""
     try:
-        settings = _SETTINGS.read_text(errors="replace")
+        settings = _SETTINGS.read_bytes()
     except (FileNotFoundError, PermissionError):  # only root runs a daemon
         return False
-    return re.search(setting, settings, re.IGNORECASE | re.MULTILINE) is not None
+    # TULLE_STATE_DIR=PATH, or --state-dir PATH among the options.
+    setting = re.compile(rf"""state[-_]dir[=\s"']+{re.escape(state_dir)}/*(?![^\s"'])""", re.IGNORECASE)
+    return any(setting.search(os.fsdecode(b"%s=%s" % (one.name, one.value))) for one in assignments(settings))
 
 
 def read(path: Path) -> bytes:

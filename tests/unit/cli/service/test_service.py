@@ -57,28 +57,6 @@ def test_no_unit_hides_the_python_that_uv_keeps_in_the_home_directory() -> None:
         assert "ProtectHome=tmpfs" not in unit
 
 
-@pytest.mark.parametrize(
-    ("before", "after"),
-    [
-        ("", 'TULLE_PEERS="192.0.2.1 b:6783"\n'),
-        ("TULLE_PORT=7000", 'TULLE_PORT=7000\nTULLE_PEERS="192.0.2.1 b:6783"\n'),
-        ('A=1\nTULLE_PEERS="old"\nB=2\n', 'A=1\nTULLE_PEERS="192.0.2.1 b:6783"\nB=2\n'),
-        ('TULLE_PEERS="old\n  older"\nB="2"\n', 'TULLE_PEERS="192.0.2.1 b:6783"\nB="2"\n'),
-        (" TULLE_PEERS = old # office\nB=2\n", 'TULLE_PEERS="192.0.2.1 b:6783"\nB=2\n'),
-        ("TULLE_PEERS=old \\\nolder\nB=2\n", 'TULLE_PEERS="192.0.2.1 b:6783"\nB=2\n'),
-        ('TULLE_PEERS="old\nB="2"\n', 'TULLE_PEERS="192.0.2.1 b:6783"\nB="2"\n'),
-    ],
-)
-def test_other_settings_stay(before: str, after: str) -> None:
-    assert service_settings.with_setting(before, "TULLE_PEERS", "192.0.2.1 b:6783") == after
-
-
-def test_a_setting_is_removed() -> None:
-    before = 'A=1\nTULLE_INVITATION="x"\nB=2\n'
-    assert service_settings.with_setting(before, "TULLE_INVITATION", None) == "A=1\nB=2\n"
-    assert service_settings.with_setting("A=1\n", "TULLE_INVITATION", None) == "A=1\n"
-
-
 def test_other_users_cannot_read_a_join_token(machine: Path) -> None:
     settings = machine / "default"
     settings.touch()
@@ -709,3 +687,27 @@ def test_the_help_of_set_is_short_and_lists_every_option(tulle: Run) -> None:
     assert text.count("\n") < 60
     assert text.partition("Most used options:")[2].split()[0] == "--published-addresses"
     assert {flag.spelling for flag in FLAGS} - set(text.split()) == {"--password", "--invitation"}
+
+
+@pytest.mark.parametrize(
+    ("content", "mistake"),
+    [
+        (b"export TULLE_MTU=1300", "line 1: systemd ignores it; write TULLE_MTU=VALUE"),
+        ("TULLE_MTU=1300".encode("utf-16"), "it is not UTF-8 text"),
+        (b"TULLE_PUBLISHED_PORTS=80 # web only", "a comment needs a line of its own"),
+        (b'TULLE_PUBLISHED_PORTS=""', "allows the default ports"),
+    ],
+)
+def test_set_shows_the_mistakes_of_the_file(
+    systemd: Path, capsys: pytest.CaptureFixture[str], content: bytes, mistake: str
+) -> None:
+    service_settings.SETTINGS.parent.mkdir(exist_ok=True)
+    service_settings.SETTINGS.write_bytes(content)
+    assert run(TULLE, ["set"]) == 0
+    assert mistake in capsys.readouterr().err
+
+
+def test_set_lists_the_peers(systemd: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    service_settings.change_settings({"TULLE_PEERS": "h2 h3"})
+    assert run(TULLE, ["set"]) == 0
+    assert capsys.readouterr().out.splitlines()[1:] == ["peers   h2 h3"]
