@@ -15,5 +15,5 @@ runcmd:
       dnf install -y /var/cache/tulle.rpm
     fi
   - tulle set --metrics-addr 127.0.0.1:6782
-  # Replace this by the whole command that `tulle host invite --reusable --hours 720` prints.
+  # Replace this by the whole command that `tulle host invite --reusable --expires 30d` prints.
   - tulle join --invitation TOKEN 192.0.2.1

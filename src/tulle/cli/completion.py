@@ -1,17 +1,24 @@
-"""Shell completion."""
+"""Shell completion: the command that prints the script, and the callbacks that offer values."""
 
+import json
 import os
-from typing import TYPE_CHECKING
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Any
 
 import click
 
 from tulle.cli.session import Session, say
 from tulle.errors import UserError
 
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
+Completer = Callable[[click.Context, click.Parameter, str], list[str]]
 
 NAMESPACES = "/run/netns"
+TIMEOUT = 2.0
+"""Seconds for which a hanging daemon may block the shell."""
+_PLAIN_WORD = re.compile(r"[\w.:/\[\]%@+-]+", re.ASCII)
+"""Other hosts choose the names, and bash inserts them into the command line without quoting."""
 
 BASH = """\
 %(complete_func)s() {
@@ -57,27 +64,97 @@ def completion(ctx: click.Context, shell: str) -> None:
     say(maker(root.command, {}, program, variable).source())
 
 
-def complete_containers(
-    ctx: click.Context, param: click.Parameter, incomplete: str
-) -> "list[CompletionItem]":
-    """The named network namespaces of this machine."""
-    from click.shell_completion import CompletionItem
+def _completer(words_of: Callable[[Session], Iterable[str]]) -> Completer:
+    """A click callback that offers the words which the daemon knows; none if it does not respond."""
 
-    try:
-        names = sorted(os.listdir(NAMESPACES))
-    except OSError:
-        return []
-    words = [f"netns:{name}" for name in names]
-    return [CompletionItem(word) for word in words if word.startswith(incomplete)]
+    def complete(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+        session = ctx.find_object(Session)
+        found: set[str] = set()
+        with suppress(UserError):  # a shell has no place for an error, and the words so far are still valid
+            for word in words_of(session) if session is not None else ():
+                found.add(word)
+        return sorted(word for word in found if _PLAIN_WORD.fullmatch(word) and word.startswith(incomplete))
+
+    return complete
 
 
-def complete_networks(ctx: click.Context, param: click.Parameter, incomplete: str) -> "list[CompletionItem]":
-    """The names of the isolated networks; none if no daemon runs."""
-    from click.shell_completion import CompletionItem
+def _get(session: Session, path: str, **query: str) -> Any:
+    return json.loads(session.client.request("GET", [path], query, timeout=TIMEOUT).text)
 
-    session = ctx.find_object(Session)
-    try:
-        networks = session.client.get_json("networks")["networks"] if session is not None else []
-    except UserError:
-        return []
-    return [CompletionItem(network["name"]) for network in networks if network["name"].startswith(incomplete)]
+
+def _containers(session: Session) -> Iterator[str]:
+    """This machine's named network namespaces, and the names of its connected containers."""
+    with suppress(OSError):  # the directory exists only after the first `ip netns add`
+        yield from (f"netns:{name}" for name in os.listdir(NAMESPACES))
+    for host in _get(session, "hosts", local="true")["hosts"]:
+        for container in host["containers"] or ():
+            yield container["name"]
+            for name in container["dns_names"]:
+                yield from _with_short_form(name)
+
+
+def _dns_names(session: Session) -> Iterator[str]:
+    """The names on all hosts."""
+    from tulle.names.catalog import resolvable
+    from tulle.names.short_names import short_name
+
+    if (dns := _get(session, "report")["DNS"]) is not None:
+        for name in resolvable([entry["Hostname"] for entry in dns["Entries"] if not entry["Tombstone"]]):
+            yield from _with_short_form(short_name(name, dns["Domain"]))
+
+
+def _with_short_form(name: str) -> tuple[str, str]:
+    """``db.shop_default`` and ``db``."""
+    return name, name.rpartition(".")[0] or name
+
+
+def _hosts(session: Session) -> Iterator[str]:
+    return (host["NickName"] or host["Name"] for host in _get(session, "report")["Hosts"])
+
+
+def _trace_ends(session: Session) -> Iterator[str]:
+    for words_of in _containers, _dns_names, _hosts:
+        yield from words_of(session)
+
+
+def _networks(session: Session) -> Iterator[str]:
+    yield session.personality.network
+    yield from (network["name"] for network in _get(session, "networks")["networks"])
+
+
+def _listed(path: str, key: str, field: str) -> Completer:
+    """Offers one field of the objects that a route lists."""
+    return _completer(lambda session: (row[field] for row in _get(session, path)[key]))
+
+
+complete_containers = _completer(_containers)
+complete_dns_names = _completer(_dns_names)
+complete_hosts = _completer(_hosts)
+complete_trace_ends = _completer(_trace_ends)
+complete_networks = _completer(_networks)
+complete_targets = _completer(lambda session: _get(session, "report")["Router"]["Targets"])
+complete_clients = _listed("clients", "clients", "name")
+complete_gateways = _listed("gateways", "gateways", "subnet")
+complete_ports = _listed("published-ports", "ports", "port")
+complete_tokens = _listed("join-tokens", "tokens", "id")
+
+
+def one_of(*words: str) -> Completer:
+    """A click callback that offers these words."""
+    return _completer(lambda _: words)
+
+
+def complete_problem_codes(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+    from tulle.problems import Code
+
+    return one_of(*map(str, Code))(ctx, param, incomplete)
+
+
+def complete_commands(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+    """The next word after ``help``."""
+    root = ctx.find_root()
+    command: click.Command | None = root.command
+    for word in ctx.params.get("words") or ():
+        command = command.get_command(root, word) if isinstance(command, click.Group) else None
+    names = command.list_commands(root) if isinstance(command, click.Group) else []
+    return [name for name in names if name.startswith(incomplete)]

@@ -224,7 +224,9 @@ class _Excess(click.Argument):
 
 
 def common_option(field: str, personality: Personality | None) -> click.Option:
-    """``--socket`` or ``--state-dir``. Only with a personality, environment variables can set it."""
+    """``--socket`` or ``--state-dir``. With a personality, it is the option before the command: only that one
+    is in the help, and has an environment variable.
+    """
     help_text = {
         "socket": f"Control socket of the daemon.  [default: {DEFAULT_SOCKET}]",
         "state_dir": f"Directory of the daemon's state and log.  [default: {DEFAULT_STATE_DIR}]",
@@ -234,7 +236,8 @@ def common_option(field: str, personality: Personality | None) -> click.Option:
         metavar="PATH",
         help=help_text,
         envvar=f"{personality.environment}_{field.upper()}" if personality else None,
-        show_envvar=personality is not None,
+        show_envvar=True,
+        hidden=personality is None,
         expose_value=False,
         callback=_remember,
     )

@@ -65,7 +65,10 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     assert "outside" not in first.tulle("policy", "ls")
 
     first.tulle("network", "create", "--default-deny", "--subnet", "10.9.0.0/24", "shop")
-    assert table(first, "network ls")[1:] == ["(shared) 10.32.0.0/12 no no all", "shop 10.9.0.0/24 no yes -"]
+    assert table(first, "network ls")[1:] == [
+        "tulle 10.32.0.0/12 no no all (shared)",
+        "shop 10.9.0.0/24 no yes -",
+    ]
     assert first.tulle("network", "connect", "shop", first.container("db").reference).startswith("10.9.0.")
     assert "is ready on port" in first.tulle("logs")
 

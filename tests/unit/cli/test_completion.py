@@ -6,10 +6,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from api.fake_daemon import FakeDaemon
+from click.shell_completion import ShellComplete
 
 from cli.conftest import Run
 from tulle.cli import completion
-from tulle.cli.program_name import WEAVE
+from tulle.cli.click_commands import Cli
+from tulle.cli.program_name import TULLE, WEAVE
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
@@ -37,25 +40,42 @@ def complete(*words: str) -> list[str]:
 
 @pytest.mark.slow
 def test_commands_and_views_are_completed() -> None:
-    assert complete("p") == ["port", "policy", "proxy", "ps"]
+    assert complete("p") == ["port", "policy", "ps", "proxy"]
     assert complete("gateway", "") == ["ls", "add", "rm"]
     assert complete("port", "add", "--ne") == ["--network"]
     assert complete("status", "") == ["targets", "connections", "peers", "dns", "ipam", "groups", "members"]
     assert "--ipalloc-range" in complete("launch", "--ip")
 
 
-def test_containers_are_completed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    import click
+def offered(line: str) -> list[str]:
+    """The same in this process. The line ends with the incomplete word."""
+    *words, incomplete = line.split(" ")
+    shell = ShellComplete(Cli(TULLE), {}, "tulle", "_TULLE_COMPLETE")
+    return [item.value for item in shell.get_completions(words, incomplete)]
 
-    for name in ("web", "db", "worker"):
+
+def test_namespaces_are_completed_without_a_daemon(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for name in ("web", "db", "worker", "$(reboot)"):
         (tmp_path / name).touch()
     monkeypatch.setattr(completion, "NAMESPACES", str(tmp_path))
-    context, argument = click.Context(click.Command("attach")), click.Argument(["words"])
-
-    def offered(incomplete: str) -> list[str]:
-        return [item.value for item in completion.complete_containers(context, argument, incomplete)]
-
-    assert offered("") == ["netns:db", "netns:web", "netns:worker"]
-    assert offered("netns:w") == ["netns:web", "netns:worker"]
+    assert offered("container attach ") == ["netns:db", "netns:web", "netns:worker"]
+    assert offered("container attach netns:w") == ["netns:web", "netns:worker"]
     monkeypatch.setattr(completion, "NAMESPACES", str(tmp_path / "none"))
-    assert offered("") == []
+    assert offered("container attach ") == []
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("drain ", "h1 h2 h3"),
+        ("host rm --force h", "h1 h2 h3"),
+        ("host revoke h3", "h3"),
+        ("network inspect ", "shop tulle"),
+        ("help cl", "cluster client"),
+        ("help port ", "ls add rm"),
+        ("help status ", ""),
+        ("set --unset metr", "metrics-addr"),
+    ],
+)
+def test_values_are_completed(daemon: FakeDaemon, line: str, words: str) -> None:
+    assert offered(line) == words.split()

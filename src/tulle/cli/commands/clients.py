@@ -13,8 +13,8 @@ from typing import Any
 
 import click
 
-from tulle.cli.commands.default_network import note_other_networks
-from tulle.cli.completion import complete_networks
+from tulle.cli.commands.network_option import api_name, network_option, note_other_networks
+from tulle.cli.completion import complete_clients
 from tulle.cli.session import (
     Session,
     json_option,
@@ -40,13 +40,7 @@ _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
 
 @click.command()
 @click.argument("name")
-@click.option(
-    "--network",
-    metavar="NAME",
-    default="",
-    shell_complete=complete_networks,
-    help="An isolated network.  [default: the shared network]",
-)
+@network_option("The network that the client reaches.")
 @list_option(
     "--through",
     metavar="HOST[=ADDRESS]",
@@ -56,7 +50,7 @@ _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
 @json_option()
 @pass_session
 def add(
-    session: Session, name: str, network: str, through: tuple[str, ...], no_ipv6: bool, as_json: bool
+    session: Session, name: str, network: str | None, through: tuple[str, ...], no_ipv6: bool, as_json: bool
 ) -> None:
     """Add a VPN client, and print a WireGuard configuration for each of its VPN endpoints.
 
@@ -66,7 +60,12 @@ def add(
 
     key = PrivateKey.generate()
     public = b64encode(bytes(key.public_key)).decode()
-    body = {"name": name.lower(), "public_key": public, "network": network, "through": list(through)}
+    body = {
+        "name": name.lower(),
+        "public_key": public,
+        "network": api_name(session, network),
+        "through": list(through),
+    }
     added = session.client.post("clients", body=body)
     if no_ipv6:
         added |= {"address6": "", "subnet6": ""}
@@ -76,7 +75,7 @@ def add(
         say_result(True, added)
     else:
         _print_configurations(name.lower(), added)
-    if not network:
+    if network is None:
         note_other_networks(session, "this VPN client")
 
 
@@ -173,7 +172,7 @@ def list_clients(session: Session, as_json: bool) -> None:
 
 
 @click.command()
-@click.argument("name")
+@click.argument("name", shell_complete=complete_clients)
 @json_option()
 @pass_session
 def remove(session: Session, name: str, as_json: bool) -> None:

@@ -10,6 +10,7 @@ import click
 
 from tulle.api.client import Client, Refused
 from tulle.api.validation import parse_extra_host
+from tulle.cli.commands.network_option import NETWORK_NAME, api_name
 from tulle.cli.completion import complete_containers, complete_networks
 from tulle.cli.progress import explain_delay
 from tulle.cli.session import (
@@ -40,18 +41,12 @@ def _check_address(text: str) -> None:
 ADDRESS = CheckedText("address", _check_address)
 
 
-def _check_network(name: str) -> None:
-    if not name:
-        raise UserError("the network has an empty name; `network ls` lists all")
-
-
-NETWORK_NAME = CheckedText("name", _check_network)
 _NETWORK_OPTION = click.option(
     "--network",
     metavar="NAME",
     type=NETWORK_NAME,
     shell_complete=complete_networks,
-    help="Name of an isolated network, see `network`.",
+    help="The network; see `network ls`.  [default: the shared network]",
 )
 
 ADDRESS_HELP = """
@@ -88,7 +83,9 @@ WORDS_HELP = (
 @pass_session
 def attach(session: Session, /, words: tuple[str, ...], as_json: bool, **options: Any) -> None:
     """Connect a container and print its addresses."""
-    body = {**_request_body(words), **{key: value for key, value in options.items() if value}}
+    body = _request_body(words)
+    options["network"] = api_name(session, options["network"])
+    body |= {key: value for key, value in options.items() if value}
     _add_addresses(session.client, "attach", body, as_json)
 
 
@@ -99,7 +96,9 @@ def attach(session: Session, /, words: tuple[str, ...], as_json: bool, **options
 @pass_session
 def detach(session: Session, words: tuple[str, ...], network: str | None, as_json: bool) -> None:
     """Disconnect a container and print its former addresses."""
-    body = _request_body(words) | ({"network": network} if network else {})
+    body = _request_body(words)
+    if network := api_name(session, network):
+        body["network"] = network
     response = _post(session.client, "detach", body)
     _note_missing(response, body["addresses"], words[-1], network or session.personality.network)
     say_addresses(response, as_json, modified=bool(response["addresses"]))

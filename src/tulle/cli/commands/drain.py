@@ -8,11 +8,12 @@ from typing import Any
 
 import click
 
+from tulle.cli.completion import complete_hosts
 from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result
 
 
 @click.command()
-@click.argument("host", required=False)
+@click.argument("host", required=False, shell_complete=complete_hosts)
 @click.option("--undo", is_flag=True, help="Send new connections to the host again.")
 @json_option()
 @pass_session

@@ -5,21 +5,15 @@ from typing import Any
 
 import click
 
-from tulle.cli.commands.default_network import note_other_networks
-from tulle.cli.completion import complete_networks
+from tulle.cli.commands.network_option import api_name, network_option, note_other_networks
+from tulle.cli.completion import complete_gateways, complete_hosts
 from tulle.cli.session import Session, checked, json_option, pass_session, say_json, say_result, say_table
 from tulle.resources.egress import parse_check, parse_outside
 
 _INTERNET = click.option(
     "--internet", is_flag=True, help="In place of SUBNET: all external addresses, over IPv4 and IPv6."
 )
-_NETWORK = click.option(
-    "--network",
-    metavar="NAME",
-    default="",
-    shell_complete=complete_networks,
-    help="For the containers of this isolated network.  [default: the shared network]",
-)
+_NETWORK = network_option("For the containers of this network.")
 _SUBNET_OR_INTERNET = "name either a subnet like 192.168.8.0/24, or --internet"
 
 
@@ -32,11 +26,11 @@ _SUBNET_OR_INTERNET = "name either a subnet like 192.168.8.0/24, or --internet"
     default="",
     help="Health check: a gateway works while this address answers ping.  [default: its next hop]",
 )
-@click.argument("words", nargs=-1, required=True, metavar="[SUBNET] HOST...")
+@click.argument("words", nargs=-1, required=True, metavar="[SUBNET] HOST...", shell_complete=complete_hosts)
 @json_option()
 @pass_session
 def add(
-    session: Session, internet: bool, network: str, check: str, words: tuple[str, ...], as_json: bool
+    session: Session, internet: bool, network: str | None, check: str, words: tuple[str, ...], as_json: bool
 ) -> None:
     """Route container traffic to an external SUBNET through the first HOST that works. The other hosts are
     for failover.
@@ -49,24 +43,30 @@ def add(
         raise click.UsageError("name the gateway hosts after the subnet")
     if check:
         checked(lambda text: parse_check(text, outside), check)
-    _change(session, {"subnet": subnet, "hosts": hosts, "network": network, "check": check}, as_json)
-    if not network:
+    _change(
+        session,
+        {"subnet": subnet, "hosts": hosts, "network": api_name(session, network), "check": check},
+        as_json,
+    )
+    if network is None:
         note_other_networks(session, "this gateway")
 
 
 @click.command()
 @_INTERNET
 @_NETWORK
-@click.argument("subnet", required=False)
+@click.argument("subnet", required=False, shell_complete=complete_gateways)
 @json_option()
 @pass_session
-def remove(session: Session, internet: bool, network: str, subnet: str | None, as_json: bool) -> None:
+def remove(session: Session, internet: bool, network: str | None, subnet: str | None, as_json: bool) -> None:
     """Remove the gateways of a SUBNET. Containers then reach it through their own hosts."""
     if internet == (subnet is not None):
         raise click.UsageError(_SUBNET_OR_INTERNET)
     subnet = "internet" if subnet is None else subnet
     checked(parse_outside, subnet)
-    _change(session, {"subnet": subnet, "hosts": [], "network": network, "check": ""}, as_json)
+    _change(
+        session, {"subnet": subnet, "hosts": [], "network": api_name(session, network), "check": ""}, as_json
+    )
 
 
 def _change(session: Session, body: Mapping[str, object], as_json: bool) -> None:

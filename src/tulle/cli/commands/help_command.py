@@ -2,11 +2,12 @@
 
 import click
 
+from tulle.cli.completion import complete_commands
 from tulle.cli.session import say
 
 
 @click.command("help")
-@click.argument("words", nargs=-1, metavar="[COMMAND]")
+@click.argument("words", nargs=-1, metavar="[COMMAND]", shell_complete=complete_commands)
 @click.pass_context
 def help_command(ctx: click.Context, words: tuple[str, ...]) -> None:
     """Explain a command, or list all commands."""

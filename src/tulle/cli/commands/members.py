@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from tulle.cli.completion import complete_hosts
 from tulle.cli.durations import seconds_of
 from tulle.cli.password_file import read_new_password, read_secret
 from tulle.cli.session import Session, checked, inform, json_option, note, pass_session, say, say_result
@@ -46,7 +47,7 @@ def rotate(session: Session, password_file: str | None, force: bool, as_json: bo
 
 
 @click.command()
-@click.argument("host")
+@click.argument("host", shell_complete=complete_hosts)
 @click.option(
     "--since",
     metavar="TIME",

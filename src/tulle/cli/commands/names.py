@@ -5,7 +5,8 @@ from typing import Any
 import click
 
 from tulle.api.client import Refused
-from tulle.cli.completion import complete_containers
+from tulle.cli.commands.network_option import addresses_of, api_name, network_option, network_with
+from tulle.cli.completion import complete_containers, complete_dns_names
 from tulle.cli.program_name import WEAVE
 from tulle.cli.session import (
     HostName,
@@ -20,22 +21,27 @@ from tulle.cli.session import (
     say_result,
 )
 from tulle.errors import UserError
+from tulle.names.short_names import short_name
 from tulle.networks.address_arguments import is_ip, parse_ip
-from tulle.networks.container_reference import parse_container
+from tulle.networks.container_reference import EXTERNAL, parse_container
 
 MAX_HOST_NAME = 64
 """The kernel's limit on the length of a host name."""
 
 NAME = HostName()
 _WORDS = click.argument(
-    "words", nargs=-1, required=True, metavar="[IP...] [CONTAINER]", shell_complete=complete_containers
+    "words",
+    nargs=-1,
+    required=True,
+    metavar="NAME IP... | [IP...] CONTAINER",
+    shell_complete=complete_containers,
 )
 _HOSTNAME = click.option(
     "-h", "--hostname", metavar="NAME", type=NAME, help="The name.  [default: the container's name]"
 )
 
 
-@click.command("dns-add")
+@click.command()
 @_HOSTNAME
 @_WORDS
 @json_option()
@@ -43,7 +49,7 @@ _HOSTNAME = click.option(
 def dns_add(session: Session, hostname: str | None, words: tuple[str, ...], as_json: bool) -> None:
     """Add a DNS name for a container or for other addresses.
 
-    Without an IP, the name gets all addresses of the container. Without a container, IPs and -h are required.
+    `dns add NAME IP...` names other addresses. With a container but no IP, the name gets all its addresses.
     """
     body = _body(hostname, words)
     before = _own_records(session) if as_json else set()
@@ -61,7 +67,7 @@ def _own_records(session: Session) -> set[tuple[str, str, str]]:
     }
 
 
-@click.command("dns-remove")
+@click.command()
 @_HOSTNAME
 @_WORDS
 @json_option()
@@ -69,9 +75,11 @@ def _own_records(session: Session) -> set[tuple[str, str, str]]:
 def dns_remove(session: Session, hostname: str | None, words: tuple[str, ...], as_json: bool) -> None:
     """Remove DNS names of a container or of other addresses.
 
-    With only a container, all its names are removed.
+    `dns rm NAME [IP...]` removes a name of other addresses. With only a container, all its names are removed.
     """
     body = _body(hostname, words)
+    if hostname is None and len(words) == 1 and _is_external_name(session, words[0]):
+        body = {"hostname": words[0], "addresses": []}
     removed = 0
     with may_be_missing(session):
         removed = session.client.post("dns", "remove", body=body)["removed"]
@@ -83,23 +91,42 @@ def dns_remove(session: Session, hostname: str | None, words: tuple[str, ...], a
         say_result(bool(removed), {"removed": removed})
 
 
-@click.command("dns-lookup")
-@click.argument("name", type=NAME)
+def _is_external_name(session: Session, word: str) -> bool:
+    """Whether this host has given this name to other addresses, and to no container."""
+    records = _own_records(session)
+    domain = session.client.get("domain") if records else ""
+    holders = {
+        holder
+        for name, holder, _ in records
+        if short_name(name, domain).lower() == short_name(word, domain).lower()
+    }
+    return holders == {EXTERNAL}
+
+
+@click.command()
+@click.argument("name", type=NAME, shell_complete=complete_dns_names)
+@network_option("Resolve NAME as the containers of this network do.", "the network that has the name")
 @json_option()
 @pass_session
-def dns_lookup(session: Session, name: str, as_json: bool) -> None:
+def dns_lookup(session: Session, name: str, network: str | None, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line."""
-    response = session.client.get_json("dns", "lookup", name=name)
+    if isolated := api_name(session, network):
+        isolated = session.client.get_json("networks", isolated)["name"]  # it exists, and may be given by ID
+    addresses = addresses_of(session, name, isolated)
+    # Weave Net has only the shared network.
+    if not addresses and network is None and session.personality is not WEAVE:
+        isolated = network_with(session, name, include_internal=True)
+        addresses = addresses_of(session, name, isolated) if isolated else []
     if as_json:
-        say_json(response)
+        say_json({"addresses": addresses})
     with may_be_missing(session):
-        if not response["addresses"]:
+        if not addresses:
             raise UserError(f"no live container has the name {name}; `dns ls` lists the names", 404)
     if not as_json:
-        say("\n".join(response["addresses"]))
+        say("\n".join(addresses))
 
 
-@click.command("dns-args", context_settings={"ignore_unknown_options": True})
+@click.command(context_settings={"ignore_unknown_options": True})
 @click.option("--name", metavar="NAME", help="Name of the container; also becomes its host name.")
 @click.option("-h", "--hostname", metavar="NAME", help="Host name that `docker run` already sets.")
 @click.option("--dns-search", metavar="DOMAIN", help="Search domain that `docker run` already sets.")
@@ -133,7 +160,11 @@ def dns_args(
 
 
 def _body(hostname: str | None, words: tuple[str, ...]) -> dict[str, Any]:
-    """The request body for these words: IP addresses, then optionally a container."""
+    """The request body for these words: IP addresses and then optionally a container, or a name and then IP
+    addresses.
+    """
+    if hostname is None and is_ip(words[-1]) and not is_ip(words[0]):
+        hostname, words = NAME.convert(words[0], None, None), words[1:]
     body: dict[str, Any] = {}
     addresses = list(words)
     if not is_ip(words[-1]):
@@ -144,5 +175,5 @@ def _body(hostname: str | None, words: tuple[str, ...]) -> dict[str, Any]:
     if hostname is not None:
         body["hostname"] = hostname
     elif "container" not in body:
-        raise click.UsageError("addresses without a container need a name: give -h NAME")
+        raise click.UsageError("addresses without a container need a name: write NAME before them")
     return {**body, "addresses": addresses}

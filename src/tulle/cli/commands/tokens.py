@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from tulle.cli.completion import complete_tokens
 from tulle.cli.session import (
     JOIN_TOKEN,
     Session,
@@ -49,7 +50,7 @@ def _type(token: dict[str, Any]) -> str:
 
 
 @click.command()
-@click.argument("token")
+@click.argument("token", shell_complete=complete_tokens)
 @click.option("--revoke", is_flag=True, help="Also expel all ephemeral hosts that have joined with it.")
 @json_option()
 @pass_session

@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 
+from tulle.cli.completion import one_of
 from tulle.cli.flags import FLAGS, launch_options
 from tulle.cli.interruptions import despite_hangup, interruptible
 from tulle.cli.program_name import Personality
@@ -32,6 +33,8 @@ _MOST_USED = (
     "published_addresses published_ports metrics_addr status_group nickname log_level cni no_cni unset"
     " as_json"
 )
+_FOR_SPECIAL_CASES = ("name", "resume", "no_pm_qos", "plugin_v2", "bridge", "interface", "ipalloc_init")
+"""Options that only the help of ``daemon run`` lists."""
 _NOT_OPTIONS = {
     "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
     "invitation": "`tulle join --invitation TOKEN ADDRESS` uses a join token",
@@ -60,7 +63,8 @@ class _Set(Launch):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Explain the most used options, and only list the others."""
         super().format_options(ctx, formatter)
-        others = [flag.spelling for flag in FLAGS if flag.field not in (*_MOST_USED.split(), *_NOT_OPTIONS)]
+        unlisted = {*_MOST_USED.split(), *_NOT_OPTIONS, *_FOR_SPECIAL_CASES}
+        others = [flag.spelling for flag in FLAGS if flag.field not in unlisted]
         program = ctx.find_root().info_name
         with formatter.section(f"Other options, which `{program} daemon run --help` explains"):
             width = formatter.width - formatter.current_indent
@@ -78,6 +82,7 @@ def set_options(personality: Personality) -> click.Command:
         ["--unset"],
         multiple=True,
         metavar="NAME",
+        shell_complete=one_of(*(field.replace("_", "-") for field in _FIELDS if field not in _NOT_OPTIONS)),
         help="Restore the default of this option; `peers` removes the stored peers. Repeatable.",
     )
     no_cni = click.Option(["--no-cni"], is_flag=True, help="Remove the networks from CNI again.")

@@ -8,6 +8,7 @@ from tulle.errors import UserError
 from tulle.features.published_ports.planner import PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause
 from tulle.names.hostname import is_under
+from tulle.names.short_names import some_of
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
 from tulle.resources.published_ports import LABEL, Port, name_of, parts_outside, port_of
 
@@ -54,7 +55,7 @@ class PortSettings:
         if not found:
             service = next(filter(None, map(self._planner.services().get, forms)), None)
             if service is None:
-                raise UserError(f"port {port} is not published; `tulle port ls` lists those that are", 404)
+                raise UserError(f"port {port} is not published; {self._similar_to(port)}", 404)
             raise UserError(
                 f"port {port} is published by the label {LABEL} of the container {service.name}:"
                 " recreate the container without that label",
@@ -64,6 +65,17 @@ class PortSettings:
             self._node.settings.remove(published_port)
         await self._runner.saved()
         await self._catch_up()
+
+    def _similar_to(self, port: Port) -> str:
+        """Advice for a port that is not published, but may be with another address, protocol or range."""
+        similar = [
+            other
+            for other in map(port_of, self._settings())
+            if other._replace(protocol=port.protocol, address=port.address).overlaps(port)
+        ]
+        if not similar:
+            return "`tulle port ls` lists those that are"
+        return f"specify it as it was published: {some_of(sorted(map(str, similar)))}"
 
     def _settings(self) -> list[PublishedPort]:
         return self._node.settings.of_kind(PublishedPort)

@@ -1,0 +1,77 @@
+"""Decides which network a command is about: the one of ``--network``, or the one that has a container."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from tulle.cli.completion import complete_networks
+from tulle.cli.session import CheckedText, Session, note
+from tulle.errors import UserError
+from tulle.names.short_names import qualified_name, some_of
+from tulle.networks.zones import zone_of
+
+
+def _check_name(name: str) -> None:
+    if not name:
+        raise UserError("the network has an empty name; `network ls` lists all")
+
+
+NETWORK_NAME = CheckedText("name", _check_name)
+
+
+def network_option(text: str, default: str = "the shared network") -> Callable[[Callable[..., Any]], Any]:
+    """The option ``--network``. Its value is None if it is not given."""
+    help_text = f"{text}  [default: {default}]"
+    return click.option("--network", metavar="NAME", shell_complete=complete_networks, help=help_text)
+
+
+def isolated_networks(session: Session) -> list[Any]:
+    try:
+        return list(session.client.get_json("networks")["networks"])
+    except UserError as error:
+        if error.status != 404:  # 404: address allocation is off, so there is only the shared network
+            raise
+        return []
+
+
+def api_name(session: Session, network: str | None) -> str:
+    """A network's name for the HTTP API, where "" is the shared network. Users call that `tulle`."""
+    if network != session.personality.network:
+        return network or ""
+    # A daemon with another --plugin-name does not reserve that name.
+    return network if any(other["name"] == network for other in isolated_networks(session)) else ""
+
+
+def addresses_of(session: Session, name: str, network: str = "") -> list[str]:
+    """The addresses of a DNS name, as the containers of this network write it."""
+    qualified = f"{name}.{zone_of(network)}" if network else name
+    return list(session.client.get_json("dns", "lookup", name=qualified)["addresses"])
+
+
+def network_with(session: Session, name: str, *, include_internal: bool) -> str:
+    """The only isolated network that has this DNS name, such as a Compose service's; "" if none has it.
+
+    Raises UserError if several have it.
+    """
+    networks = [one["name"] for one in isolated_networks(session) if include_internal or not one["internal"]]
+    entries = (session.client.get_json("report")["DNS"] or {}).get("Entries", ()) if networks else ()
+    live = (entry["Hostname"].lower() for entry in entries if not entry["Tombstone"])
+    similar = [hostname for hostname in live if name.lower() in hostname]
+    found = [network for network in networks if qualified_name(name, network, similar)]
+    if len(found) > 1:
+        raise UserError(f"{name} is on several networks; choose with --network: {some_of(found)}", 409)
+    return next(iter(found), "")
+
+
+def note_other_networks(session: Session, subject: str) -> None:
+    """If isolated networks have containers, note that ``subject``, such as "this port", is not for them."""
+    try:
+        names = [network["name"] for network in isolated_networks(session) if network["hosts"]]
+    except UserError:  # the command has succeeded anyway
+        return
+    if names:
+        note(
+            f"note: {subject} is for the shared network; the containers on {some_of(names)} need their own,"
+            f" with --network {names[0] if len(names) == 1 else 'NAME'}"
+        )
