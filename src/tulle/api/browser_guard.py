@@ -20,12 +20,12 @@ from aiohttp import web
 
 from tulle.api.responses import Handler, error_response
 
-METRICS = "/metrics"
+METRICS = "/metrics", "/metrics/targets"
 
 
 @web.middleware
 async def reject_web_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    if request.path == METRICS:
+    if request.path in METRICS:
         return await handler(request)
     connection = request.transport.get_extra_info("socket") if request.transport else None
     host, origin = request.headers.get("Host"), request.headers.get("Origin")

@@ -3,12 +3,17 @@
 import json
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
 
 import pytest
+import yaml
 from msgspec.structs import replace
 from report.reports import recorded, troubled, with_problems
 
+from e2e.releases import released_host
 from lab import Host, Lab, wait_until
 from tulle.problems import Code, Problem
 from tulle.report.metrics import exposition
@@ -39,7 +44,7 @@ def test_metrics_follow_a_host_that_fails(lab: Lab, programs: Path) -> None:
     web, db = one.container("web"), two.container("db")
     one.attach(web)
     stream = web.ping_stream(two.attach(db).ip, lab.directory / "pings")
-    check_dashboard(one, programs / "prometheus", lab.directory)
+    check_dashboard(one, programs, lab.directory)
     stream.stop()
 
     promtool, healthy = programs / "promtool", scrape(one)
@@ -60,6 +65,34 @@ def test_metrics_follow_a_host_that_fails(lab: Lab, programs: Path) -> None:
     lost = re.compile(r"^tulle_connection_established\{.*\} 0.0$", re.MULTILINE)
     page = wait_until(lambda: next(filter(lost.search, [scrape(one)]), ""), what="the other host is lost")
     check_alerts(promtool, page, {"TulleHostUnreachable", "TulleProblems"}, lab.directory)
+
+
+def test_prometheus_scrapes_every_host_through_one(lab: Lab, programs: Path) -> None:
+    one, two, three = lab.host(), lab.host(), lab.host()
+    old = released_host(lab)
+    lab.form_cluster([one, two, three, old], "--metrics-addr", ADDRESS)
+    two.attach(two.container("db"))
+    manual = (ROOT / "docs" / "monitoring.md").read_text().partition("```yaml")[2].partition("```")[0]
+    settings = yaml.safe_load(manual)
+    start_prometheus(one, programs, {**SETTINGS, "scrape_configs": settings["scrape_configs"]}, lab.directory)
+
+    def by_host(query: str) -> dict[str, str]:
+        return {row["metric"]["instance"]: row["value"][1] for row in results(one, query)}
+
+    wait_until(lambda: by_host("tulle_containers") == {"h1": "0", "h2": "1", "h3": "0"}, 60, interval=1)
+    lab.partition([one, two, old], [three])
+    wait_until(lambda: by_host("up") == {"h1": "1", "h2": "1", "h3": "0"}, 60, interval=1)
+
+    def ask(target: str) -> tuple[int, str]:
+        return one.http("GET", f"/metrics?{urlencode({'target': target})}")
+
+    wait_until(
+        lambda: 'nickname="h2"' in ask(str(two.address))[1].partition("\ntulle_info")[2].split("\n")[0]
+    )
+    assert ask(old.short) == (502, f"{old.short} does not run tulle 0.16 or later; scrape it directly\n")
+    for target in "", "localhost", ADDRESS, f"http://{ADDRESS}/report", f"{two.address}:6782":
+        assert ask(target)[0] == 404, target
+    wait_until(lambda: ask("h2")[0] == 429, what="a flood is refused", interval=0)
 
 
 def test_each_failure_raises_its_alert(programs: Path, tmp_path: Path) -> None:
@@ -97,24 +130,30 @@ def test_a_drain_raises_no_alert_and_hides_none(programs: Path, tmp_path: Path) 
     check_alerts(promtool, "tulle_problems 1\n", {"TulleProblems"}, tmp_path)  # a daemon without codes
 
 
-def check_dashboard(host: Host, prometheus: Path, directory: Path) -> None:
-    """Each query of the dashboard finds something in a Prometheus that reads this host's metrics."""
-    (directory / "prometheus.yml").write_text(json.dumps(SETTINGS))
+def start_prometheus(host: Host, programs: Path, settings: object, directory: Path) -> None:
+    (directory / "prometheus.yml").write_text(json.dumps(settings))
     host.start(
-        prometheus,
+        programs / "prometheus",
         f"--config.file={directory / 'prometheus.yml'}",
         f"--storage.tsdb.path={directory / 'metrics'}",
         "--web.listen-address=127.0.0.1:9090",
     )
+
+
+def results(host: Host, query: str) -> Any:
+    ask = ["curl", "-sfG", "http://127.0.0.1:9090/api/v1/query", "--data-urlencode", f"query={query}"]
+    return json.loads(host.run(*ask).stdout)["data"]["result"]
+
+
+def check_dashboard(host: Host, programs: Path, directory: Path) -> None:
+    """Each query of the dashboard finds something in a Prometheus that reads this host's metrics."""
+    start_prometheus(host, programs, SETTINGS, directory)
     dashboard = json.loads((MONITORING / "grafana.json").read_text())
     queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(queries) > 10
     for query in queries:
         filled = query.replace("$__rate_interval", "10s").replace("$host", ".*")
-        ask = ["curl", "-sfG", "http://127.0.0.1:9090/api/v1/query", "--data-urlencode", f"query={filled}"]
-        wait_until(
-            lambda ask=ask: json.loads(host.run(*ask).stdout)["data"]["result"], what=f"a result of {filled}"
-        )
+        wait_until(partial(results, host, filled), what=f"a result of {filled}")
 
 
 def check_alerts(promtool: Path, page: str, expected: set[str], directory: Path, matcher: str = "") -> None:

@@ -86,4 +86,4 @@ def _reading_routes(daemon: Daemon, with_secrets: bool) -> list[web.RouteDef]:
 
 
 def metrics_routes(daemon: Daemon) -> list[web.RouteDef]:
-    return [web.get("/metrics", StatusRoutes(daemon).metrics)]
+    return StatusRoutes(daemon).metrics_routes()
