@@ -19,6 +19,6 @@ def wait_served(box: Box, client: Namespace, on: str = "") -> None:
 
 
 def reaches_unpublished_port(box: Box) -> bool:
-    """From the host, through docker_gwbridge, where no allow rule applies. Port 81 is published for UDP."""
+    """From the host, through docker_gwbridge. Port 81 is published for UDP."""
     address = box.gwbridge_address()
     return bool(exchange(box.engine.host, (address, 81), box, ("", 81)))

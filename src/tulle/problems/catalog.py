@@ -471,9 +471,8 @@ class Code(Enum):
     )
     POLICY_BYPASSED = (
         Severity.INFO,
-        "A container with allow rules has Docker's `ports`, to which the rules do not apply.",
-        "Recreate it without `ports`; the rules apply to `tulle.publish`. If the port is for everybody, add"
-        " the rule `outside:PORT`.",
+        "A container from before version 0.16 has Docker's `ports`, to which its allow rules do not apply.",
+        "Recreate it. First add a rule for its external clients, such as `outside:PORT`, if it has any.",
     )
     PORT_CONFLICT = (
         Severity.WARNING,

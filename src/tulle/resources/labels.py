@@ -2,6 +2,7 @@
 
 Runtimes merge the labels of the image into the container's labels. Inherited labels are ignored: pulling an
 image must not publish a port or open a container. A label with the image's value is treated as inherited.
+Only an inherited ``tulle.allow`` applies, where it restricts (``features/policy/effective_rules.py``).
 """
 
 import re
@@ -105,16 +106,6 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def unreadable(self) -> bool:
         """Whether it is not even known which labels the container has."""
         return bool(self.error) and not self.undecided
-
-    @property
-    def misspelt_allow(self) -> str:
-        """An own label that was probably meant as ``tulle.allow``; "" if there is none."""
-        return next((key for key in self.own if key != ALLOW and resembles_allow(key)), "")
-
-    @property
-    def may_restrict(self) -> bool:
-        """Whether a label sets a network policy, or will if it turns out to be the container's own."""
-        return any(map(resembles_allow, [*self.own, *self.undecided]))
 
 
 @lru_cache(maxsize=1024)

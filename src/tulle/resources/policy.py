@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from tulle.errors import UserError
 from tulle.names.hostname import is_hostname
 from tulle.networks.endpoints import Endpoint
+from tulle.networks.port_ranges import PortRange, PortRanges, port_ranges
 from tulle.resources.label_lists import split_entries, without_comments
 from tulle.resources.port_forms import MAX_PORT
 
@@ -159,6 +160,34 @@ def admits_outside(rules: Rules | NoPolicy, protocol: str, ports: range) -> bool
         return True
     outside = [rule for rule in rules if rule.who == OUTSIDE]
     return all(any(rule.covers(protocol, port) for rule in outside) for port in ports)
+
+
+class PortAccess(NamedTuple):
+    """Who may use the ``ports`` that Docker publishes: the ``restricted`` ones accept only the ``allowed``
+    addresses."""
+
+    restricted: PortRanges
+    allowed: tuple[tuple[IPv4Network, PortRange], ...]
+
+
+def port_access(rules: Rules, published: PortRanges) -> PortAccess | None:
+    """What rules mean for external clients of a container's ports; None if they admit everybody."""
+    for_all = [rule for rule in rules if rule.who == OUTSIDE or rule.subnet == _EVERYBODY]
+    restricted = port_ranges(
+        (protocol, port)
+        for protocol, first, last in published
+        for port in range(first, last + 1)
+        if not any(rule.covers(protocol, port) for rule in for_all)
+    )
+    allowed = []
+    for rule in rules:
+        subnet = rule.subnet
+        for ports in restricted:
+            wanted = rule.ports or range(ports.first, ports.last + 1)
+            first, last = max(ports.first, wanted[0]), min(ports.last, wanted[-1])
+            if subnet is not None and first <= last and rule.covers(ports.protocol, first):
+                allowed.append((subnet, PortRange(ports.protocol, first, last)))
+    return PortAccess(restricted, tuple(allowed)) if restricted else None
 
 
 def permits(

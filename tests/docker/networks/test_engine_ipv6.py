@@ -142,11 +142,9 @@ def test_ipv6_clients_of_ports_keep_their_address(engine_and_far: tuple[Engine, 
     host.launch(*DEFAULT_SUBNET)
     assert seen_as() == "[fd99::53]"
     wait_until(lambda: host.tulle("policy", "add", "mail", "web") is not None)
-    wait_until(lambda: "allow outside:80/tcp" in host.tulle("status"))
-    wait_until(lambda: "172." in seen_as(), what="Docker's proxy serves the client")
+    assert seen_as() == "", "neither tulle nor Docker's proxy serves the client"
     host.tulle("policy", "add", "mail", "outside:80/tcp")
     wait_until(lambda: seen_as() == "[fd99::53]")
-    assert "allow outside" not in host.tulle("status")
     engine.docker("rm", "--force", "mail")
     wait_until(lambda: "tulle-ports-docker" not in host.run("nft", "list", "tables").stdout)
 

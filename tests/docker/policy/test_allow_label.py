@@ -13,9 +13,7 @@ from lab.engines import IMAGE, Engine, joined_engines
 from lab.namespace import CommandFailed
 from lab.podman import NewPodmanHost
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
-from testlib.advice import followed
 from testlib.health import assert_healthy
-from tulle.problems import Code
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "network-policy.md"
 LABEL = "tulle.allow"
@@ -64,7 +62,10 @@ def test_a_proxy_two_sites_and_a_database(lab: Lab) -> None:
     docker.host.run("/usr/bin/docker-compose", "-f", file, "up", "-d", env=docker.host.environment())
     wait_until(lambda: network in podman.podman("network", "ls").stdout, what="the network is there")
     start = ("run", "-d", "--pull=never", "--network", network)
-    podman.podman(*start, "--name", "shop", "--label", f"{LABEL}=proxy:8080", IMAGE, "sh", "-c", SERVER)
+    labels = f"{LABEL}=proxy:8080", "com.docker.compose.project=sites", "com.docker.compose.service=shop"
+    podman.podman(
+        *start, "--name", "shop", *(f"--label={label}" for label in labels), IMAGE, "sh", "-c", SERVER
+    )
     backup, guest = plain.container("backup"), plain.container("guest")
     wait_until(lambda: plain.http("GET", f"/networks/{network}")[0] == 200)
     backup_address = plain.attach(backup, "--network", network, "--hostname", "backup").ip
@@ -102,7 +103,7 @@ def test_a_proxy_two_sites_and_a_database(lab: Lab) -> None:
     wait_until(lambda: ["proxy:8080", "blog:8080"] in rules(plain, "shop"), what="its rules stay")
     failed = podman.podman(*start, "--label", f"{LABEL}=web:http", IMAGE, "true", check=False)
     assert "'web:http' names no port" in failed.stderr
-    podman.podman("rm", "--force", "--time", "0", "shop")  # `status` warns that it is outside the project
+    podman.podman("rm", "--force", "--time", "0", "shop")
     assert_healthy(docker.host, podman, plain)
 
 
@@ -124,7 +125,7 @@ def test_image_labels_and_invalid_labels_open_nothing(engine: Engine) -> None:
     for text in (  # a default-deny network refuses connections before the labels are read
         f"the label {LABEL} of greedy is inherited from the image, and is ignored",
         f"the rules of odd allow nobody, because its label {LABEL} is wrong: 'guest:https'",
-        "Docker's -p or another network bypasses the policy of odd (eth",
+        "the `ports` 443/tcp of odd refuse external clients",
     ):
         wait_until(lambda text=text: text in host.view("status"), what=text)
     engine.run("side", options=["--network", "container:kind", "-l", f"{LABEL}=web"])
@@ -135,19 +136,6 @@ def test_image_labels_and_invalid_labels_open_nothing(engine: Engine) -> None:
         engine.docker(
             "network", "create", "-d", "tulle", "--ipam-driver", "tulle", "-o", "tulle.closed=1", "no"
         )
-
-
-def test_status_notes_ports_that_skip_the_rules(engine: Engine) -> None:
-    host = engine.host
-    for name, rule, port in (("public", "outside:443", "8097:443"), ("private", "web:5432", "8098:5432")):
-        engine.run(
-            name, options=["--network", "tulle", "-l", f"{LABEL}={rule}", "-p", port, "--stop-signal", "KILL"]
-        )
-    with followed(Code.POLICY_BYPASSED, host.report, "5432/tcp of private") as advice:
-        assert "`docker stop private`" in host.tulle("status")
-        assert "public" not in advice.text
-        advice.run(engine, "docker stop")
-    engine.docker("rm", "-f", "public", "private")
 
 
 def test_nothing_arrives_before_the_label_is_read(engine: Engine) -> None:

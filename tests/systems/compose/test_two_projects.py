@@ -49,15 +49,9 @@ def test_the_guide_and_a_service_name_that_both_projects_have(lab: Lab) -> None:
     assert "add the network shop_default to its service as an external network" in " ".join(trace.split())
     services["web"] |= {"networks": services["job"]["networks"]}
     up(second, reports)
-    wait_until(lambda: reaches_db(second, "dashboard"))
     address = second.inspect("dashboard")["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"]
-    facts = f"the rule web of shop-db-1 also allows {address} on h2, outside its Compose project"
-    wait_until(lambda: facts in rule_problems(first))
-
-    second.docker("rm", "--force", "dashboard")
-    services["report-viewer"] = services.pop("web")
-    up(second, reports)
-    wait_until(lambda: not rule_problems(first) and not reaches_db(second, "dashboard"))
+    wait_until(lambda: address in first.host.tulle("dns", "ls"), what="its name has arrived")
+    assert not reaches_db(second, "dashboard"), "the rule web means the project's own service"
     assert reaches_db(second, "prod-web-02")
     assert_healthy(*lab.hosts)
 

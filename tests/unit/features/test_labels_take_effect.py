@@ -92,8 +92,8 @@ def running(labels: Labels, name: str = "db", volumes: tuple[str, ...] = ()) -> 
     )
 
 
-def policy_of(labels: Labels, stored: StoredPolicy = NOTHING, host_uses_labels: bool = False) -> Decision:
-    return decide(stored, None, labels, default_deny=False, host_uses_labels=host_uses_labels)
+def policy_of(labels: Labels, stored: StoredPolicy = NOTHING, **facts: bool) -> Decision:
+    return decide(stored, None, labels, **{"default_deny": False} | facts)
 
 
 @settings(max_examples=200, derandomize=True)
@@ -198,12 +198,20 @@ def test_other_labels_leave_a_container_open(key: str) -> None:
     assert policy_of(Labels.of({key: "80"}, ())) == OPEN
 
 
-def test_labels_that_are_not_known_close_only_where_policy_is_used() -> None:
+def test_the_label_of_the_image_restricts_but_never_opens() -> None:
+    labels = Labels.of({ALLOW: "web"}, [(ALLOW, "web")])
+    assert policy_of(labels).rules == parse_rules("web")
+    assert policy_of(labels, default_deny=True)[:2] == (Access.BY_RULES, ())
+    assert policy_of(labels, is_old=True) == OPEN
+
+
+def test_labels_that_are_not_known_close_a_container() -> None:
     assert policy_of(Labels.unread({ALLOW: "web"})) == UNDECIDED
     assert policy_of(Labels.unread(COMPOSE)) == OPEN
     unreadable = Labels(error="the database is damaged")
-    assert policy_of(unreadable) == OPEN
-    assert policy_of(unreadable, host_uses_labels=True)[:2] == (Access.BY_RULES, ())
+    assert policy_of(unreadable)[:2] == (Access.BY_RULES, ())
+    assert policy_of(unreadable, is_old=True) == OPEN
+    assert policy_of(unreadable, is_old=True, host_used_labels=True)[:2] == (Access.BY_RULES, ())
     assert "the database is damaged" in str(check_labels(running(unreadable), True)[0])
 
 

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tulle.errors import UserError
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import SHARED, Network
+from tulle.networks.port_ranges import PortRange
 from tulle.resources.policy import (
     PING,
     TCP,
@@ -17,6 +18,7 @@ from tulle.resources.policy import (
     format_rules,
     parse_rules,
     permits,
+    port_access,
     prefixed_addresses,
 )
 
@@ -142,3 +144,19 @@ def test_a_vpn_client_is_allowed_by_its_name_or_its_own_address(rules: str, is_a
 def test_addresses_that_look_like_subnets_are_found() -> None:
     found = prefixed_addresses("10.32.0.2/12:80, 10.9.0.0/24, 10.9.0.7/32, 10.9.0.7/99, web:53/udp")
     assert found == [IPv4Interface("10.32.0.2/12")]
+
+
+@pytest.mark.parametrize(
+    ("rules", "restricted", "allowed"),
+    [
+        ("outside", None, []),
+        ("0.0.0.0/0:80-82, outside:53/udp", None, []),
+        ("web, outside:81/tcp, outside:53/tcp", [("tcp", 80, 80), ("tcp", 82, 82), ("udp", 53, 53)], []),
+        ("outside:53, 192.0.2.0/24:82-90, 192.0.2.7:80/udp", [("tcp", 80, 82)], [("192.0.2.0/24", 82, 82)]),
+        ("outside:53, 192.0.2.7", [("tcp", 80, 82)], [("192.0.2.7/32", 80, 82)]),
+    ],
+)
+def test_clients_of_dockers_ports_are_outside(rules: str, restricted: object, allowed: object) -> None:
+    access = port_access(parse_rules(rules), (PortRange("tcp", 80, 82), PortRange("udp", 53, 53)))
+    assert (access and list(access.restricted)) == restricted
+    assert [(str(subnet), *ports[1:]) for subnet, ports in (access.allowed if access else ())] == allowed

@@ -46,14 +46,20 @@ class SenderMaps:
         """What rules may call the senders that have changed since the last call: each short name, with and
         without its last label, and each address.
         """
-        found: set[str] = set()
+        found, addresses, names = set[str](), set[int](), self._node.names
+        hostnames = set[str]()
         while self._changes:
             key = self._changes.pop()
             self._debouncing.pop(key.address, None)
             self._debouncing[key.address] = time.monotonic()
-            short = self._senders.short(key.hostname)
-            found.update((short, short.rpartition(".")[0], str(key.ip)))
+            hostnames.add(key.hostname)
+            addresses.add(key.address)
+            found.add(str(key.ip))
             maps.set_named(key.address, False)
+        if names is not None:  # any name at an address can tell which project its other names belong to
+            hostnames.update(key.hostname for address in addresses for key in names.directory.at(address))
+        for short in map(self._senders.short, hostnames):
+            found.update((short, short.rpartition(".")[0]))
         return found
 
     def reconcile(self, maps: PolicyMaps) -> None:

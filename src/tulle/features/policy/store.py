@@ -47,7 +47,7 @@ class PolicyStore:
         self.command_listeners: list[Callable[[], None]] = []
         """Called when the rules of a command have changed."""
         self.label_seen = False
-        """Whether a container on this host has ever had the label ``tulle.allow``."""
+        """Whether a container on this host had the label ``tulle.allow`` before version 0.16."""
         for kind, key, value in records:
             self.label_seen |= (kind, key) == _LABEL_SEEN
             if kind == _KIND:
@@ -63,12 +63,6 @@ class PolicyStore:
     def all(self) -> dict[str, StoredPolicy]:
         """All records, the latest last."""
         return dict(self._known)
-
-    def note_label(self) -> None:
-        """A container has the label."""
-        if not self.label_seen:
-            self.label_seen = True
-            self._keep(Save(*_LABEL_SEEN, b"1"))
 
     def put(self, ident: str, given: StoredPolicy) -> None:
         """Replace the rules of a container."""

@@ -35,8 +35,9 @@ Mappings = Mapping[IPv4Address, Sequence[Published]]
 
 
 class DockerIpv6Ports(Feature):
-    """Allow rules do not apply to traffic through ``docker_gwbridge``, but they do apply after this DNAT. So
-    a port stays with Docker's proxy unless the container's allow rules open it to ``outside``.
+    """After this DNAT, all checks at the tulle veth apply, but ``ports`` are exempt from a network's default
+    deny, and from the rules of containers from before 0.16. ``rules_at`` returns such rules. Unless they open
+    a port to ``outside``, it stays with Docker's proxy.
     """
 
     def __init__(self, core: Core, rules_at: Callable[[Endpoint], Rules | NoPolicy]) -> None:

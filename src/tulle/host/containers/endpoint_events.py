@@ -9,6 +9,7 @@ from typing import Generic, TypeVar
 
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.network import Network
+from tulle.networks.port_ranges import PortRanges
 
 Handler = TypeVar("Handler")
 Reserve = Callable[[Network, Sequence[IPv4Address]], AbstractAsyncContextManager[None]]
@@ -73,6 +74,8 @@ class EndpointEvents:
         without an ``index`` until ``Veths.forget``."""
         self.starting: Event[Callable[[str], Awaitable[None]]] = Event()
         """Docker is about to move the interface of this host-side veth, and waits for the handlers."""
+        self.publishing: Event[Callable[[str, PortRanges], Awaitable[None]]] = Event()
+        """Like ``starting``, for a container with ``ports``: with those not bound to the host's loopback."""
         self.moved: Event[Callable[[Endpoint], None]] = Event()
         """Docker has moved an interface into its container, and may still be setting it up."""
         self.disturbed: Event[Callable[[Endpoint], None]] = Event()

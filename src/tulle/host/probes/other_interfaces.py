@@ -19,7 +19,8 @@ _LOOPBACK = 1
 
 def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Container, list[str]]:
     """The names of each container's interfaces that have IPv4 addresses, but none of its tulle addresses
-    (``ours``). It enters the containers, so call it in a new thread.
+    (``ours``). The hidden address for Docker's ``ports`` is left out. It enters the containers,
+    so call it in a new thread.
     """
     found = {}
     for container, addresses in ours.items():
@@ -28,11 +29,10 @@ def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Contain
             netns_lookup.inside(container),
             Rtnl() as inside,
         ):  # it may have exited
-            # Routes are read, not addresses: tulle hides the docker_gwbridge address, except for this route.
             there = [
                 (route.get_attr("RTA_OIF"), IPv4Address(route.get_attr("RTA_DST") or 0))
                 for route in inside.dump(netlink.list_routes(netlink.LOCAL_TABLE))
-                if route["type"] == netlink.LOCAL
+                if route["type"] == netlink.LOCAL and route["proto"] != netlink.PROTO_BOOT
             ]
             known = {_LOOPBACK, *(index for index, address in there if address in addresses)}
             found[container] = sorted(map(socket.if_indextoname, {index for index, _ in there} - known))

@@ -23,6 +23,16 @@ def bound_ports(container: Inspected) -> PortRanges:
     return port_ranges((match[2], int(match[1])) for match in matches if match)
 
 
+def public_ports(container: Inspected) -> PortRanges:
+    """The container's side of the active ``ports`` that other machines can reach."""
+    public = (
+        port
+        for port, bindings in (container.network_settings.ports or {}).items()
+        if not all(is_loopback(binding.host_ip) for binding in bindings or ())
+    )
+    return port_ranges((match[2], int(match[1])) for match in map(_PORT.fullmatch, public) if match)
+
+
 def is_public_by_default(container: Inspected) -> bool:
     """Whether Docker has opened a port to other machines because the user has specified no address."""
     requested = container.host_config.port_bindings or {}

@@ -13,6 +13,7 @@ import pytest
 from core.containers.containers_rig import BOX, Rig
 from core.fakes import FakeVeths
 
+from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
 from tulle.features.policy.enforcer import PolicyEnforcer
@@ -25,6 +26,7 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.networks.address_arguments import AutoAddress
 from tulle.networks.endpoints import PODMAN, Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
+from tulle.resources.labels import Labels
 from tulle.resources.policy import ALLOW_ALL, format_rules, parse_rules
 
 FORMER = "netns:former"
@@ -159,7 +161,8 @@ async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
     await rig.attach()
     endpoint, maps = rig.endpoint(BOX), Mock()
     rig.rules._path = lambda: Mock(KernelPath, container_maps=maps, in_kernel=True)
-    rig.rules.senders = Mock(short=str, are_incomplete=False, addresses=lambda *_: ())
+    rig.rules.senders = Mock(short=str, are_incomplete=False, addresses=lambda *_: set())
+    rig.rules.senders.outside_project.return_value = set()
     maps.rules.allow.side_effect = OSError(errno.ENOMEM, "no memory")
     rig.rules.command(endpoint, "", parse_rules("web"))
     maps.set_rule_state.assert_called_once_with(endpoint.index, RuleState.AWAITED)
@@ -169,3 +172,30 @@ async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
     rig.rules._reconcile()
     maps.set_rule_state.assert_called_with(endpoint.index, RuleState.SET)
     assert rig.rules.problems == {}
+
+
+@pytest.mark.parametrize(
+    ("labels", "has_ebpf", "refusal"),
+    [
+        (Labels(own={"tulle.allow": "web"}), True, ""),
+        (Labels(own={"tulle.publish": "80"}), False, ""),
+        (Labels(own={"tulle.allow": "web"}), False, "cannot enforce rules"),
+        (Labels(inherited={"tulle.allow": "web"}), False, "cannot enforce rules"),
+        (Labels(undecided={"tulle.alow": "web"}, pending=True), False, "cannot enforce rules"),
+        (Labels(error="the database is damaged"), True, "the database is damaged"),
+    ],
+)
+def test_a_container_whose_rules_would_not_apply_does_not_start(
+    labels: Labels, has_ebpf: bool, refusal: str
+) -> None:
+    containers, path = Mock(inventory=[]), Mock(in_kernel=has_ebpf)
+    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), Mock()), pre_upgrade={"old"})
+    new, old = (ContainerInfo(id=ident, runtime=Runtime.PODMAN, labels=labels) for ident in ("new", "old"))
+    assert refusal in rules.refuses_start(new) if refusal else not rules.refuses_start(new)
+    assert not rules.refuses_start(old)
+
+
+def test_any_new_docker_endpoint_waits_until_docker_has_listed_its_containers(rig: PolicyRig) -> None:
+    assert not rig.rules.awaits_docker()
+    rig.rules.hears_docker = lambda: False
+    assert rig.rules.awaits_docker()

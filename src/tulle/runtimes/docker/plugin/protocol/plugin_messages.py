@@ -12,6 +12,7 @@ import msgspec
 
 from tulle.errors import UserError
 from tulle.networks.port_ranges import PortRanges, port_ranges
+from tulle.runtimes.docker.port_bindings import is_loopback
 
 GENERIC = "com.docker.network.generic"
 """The option under which a network's ``--opt`` values come."""
@@ -153,6 +154,11 @@ def bound_ports(bindings: list[dict[str, Any]]) -> PortRanges:
     protocols = {6: "tcp", 17: "udp", 132: "sctp"}
     known = (binding for binding in bindings if binding["Proto"] in protocols)
     return port_ranges((protocols[binding["Proto"]], binding["Port"]) for binding in known)
+
+
+def public_ports(bindings: list[dict[str, Any]]) -> PortRanges:
+    """Like ``bound_ports``, without those that are bound to the loopback."""
+    return bound_ports([binding for binding in bindings if not is_loopback(binding.get("HostIP") or "")])
 
 
 def veth_of(endpoint_id: str) -> str:

@@ -1,0 +1,162 @@
+"""A container with the label ``tulle.allow`` accepts only what that allows, in all circumstances."""
+
+from collections.abc import Generator
+from contextlib import closing
+
+import pytest
+
+from e2e.user_space_hosts import WITHOUT_BPF
+from lab import Host, Lab, wait_until
+from lab.engines import IMAGE, Engine, engines, joined_engines
+from lab.reach import ANSWERED, RESET, attempt, is_allowed
+from testlib.advice import followed
+from tulle.core.containers import pre_upgrade
+from tulle.events import Save
+from tulle.host.state.store import STATE_FILE, Store
+from tulle.problems import Code
+
+pytestmark = pytest.mark.slow
+
+LABEL = "tulle.allow"
+SERVER = "sh", "-c", "for port in 443 5432 8080; do nc -ll -p $port -e cat & done; wait"
+
+
+@pytest.fixture(scope="module")
+def shared() -> Generator[tuple[Engine, Host, Host]]:
+    with Lab() as lab:
+        yield joined_engines(lab, 1)[0], lab.host(), lab.host()
+
+
+def serve(engine: Engine, name: str, *options: str, network: str = "tulle") -> None:
+    engine.run(name, *SERVER, options=["--network", network, "--stop-signal", "KILL", *options])
+
+
+def in_project(project: str, service: str) -> list[str]:
+    labels = (f"--label=com.docker.compose.{label}" for label in (f"project={project}", f"service={service}"))
+    return [*labels, "--network-alias", service]
+
+
+def reaches(engine: Engine, client: str, server: str, port: int = 5432) -> bool:
+    return engine.inside(client, "sh", "-c", f"echo hello | nc -w 2 {server} {port}", check=False) == "hello"
+
+
+@pytest.mark.parametrize("on_bridge", [False, True], ids=["alone", "beside-a-bridge"])
+def test_clients_of_ports_are_outside(shared: tuple[Engine, Host, Host], on_bridge: bool) -> None:
+    engine, office, stranger = shared
+    host, at = engine.host, engine.host.address
+    rules = f"{LABEL}=web, outside:443, {office.address}:5432, 172.16.0.0/12"
+    ports = "-p", "1443:443", "-p", "15432:5432", "-p", "127.0.0.1:18080:8080"
+    engine.docker("create", "--name", "db", "--network", "tulle", "-l", rules, *ports, IMAGE, *SERVER)
+    if on_bridge:
+        engine.docker("network", "create", "local")
+        engine.docker("network", "connect", "local", "db")
+        engine.run("neighbour", options=["--network", "local", "--stop-signal", "KILL"])
+    engine.docker("start", "db")
+
+    def check() -> None:
+        assert is_allowed(stranger, at, 1443)
+        assert is_allowed(office, at, 15432)
+        assert is_allowed(host, "127.0.0.1", 18080)
+        assert attempt(stranger, at, 15432) == RESET
+        assert attempt(host, "127.0.0.1", 15432) != ANSWERED, "Docker's proxy also serves IPv6 clients"
+
+    check()
+    assert not on_bridge or reaches(engine, "neighbour", "db")
+    host.tulle("policy", "add", "db", "outside:5432")
+    assert attempt(stranger, at, 15432) == ANSWERED
+    host.tulle("policy", "reset", "db")
+    check()
+    host.kill()
+    check()
+    host.relaunch()
+    wait_until(lambda: "the `ports` 5432/tcp of db refuse external clients" in host.view("status"))
+    check()
+    engine.docker("rm", "--force", "db", *["neighbour"] * on_bridge)
+
+
+def test_no_client_of_ports_arrives_before_the_label_is_read(shared: tuple[Engine, Host, Host]) -> None:
+    engine, _, stranger = shared
+    send = f"while :; do echo >/dev/udp/{engine.host.address}/1053; sleep 0.002; done"
+    flood = stranger.start("bash", "-c", send)
+    count = "sh", "-c", "sleep 1; grep Udp: /proc/net/snmp | tail -1 | cut -d ' ' -f 3"  # to closed ports
+    run = "run", "--rm", "--network", "tulle", "-p", "1053:53/udp"
+    try:
+        for _ in range(2):
+            assert engine.docker(*run, "-l", f"{LABEL}=web", IMAGE, *count).stdout.strip() == "0"
+        engine.docker("create", "--name", "ruled", "-l", f"{LABEL}=web", IMAGE, "true")
+        wait_until(lambda: int(engine.docker(*run, IMAGE, *count).stdout) > 0, what="others are released")
+    finally:
+        flood.kill()
+        engine.docker("rm", "ruled", check=False)
+
+
+def test_ports_stay_open_on_a_default_deny_network(shared: tuple[Engine, Host, Host]) -> None:
+    engine, _, stranger = shared
+    engine.docker("network", "create", "-d", "tulle", "-o", "tulle.closed=true", "closed")
+    serve(engine, "proxy", "-p", "2443:443", network="closed")
+    assert is_allowed(stranger, engine.host.address, 2443)
+    engine.docker("rm", "--force", "proxy")
+
+
+def test_a_service_of_the_own_project_means_only_that_project(shared: tuple[Engine, Host, Host]) -> None:
+    engine = shared[0]
+    engine.docker("network", "create", "--driver", "tulle", "common")
+    for project, service in (("blog", "web"), ("blog", "job"), ("shop", "db"), ("shop", "web")):
+        rules = ["-l", f"{LABEL}=web:5432, job:5432"] * (service == "db")
+        serve(engine, f"{project}-{service}-1", *in_project(project, service), *rules, network="common")
+    for client in ("shop-web-1", "blog-job-1"):
+        wait_until(lambda client=client: reaches(engine, client, "db"), what=client)
+    assert not reaches(engine, "blog-web-1", "db")
+    engine.docker("rm", "--force", "blog-web-1", "blog-job-1", "shop-db-1", "shop-web-1")
+
+
+def test_a_container_from_before_the_upgrade_keeps_its_clients_until_it_is_recreated(lab: Lab) -> None:
+    (engine,), stranger = joined_engines(lab, 1), lab.host()
+    host, options = engine.host, ("-l", f"{LABEL}=web:5432", "-p", "5432:5432")
+    serve(engine, "db", *options)
+    wait_until(lambda: attempt(stranger, host.address, 5432) == RESET)
+    host.stop()
+    with closing(Store(host.state / STATE_FILE)) as store:
+        store.commit([Save(pre_upgrade.KIND, pre_upgrade.KEY, None)])
+    host.relaunch()
+    engine.docker("restart", "db")
+    assert is_allowed(stranger, host.address, 5432)
+    with followed(Code.POLICY_BYPASSED, host.report, "db is from before version 0.16") as advice:
+        advice.run(engine, "docker stop")
+    engine.docker("rm", "db")
+    serve(engine, "db", *options)
+    wait_until(lambda: attempt(stranger, host.address, 5432) == RESET)
+
+
+def test_a_host_without_ebpf_starts_no_container_with_rules(lab: Lab) -> None:
+    (engine,) = engines(lab, 1)
+    engine.host.daemon_wrapper = WITHOUT_BPF
+    lab.form_cluster([engine.host])
+    engine.wait_network()
+    run = "run", "--rm", "--network", "tulle"
+    refused = engine.docker(*run, "-l", f"{LABEL}=web", IMAGE, "true", check=False)
+    assert "this host cannot enforce rules" in refused.stderr
+    engine.docker(*run, IMAGE, "true")
+
+
+def test_nothing_arrives_at_a_first_container_that_the_daemon_has_not_heard_of(lab: Lab) -> None:
+    """It is created while the daemon is down, and Docker starts it before its API responds."""
+    (engine,) = joined_engines(lab, 1)
+    host = engine.host
+    thief = host.container("thief")
+    host.attach(thief)
+    count = "sh", "-c", "sleep 1; grep Icmp: /proc/net/snmp | tail -1 | cut -d ' ' -f 2; exec sleep 1000"
+    engine.run("db", *count, options=["--network", "tulle", "--restart", "always", "-l", f"{LABEL}=web"])
+    wait_until(lambda: engine.docker("logs", "db").stdout)
+    engine.stop()
+    host.stop()
+    with closing(Store(host.state / STATE_FILE)) as store:
+        store.commit([Save(kind, key, None) for kind, key, _ in store.load() if kind == "container"])
+    host.relaunch()
+    flood = thief.start("ping", "-q", "-b", "-i", "0.002", "-I", "tulle0", "255.255.255.255")
+    try:
+        engine.start()
+        wait_until(lambda: len(engine.docker("logs", "db").stdout.split()) == 2)
+        assert engine.docker("logs", "db").stdout.split() == ["0", "0"]
+    finally:
+        flood.kill()
