@@ -114,10 +114,33 @@ class Browser:
         }})"""
         self.run(script)
 
-    def press(self, key: str, code: int = 0, text: str = "") -> None:
-        """Press and release a key."""
+    def press(self, key: str, code: int = 0, text: str = "", modifiers: int = 0) -> None:
+        """Press and release a key. ``modifiers`` is 8 for Shift."""
+        event = {"key": key, "windowsVirtualKeyCode": code, "text": text, "modifiers": modifiers}
         for kind in ("keyDown", "keyUp"):
-            self.do("Input.dispatchKeyEvent", type=kind, key=key, windowsVirtualKeyCode=code, text=text)
+            self.do("Input.dispatchKeyEvent", type=kind, **event)
+
+    def type(self, text: str) -> None:
+        """Type at the caret of the focused field."""
+        for character in text:
+            self.press(character, text=character)
+
+    def mouse(self, action: str, element: str) -> None:
+        """Press or release the button at the centre of an element, which is given as an expression.
+
+        As with a real mouse, the event reaches whatever is on top there.
+        """
+        x, y = self.run(
+            f"(box => [box.x + box.width / 2, box.y + box.height / 2])({element}.getBoundingClientRect())"
+        )
+        self.do("Input.dispatchMouseEvent", type=f"mouse{action}", x=x, y=y, button="left", clickCount=1)
+
+    def click(self, element: str) -> None:
+        """Scroll to an element, and click it with the mouse."""
+        self.wait(element)
+        self.run(f"{element}.scrollIntoView({{block: 'nearest'}})")
+        for action in ("Pressed", "Released"):
+            self.mouse(action, element)
 
     def screen(
         self, width: int, height: int, dark: bool = False, scale: float = 1, phone: bool = False

@@ -1,5 +1,6 @@
 """Example clusters for the map: their daemons' reports, and the data of their other hosts."""
 
+import hashlib
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
@@ -14,6 +15,7 @@ from tulle.report.schema import (
     ConnectionAttrs,
     ConnectionReport,
     ContainerReport,
+    DirectPathReport,
     DnsEntry,
     DnsReport,
     IpamEntry,
@@ -41,12 +43,18 @@ class Box:
     unhealthy: bool = False
     allow: list[str] | None = None
     refused: int = 0
+    is_docker: bool = False
+    """It then has a hexadecimal ID, and a name in its engine that differs from its DNS name."""
+
+    @property
+    def id(self) -> str:
+        return hashlib.sha256(self.name.encode()).hexdigest() if self.is_docker else f"netns:{self.name}"
 
 
 @dataclass
 class Example:
     """A cluster. ``gone`` hosts are away, ``slow`` pairs cannot use the fast transport, ``lossy`` ones
-    lose packets, ``silent`` hosts do not answer."""
+    lose packets, ``silent`` hosts do not answer. The first host relays for the ``relayed`` pairs."""
 
     hosts: Sequence[str]
     boxes: Sequence[Box]
@@ -55,6 +63,7 @@ class Example:
     slow: Collection[tuple[int, int]] = ()
     lossy: Collection[tuple[int, int]] = ()
     silent: Sequence[int] = ()
+    relayed: Collection[tuple[int, int]] = ()
     encrypted: bool = False
 
     def __post_init__(self) -> None:
@@ -64,7 +73,7 @@ class Example:
             DnsEntry(
                 hostname=self._domain_name(box),
                 origin=name_of(box.host),
-                container_id=f"netns:{box.name}",
+                container_id=box.id,
                 address=box.address,
             )
             for box in self.boxes
@@ -101,6 +110,7 @@ class Example:
     def report(self, host: int = 0) -> Report:
         """The report of one host."""
         others = [other for other in self._reached if other != host]
+        relayed = [other for other in others if (min(host, other), max(host, other)) in self.relayed]
         report = Report(
             ready=True,
             version="0.4.0",
@@ -113,15 +123,22 @@ class Example:
                 peers=self._peers,
                 unicast_routes=[UnicastRoute(dest=name_of(other), via=name_of(other)) for other in others],
                 connections=[
-                    *(self._connection(host, other) for other in others),
+                    *(self._connection(host, other) for other in others if other not in relayed),
                     *(self._lost_connection(host, other) for other in self.gone),
+                ],
+                direct_paths=[
+                    DirectPathReport(
+                        peer=name_of(other), nick_name=self.hosts[other], state="relayed", via=self.hosts[0]
+                    )
+                    for other in relayed
                 ],
             ),
             ipam=self._ipam(),
             dns=DnsReport(domain=DOMAIN, address="10.99.0.2:53", ttl=1, entries=self._entries),
             containers=[
                 ContainerReport(
-                    container=f"netns:{box.name}",
+                    container=box.id,
+                    name=f"shop-{box.name}-1" if box.is_docker else "",
                     image=box.image,
                     allow=box.allow,
                     refused=box.refused,

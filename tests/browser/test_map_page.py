@@ -7,6 +7,7 @@ from report.reports import with_problems
 from browser.browser import Browser
 from browser.conftest import Serve
 from browser.example_networks import Box, Example, large, name_of, small
+from browser.map_page import CHIPS, DETAILS, OUTSIDE, SUMMARY, button, by_id, chip, is_in_sight, search
 from tulle.features.gateways.egress import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.map.host_list import host_rows
@@ -16,29 +17,6 @@ from tulle.problems import Code, Problem
 from tulle.report.schema import MemberReport
 
 MARKUP = "<img src=x onerror=document.title=1>"
-SUMMARY = "document.getElementById('summary').textContent"
-DETAILS = "document.querySelector('aside').innerText"
-CHIPS = "[...document.querySelectorAll('#containers .chip')].map(one => one.innerText)"
-
-OUTSIDE = """[...document.querySelectorAll('#hosts .chip, #hosts .host')].filter(one => {
-    const around = one.parentElement.closest('.host, section');
-    const inner = one.getBoundingClientRect(), outer = around.getBoundingClientRect();
-    return inner.right > outer.right || inner.bottom > outer.bottom || inner.top < outer.top;
-}).map(one => one.innerText)"""
-
-
-def search(words: str) -> str:
-    return f"""(() => {{
-        const field = document.getElementById('search');
-        field.value = {words!r};
-        field.dispatchEvent(new Event('input'));
-    }})()"""
-
-
-def click(selector: str, text: str) -> str:
-    return (
-        f"[...document.querySelectorAll({selector!r})].find(one => one.innerText.includes({text!r})).click()"
-    )
 
 
 def test_allow_rules_and_refused_connections_are_shown(browser: Browser, serve: Serve) -> None:
@@ -46,7 +24,7 @@ def test_allow_rules_and_refused_connections_are_shown(browser: Browser, serve: 
     example.boxes.append(Box("vault", 1, "10.32.0.99", allow=["web:5432", "backup"], refused=12))
     browser.open(serve(example)[0])
     browser.wait(f"{CHIPS}.some(text => text.includes('vault') && text.includes('12 packets refused'))")
-    browser.run(click("#containers .chip", "vault"))
+    browser.click(chip("vault"))
     assert "Accepts web:5432, backup Refused 12 packets" in " ".join(browser.run(DETAILS).split())
 
 
@@ -54,7 +32,7 @@ def test_a_trace_has_a_verdict_and_marks_the_hop_that_failed(browser: Browser, s
     browser.open(serve(small())[0])
     browser.wait(f"{CHIPS}.length")
     for name in ("web", "db"):
-        browser.run(click("#containers .chip", name))
+        browser.click(chip(name))
     browser.wait(f"{DETAILS}.includes('db is unreachable: the trace failed at db.')")
     hops = browser.run("[...document.querySelectorAll('ol li')].map(hop => hop.innerText)")
     assert ["Failed" in hop for hop in hops] == [False, False, False, True]
@@ -70,16 +48,16 @@ def test_published_ports_gateways_and_vpn_clients_are_shown(browser: Browser, se
         ClientReport("ben", "10.1.8.9", "ci", ["h1"], "", "h1", ""),
     ]
     browser.open(address)
-    browser.wait("document.querySelectorAll('#ways tr').length === 2")
-    assert " ".join(browser.run("document.getElementById('ways').innerText").split()) == (
+    browser.wait("document.querySelectorAll('#routes tr').length === 2")
+    assert " ".join(browser.run("document.getElementById('routes').innerText").split()) == (
         f"Port 443/tcp of all hosts → web web h1 Internet ← ci h2 {MARKUP} h3 in use"
     )
     hosts = browser.run("document.getElementById('hosts').innerText")
     assert "gateway for internet; VPN endpoint for anna" in hosts
     assert browser.run(OUTSIDE) == []
-    browser.run(click("#clients button", "anna"))
+    browser.click(button("#clients button", "anna"))
     assert "connected to h3" in browser.run(DETAILS)
-    browser.run(search("ben"))
+    search(browser, "ben")
     assert browser.run("document.getElementById('clients').innerText") == "ben\n10.1.8.9, not connected"
     assert browser.run("document.querySelector('img')") is None
     assert browser.console == []
@@ -98,9 +76,9 @@ def test_a_cluster_with_problems_and_strange_names(browser: Browser, serve: Serv
     assert browser.run(SUMMARY) == "2 of 3 hosts connected, 7 containers, 1 problem"
     assert browser.run("document.querySelector('#problems code').textContent") == "tulle host rm --force h3"
     assert browser.run("document.querySelector('img')") is None
-    browser.run(search("10.32.0.9"))
+    search(browser, "10.32.0.9")
     assert browser.run(CHIPS) == [f"{MARKUP} h1"]
-    browser.run(click("#containers .chip", MARKUP))
+    browser.click(chip(MARKUP))
     assert MARKUP in browser.run(DETAILS)
     daemon.show(small())
     browser.wait(f"{SUMMARY} === '3 hosts connected, 8 containers, no problems'")
@@ -174,11 +152,11 @@ def test_a_large_cluster_is_shown(browser: Browser, serve: Serve) -> None:
     assert browser.run("document.querySelectorAll('*').length") < 2000
     assert "h17 – h1, h2, h3 and 94 more" in browser.run("document.getElementById('problems').innerText")
     assert "h6 20 ?" in browser.run("document.getElementById('hosts').innerText").replace("\n", " ")
-    browser.run(search("auth shop h17"))
+    search(browser, "auth shop h17")
     found = browser.run(CHIPS)
     assert found
     assert all("auth-" in one and "h17" in one for one in found)
-    browser.run(click(".host button", "h17"))
+    browser.click(button(".host button", "h17"))
     assert "97 connections" in browser.run(DETAILS)
     assert browser.console == []
 
@@ -214,7 +192,7 @@ def test_the_page_works_on_a_phone(browser: Browser, serve: Serve) -> None:
     browser.screen(360, 740, phone=True)
     browser.open(address)
     browser.wait("document.querySelector('.host')")
-    browser.run(click(".host button", "h17"))
+    browser.click(button(".host button", "h17"))
     assert browser.run("document.documentElement.scrollWidth") == 360
     assert browser.run("document.querySelector('aside').getBoundingClientRect().bottom") == 740
 
@@ -227,10 +205,10 @@ def test_the_page_reports_an_unreachable_daemon(browser: Browser, serve: Serve) 
     browser.wait("document.querySelector('.host')")
     daemon.ready = False
     daemon.show(small(gone=(2,)))  # ends the request that waits
-    browser.wait("document.getElementById('offline').innerText.includes('not ready yet')")
+    browser.wait("document.getElementById('outage').innerText.includes('Not ready yet')")
     assert browser.run("document.querySelectorAll('.host').length") == 3
     daemon.ready = True
-    browser.wait("document.getElementById('offline').hidden")
+    browser.wait("document.getElementById('outage').hidden")
     assert browser.run("document.querySelectorAll('.host.unreachable').length") == 1
 
 
@@ -243,4 +221,98 @@ def test_other_web_pages_get_nothing(browser: Browser, serve: Serve) -> None:
     for mode, answer in (("cors", "refused"), ("no-cors", "opaque")):  # the page cannot see what is opaque
         request = f"fetch('{address}trace?from=web&to=db', {{mode: '{mode}'}})"
         assert browser.run(f"{request}.then(one => one.type, () => 'refused')") == answer
+    assert daemon.tracer.asked == []
+
+
+def crowded() -> Example:
+    """Three hosts with 63 containers, of which `db` comes last."""
+    boxes = [Box(f"app{number}", number % 3, f"10.32.0.{number}") for number in range(1, 63)]
+    return Example(["h1", "h2", "h3"], [*boxes, Box("db", 2, "10.1.8.1", 1, is_docker=True)], ["shop"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["db", "db.shop", "db.shop.tulle.internal", "DB.shop.tulle.internal."])
+def test_a_search_shows_its_matches_and_their_number(words: str, browser: Browser, serve: Serve) -> None:
+    address, daemon = serve(crowded())
+    problems = (Problem(Code.STATE_UNWRITABLE, f"disk {number} is full") for number in range(9))
+    daemon.current = with_problems(daemon.current, *problems)  # they push the containers down
+    browser.open(address)
+    browser.wait(f"{CHIPS}.length")
+    search(browser, words)
+    assert browser.run(CHIPS) == ["shop-db-1 h3"]
+    assert browser.run(is_in_sight(chip("shop-db-1")))
+    assert browser.run(is_in_sight(button("h2", "Containers: 1 of 63")))
+
+
+@pytest.mark.slow
+def test_the_details_cover_nothing_on_a_phone(browser: Browser, serve: Serve) -> None:
+    browser.screen(390, 720, phone=True)
+    browser.open(serve(crowded())[0])
+    browser.click(chip("app10"))
+    search(browser, "db")
+    assert browser.run(is_in_sight(chip("shop-db-1")))
+    browser.click(chip("shop-db-1"))
+    browser.wait(f"{DETAILS}.includes('the trace failed')")
+    search(browser, "app")
+    for keys in (0, 8):  # forwards, and backwards with Shift
+        for _ in range(80):
+            browser.press("Tab", 9, modifiers=keys)
+            assert browser.run(is_in_sight("document.activeElement")), browser.run(
+                "document.activeElement.innerText"
+            )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [1, 2, 3, 4, 5, 8])
+def test_each_line_connects_the_centres_of_two_cards(number: int, browser: Browser, serve: Serve) -> None:
+    boxes = [Box(f"web{last}", 0, f"10.32.0.{last}") for last in range(1, 9)]  # one card is taller
+    browser.open(serve(Example([f"h{host + 1}" for host in range(number)], boxes))[0])
+    browser.wait(f"{CHIPS}.length")
+    distances = """(() => {
+        const cards = [...document.querySelectorAll('#hosts .host')].map(one => one.getBoundingClientRect());
+        const lines = [...document.querySelectorAll('line')];
+        return lines.flatMap(line => [0, line.getTotalLength()].map(length => {
+            const {x, y} = line.getPointAtLength(length).matrixTransform(line.getScreenCTM());
+            const distance = box => Math.hypot(box.x + box.width / 2 - x, box.y + box.height / 2 - y);
+            return Math.min(...cards.map(distance));
+        }));
+    })()"""
+    assert [round(distance) for distance in browser.run(distances)] == [0] * number * (number - 1)
+    assert browser.run(OUTSIDE) == []
+
+
+@pytest.mark.slow
+def test_twenty_hosts_show_their_latency_to_the_selected_one(browser: Browser, serve: Serve) -> None:
+    boxes = [Box(f"web{host}", host, f"10.32.0.{host + 1}") for host in range(20)]
+    hosts = [f"h{host + 1}.example.net" for host in range(20)]
+    browser.open(serve(Example(hosts, boxes, gone=(19,), relayed={(1, 2)}, encrypted=True))[0])
+    browser.click(button("#hosts button", "h2"))
+    tiles = browser.run(
+        "[...document.querySelectorAll('#hosts .host')].map(one => one.innerText.split('\\n'))"
+    )
+    assert [tile[0] for tile in tiles] == [f"h{host + 1}" for host in range(20)]
+    assert [tile[-1] for tile in (*tiles[:3], tiles[-1])] == ["0.46 ms", "1", "relayed", "away"]
+    assert browser.run(OUTSIDE) == []
+
+
+@pytest.mark.slow
+def test_relayed_and_unencrypted_paths_are_labelled(browser: Browser, serve: Serve) -> None:
+    labels = "[...document.querySelectorAll('.label')].map(one => one.innerText.split('\\n')[0])"
+    address, daemon = serve(small(relayed={(1, 2)}))
+    browser.open(address)
+    browser.wait(f"{labels}.join() === 'fastdp,fastdp,via h1'")
+    assert "traffic is not encrypted" in browser.run(f"{by_id('open')}.innerText")
+    daemon.show(small(encrypted=True))
+    browser.wait(f"{labels}.every(text => text === 'wireguard, encrypted')")
+    assert "not encrypted" not in browser.run("document.body.innerText")
+
+
+@pytest.mark.slow
+def test_the_read_only_map_names_the_command_for_a_trace(browser: Browser, serve: Serve) -> None:
+    _, daemon = serve(small())
+    browser.open(f"http://{daemon.read_only_address}/")
+    for name in ("web", "db"):
+        browser.click(chip(name))
+    browser.wait(f"{DETAILS}.includes('read-only')")
+    assert browser.run("document.querySelector('aside code').innerText") == "tulle trace"
     assert daemon.tracer.asked == []

@@ -36,6 +36,8 @@ async def test_a_browser_gets_the_page(ask: Ask) -> None:
     answer = await ask("GET", "/")
     assert (answer.status, answer.content_type) == (200, "text/html")
     assert "<title>tulle</title>" in answer.text
+    assert (await ask("GET", "/map/main.js")).content_type == "text/javascript"
+    assert (await ask("GET", "/map/..%2Fpage.py")).status == 404
 
 
 async def test_gossip_supplies_unreachable_hosts(ask: Ask, daemon: FakeDaemon) -> None:
@@ -64,7 +66,7 @@ async def test_a_host_reports_its_local_data(ask: Ask, daemon: FakeDaemon) -> No
     two = host(found, "h2")
     assert two["problems"] == ["the disk is full"]
     assert two["paths"] == [[host(found, "h1")["number"], "sleeve", 1, 0.12, None, "UDP is blocked", "", 0]]
-    assert two["containers"] == [["web", ["10.32.0.7"], "nginx", "www"]]
+    assert two["containers"] == [["f" * 12, "web", ["10.32.0.7"], "nginx", ["www"]]]
 
 
 async def test_only_what_has_changed_is_sent_when_it_changes(ask: Ask, daemon: FakeDaemon) -> None:

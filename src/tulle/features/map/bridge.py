@@ -12,11 +12,15 @@ from contextlib import asynccontextmanager
 import aiohttp
 from aiohttp import web
 
-_PAGES = ("map", "map/data", "trace")
-_FORWARDED_HEADERS = (
-    *("Content-Type", "Content-Encoding", "Content-Security-Policy", "Cache-Control", "Referrer-Policy"),
-    "X-Content-Type-Options",
+from tulle.features.map.page import HEADERS, page_files
+
+_PAGES = {"map", "map/data", "trace", *(f"map/{name}" for name in page_files())}
+_FORWARDED_HEADERS = ("Content-Type", "Content-Encoding", *HEADERS)
+_WRONG_LINK = (
+    "This link is incomplete or has expired. Open the whole link that `tulle map` printed in its terminal;"
+    " each run prints a new one.\n"
 )
+_NO_DAEMON = "the daemon is not running; run `tulle status` on its host to see how to start it"
 
 
 @asynccontextmanager
@@ -26,7 +30,7 @@ async def serve_page(path: str) -> AsyncGenerator[tuple[str, str]]:
     The browser is opened with the single-use address, because all users can see its command line.
     """
     bridge = _ReverseProxy(path)
-    runner = web.AppRunner(bridge.app(), access_log=None, shutdown_timeout=0.5)
+    runner = web.AppRunner(bridge.app(), access_log=None, shutdown_timeout=0.5, handler_cancellation=True)
     await runner.setup()
     try:
         listener = socket.create_server(("127.0.0.1", 0))
@@ -46,7 +50,7 @@ class _ReverseProxy:
 
     def app(self) -> web.Application:
         app = web.Application()
-        app.router.add_get("/{ticket}", self._enter)
+        app.router.add_get("/{ticket:[^/]*}", self._enter)
         app.router.add_get("/{secret}/{page:.*}", self._forward)
         return app
 
@@ -59,7 +63,7 @@ class _ReverseProxy:
         _check(request.match_info["secret"], self.secret)
         page = request.match_info["page"]
         if page not in _PAGES:
-            raise web.HTTPNotFound
+            raise web.HTTPNotFound(text=_WRONG_LINK)
         headers = {"Accept-Encoding": request.headers.get("Accept-Encoding", "identity")}
         connector = aiohttp.UnixConnector(self._path)
         try:
@@ -71,10 +75,10 @@ class _ReverseProxy:
                     name: response.headers[name] for name in _FORWARDED_HEADERS if name in response.headers
                 }
                 return web.Response(body=await response.read(), status=response.status, headers=kept)
-        except aiohttp.ClientError as error:
-            return web.Response(text=f"the daemon does not answer: {error}", status=502)
+        except aiohttp.ClientError:
+            return web.Response(text=_NO_DAEMON, status=502)
 
 
 def _check(given: str, secret: str) -> None:
     if not secrets.compare_digest(given.encode(errors="surrogateescape"), secret.encode()):
-        raise web.HTTPNotFound
+        raise web.HTTPNotFound(text=_WRONG_LINK)

@@ -1,32 +1,32 @@
-"""Assembles the ``tulle map`` web page as one HTML file, which loads nothing else."""
+"""The files of the ``tulle map`` web page, from the directory ``web``. The page loads nothing else."""
 
-import base64
-import hashlib
 from functools import cache
 from importlib.resources import files
+from pathlib import PurePath
 
-_DIRECTORY = files("tulle.features.map")
+INDEX = "index.html"
+
+HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:;"
+        " base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+    ),
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-cache",
+}
+
+_CONTENT_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 
 
 @cache
-def page() -> tuple[str, dict[str, str]]:
-    """The page and its headers. Only its own script runs, which can only talk to this daemon."""
-    style, script = (_DIRECTORY.joinpath(name).read_text("utf-8") for name in ("map.css", "map.js"))
-    text = _DIRECTORY.joinpath("map.html").read_text("utf-8")
-    text = text.replace("/* map.css */", style).replace("/* map.js */", script)
-    policy = (
-        f"default-src 'none'; style-src {_digest(style)}; script-src {_digest(script)}; connect-src 'self';"
-        " img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    )
-    return text, {
-        "Content-Security-Policy": policy,
-        "Cross-Origin-Opener-Policy": "same-origin",
-        "Cross-Origin-Resource-Policy": "same-origin",
-        "Referrer-Policy": "no-referrer",
-        "X-Content-Type-Options": "nosniff",
-        "Cache-Control": "no-cache",
-    }
-
-
-def _digest(content: str) -> str:
-    return f"'sha256-{base64.b64encode(hashlib.sha256(content.encode()).digest()).decode()}'"
+def page_files() -> dict[str, tuple[str, str]]:
+    """The text and the content type of each file, by name."""
+    directory = files("tulle.features.map") / "web"
+    texts = {file.name: file.read_text("utf-8") for file in directory.iterdir()}
+    # Otherwise the browser would need a round trip for each level of imports.
+    preloads = (f'<link rel="modulepreload" href="map/{name}">' for name in texts if name.endswith(".js"))
+    texts[INDEX] = texts[INDEX].replace("<!-- modulepreload -->", "\n".join(preloads))
+    return {name: (text, _CONTENT_TYPES[PurePath(name).suffix]) for name, text in texts.items()}
