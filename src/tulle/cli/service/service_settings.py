@@ -1,7 +1,6 @@
 """Reads and changes /etc/default/tulle, always atomically and in a form that systemd reads as intended."""
 
 import os
-import re
 import shlex
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,13 +9,9 @@ from tulle.cli.service import systemctl
 from tulle.cli.service.service_options import Value, configured_path, current_options
 from tulle.cli.service.settings_file import PASSWORD, SETTINGS, lost, read_settings
 from tulle.cli.session import Session
+from tulle.environment_file import with_variable
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file, write_private
-
-_QUOTED_LINES = r"""(["'])(?:\\.|(?!\n\s*\w+=)[^\\]|\\\n)*?\1"""  # never into the next assignment
-_CONTINUED_LINES = r"(?:.*\\\n)*"
-_SETTING = rf"^[ \t]*{{}}[ \t]*=[ \t]*(?:{_QUOTED_LINES}|{_CONTINUED_LINES}).*$"
-"""Matches the assignment to the variable ``{}``, even if its value spans lines."""
 
 
 def variables() -> dict[str, str]:
@@ -106,18 +101,6 @@ def restore_settings(before: Mapping[str, str]) -> None:
         change_settings({name: before.get(name) for name in changed})
 
 
-def with_setting(settings: str, name: str, value: str | None) -> str:
-    """Replace a setting in the text of the settings file; None removes it."""
-    pattern = re.compile(_SETTING.format(name) + ("" if value is not None else r"\n?"), re.MULTILINE)
-    escaped = re.sub(r'(["\\])', r"\\\1", value or "")
-    line = "" if value is None else f'{name}="{escaped}"'
-    if value is None or pattern.search(settings):
-        return pattern.sub(lambda _: line, settings)
-    if settings and not settings.endswith("\n"):
-        settings += "\n"
-    return f"{settings}{line}\n"
-
-
 def checked_content(changes: Mapping[str, str | None]) -> bytes:
     """The text of the settings file with these changes.
 
@@ -125,8 +108,7 @@ def checked_content(changes: Mapping[str, str | None]) -> bytes:
     """
     data = content()
     for name, value in changes.items():
-        text = with_setting(data.decode(errors="surrogateescape"), name, value)
-        data = text.encode(errors="surrogateescape")
+        data = with_variable(data, name, value)
     settings = read_settings(data)
     for problem in settings.problems:
         if problem.blocks_commands:
