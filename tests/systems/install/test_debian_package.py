@@ -28,6 +28,7 @@ def test_from_the_package_to_a_ping_by_name(
             assert "tulle enable" not in said
             machine.sh(f"tulle {'join' if peer else 'init'} --unauthenticated {peer}")
         connect_containers(one, two)
+        assert one.sh("weave dns-lookup web").stdout == one.sh("tulle dns lookup web").stdout != ""
         stack = one.sh("grep -F '[stack]' /proc/$(systemctl show --value --property=MainPID tulle)/maps")
         assert stack.stdout.split()[1] == "rw-p"
 
@@ -43,6 +44,7 @@ def test_from_the_package_to_a_ping_by_name(
         assert pings.lost() == 0
         one.sh("apt-get purge -y tulle")
         assert one.sh("find / -xdev -iname '*tulle*' ! -path '/mnt/*'").stdout == ""
+        one.sh("test ! -L /usr/sbin/weave")
 
 
 @pytest.mark.timeout(900)
