@@ -3,21 +3,17 @@
 The machines have no internet: pip and uv take what they need from a directory.
 """
 
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from lab import Lab
-from lab.debian import REPOSITORY, Debian
-from lab.namespace import run
+from lab.debian import Debian
 from systems.install.two_hosts import Pings, connect_containers, documented
+from systems.install.wheels import dependencies, make_version
 from testlib.health import assert_healthy
 from tulle import __version__
 
-PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
 PACKAGES = ("python3-venv", "libbpf1", "pipx", "git")
 OFFLINE = """
 mkdir -p /etc/uv
@@ -38,34 +34,6 @@ FROM_FOLDER = f"{COLLECT}\nexport PIP_CONFIG_FILE=/dev/null\n{WITHOUT_INTERNET}"
 def versions(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     """Directories with a wheel and a git repository each: of this version, and of a later one."""
     return [make_version(tmp_path_factory.mktemp("version"), more) for more in ("", ".post1")]
-
-
-def make_version(place: Path, more: str) -> Path:
-    source = place / "tulle"
-    source.mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(REPOSITORY / name, source)
-    shutil.copytree(REPOSITORY / "src", source / "src", ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "src/tulle/__init__.py"):
-        text = (source / name).read_text()
-        (source / name).write_text(text.replace(f'"{__version__}"', f'"{__version__}{more}"'))
-    who = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
-    for words in (["init", "-q"], ["add", "."], [*who, "commit", "-q", "-m", "All"]):
-        run(["git", "-C", source, *words])
-    pip("wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", place, source)
-    return place
-
-
-def pip(*words: str | Path) -> None:
-    subprocess.run([sys.executable, "-m", "pip", "-q", "--disable-pip-version-check", *words], check=True)
-
-
-def dependencies(suite: str, place: Path) -> Path:
-    """What pip and uv would get from the internet."""
-    wanted = ["--dest", place / "packages", "--only-binary=:all:", "--python-version", PYTHON[suite]]
-    pip("download", *wanted, "--no-deps", "-r", REPOSITORY / "requirements.lock")
-    pip("download", *wanted, "--no-deps", "pip", "setuptools", "wheel", "uv")
-    return place / "packages"
 
 
 @pytest.mark.timeout(1800)
