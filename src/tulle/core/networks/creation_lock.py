@@ -14,7 +14,7 @@ from typing import Annotated
 
 import msgspec
 
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.core.node.runner import now
 from tulle.errors import UserError
 from tulle.host.concurrency.waiting import wait_until
@@ -24,7 +24,6 @@ from tulle.node.hosts import Host, Hosts, Role
 
 log = logging.getLogger(__name__)
 
-SUBJECT = "network-lock"
 
 TIMEOUT = 2.0
 """Seconds for which a creation waits for other hosts."""
@@ -48,6 +47,9 @@ class Response(msgspec.Struct, frozen=True, array_like=True):
 
     is_granted: bool
     versions: dict[str, int]
+
+
+SUBJECT = Subject("network-lock", Request, Response)
 
 
 class _Attempt(msgspec.Struct):
@@ -104,12 +106,12 @@ class CreationLock:
 
     async def _ask(self, host: Host, request: Request) -> bool:
         """Whether a host grants the lock, and gossip has brought all its networks here."""
-        deadline, body = now().mono + TIMEOUT, msgspec.to_builtins(request)
+        deadline = now().mono + TIMEOUT
         if host.connected and not host.version:  # it has just connected, and an RPC needs its version
             await wait_until(lambda: self._hosts[host.id].version, TIMEOUT / 2, _PAUSE)
         try:
             timeout = round(deadline - now().mono, 1)
-            response = await self._rpc.call_for(host.id, SUBJECT, body, Response, timeout)
+            response = await self._rpc.call(host.id, SUBJECT, request, timeout)
         except UserError as error:
             log.info("a host does not confirm a new network: %s", error)
             return host.role is Role.EPHEMERAL  # ephemeral hosts disappear routinely
@@ -117,8 +119,7 @@ class CreationLock:
         is_current = await wait_until(lambda: self._channel().has_seen(response.versions), remaining, _PAUSE)
         return response.is_granted and is_current
 
-    async def _respond(self, body: object) -> object:
-        request = msgspec.convert(body, Request)
+    async def _respond(self, request: Request) -> Response:
         self._clock = max(self._clock, request.clock)
         earlier = [own for own in self._attempts.values() if own.is_granted or own.request < request]
         with suppress(TimeoutError):
@@ -129,7 +130,7 @@ class CreationLock:
         for attempt in unfinished:
             attempt.is_revoked = True  # the requester goes on, perhaps with a network of the same name
         versions = {} if request.digest == self._digest() else self._channel().versions()
-        return msgspec.to_builtins(Response(not unfinished, versions))
+        return Response(not unfinished, versions)
 
     def _digest(self) -> str:
         return self._channel().digest(False, now()).hex()

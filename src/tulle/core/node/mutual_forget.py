@@ -7,15 +7,13 @@ discovery would reconnect the two anyway.
 
 import logging
 
-import msgspec
-
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import UserError
 
 log = logging.getLogger(__name__)
 
-SUBJECT = "host-forgotten"
+SUBJECT = Subject("host-forgotten", int, bool)
 
 
 class MutualForget:
@@ -33,18 +31,18 @@ class MutualForget:
         if self._runner.node.members is None or (peer := mesh.forgotten_neighbour()) is None:
             return
         try:
-            is_mutual = await self._rpc.call_for(peer, SUBJECT, mesh.self_name, bool)
+            is_mutual = await self._rpc.call(peer, SUBJECT, mesh.self_name)
         except UserError as error:  # the command notes that discovery reconnects
             log.info("the forgotten host was not notified, so discovery still reconnects to it: %s", error)
             return
         if is_mutual:
             await self._forgotten_by(peer)
 
-    async def _forgotten_by(self, caller: object) -> bool:
+    async def _forgotten_by(self, caller: int) -> bool:
         """Separate from the caller if this host has forgotten it too. Returns whether it has."""
         mesh = self._runner.node.mesh
         peer = mesh.forgotten_neighbour()
-        if peer is None or peer != msgspec.convert(caller, int):
+        if peer is None or peer != caller:
             return False
         mesh.separate_from(peer, now())
         await self._runner.saved()

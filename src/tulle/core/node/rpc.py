@@ -6,76 +6,114 @@ take ``MAX_SECONDS``.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import UserError
 from tulle.host.concurrency.tasks import log_error
+from tulle.host.concurrency.waiting import wait_until
 from tulle.mesh.peername import PeerName
 from tulle.node.rpc_channel import RpcRequest
 
-T = TypeVar("T")
-Handler = Callable[[Any], Awaitable[Any]]
-"""Takes the request body and returns the response body, both made of JSON values.
-
-Bodies come from other hosts: check them with ``msgspec.convert``. Its errors and UserError become the
-response.
-"""
+Request = TypeVar("Request")
+Response = TypeVar("Response")
 
 TIMEOUT = 3.0
 MAX_SECONDS = 10.0
+GOSSIP_WAIT, _PAUSE = 2.0, 0.02
+"""Seconds that a handler waits for gossip that its request has overtaken, and between two checks."""
+
+
+class Subject(msgspec.Struct, Generic[Request, Response], frozen=True):
+    """A kind of request: its name on the wire, the types of both bodies, and the caller's default timeout.
+
+    Bodies that arrive are checked against these types. ``NoneType`` stands for no body.
+    """
+
+    name: str
+    request: type[Request]
+    response: type[Response]
+    timeout: float = TIMEOUT
+
+
+async def await_gossip(has_arrived: Callable[[], bool]) -> bool:
+    """Whether a change that another host asks about has arrived here, after ``GOSSIP_WAIT`` at the latest."""
+    return await wait_until(has_arrived, GOSSIP_WAIT, _PAUSE)
 
 
 class Rpc:
     def __init__(self, runner: NodeRunner) -> None:
         self._runner = runner
-        self._handlers: dict[str, Handler] = {}
+        self._handlers: dict[str, Callable[[object], Awaitable[object]]] = {}
         runner.subscribe(RpcRequest, lambda request: runner.spawn(self._respond(request)))
 
-    def serve(self, subject: str, handler: Handler) -> None:
-        """Handle requests with this subject, including this host's own."""
-        self._handlers[subject] = handler
-
-    async def call(self, peer: PeerName, subject: str, body: object, timeout: float = TIMEOUT) -> Any:
-        """The peer's response. Raises UserError if there is none, with the reason."""
-        node = self._runner.node
-        if peer == node.mesh.self_name:
-            return await self._handle(subject, body)
-
-        return await self._runner.tickets.ask(
-            lambda ticket: node.rpc.call(ticket, peer, subject, body, timeout, now())
+    def serve(
+        self, subject: Subject[Request, Response] | str, handler: Callable[[Request], Awaitable[Response]]
+    ) -> None:
+        """Handle these requests, including this host's own. A UserError of the handler goes to the caller."""
+        name, kind = (
+            (subject, cast(Any, object)) if isinstance(subject, str) else (subject.name, subject.request)
         )
+        self._handlers[name] = lambda body: handler(msgspec.convert(body, kind))
 
-    async def call_for(
-        self, peer: PeerName, subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
-    ) -> T:
-        """The response as a value of this type. Raises UserError if it is missing or has another type."""
-        response = await self.call(peer, subject, body, timeout)
+    async def call(
+        self,
+        peer: PeerName,
+        subject: Subject[Request, Response],
+        request: Request,
+        timeout: float | None = None,
+    ) -> Response:
+        """The peer's response. Raises UserError if there is none, with the reason."""
+        node, seconds = self._runner.node, subject.timeout if timeout is None else timeout
+        if peer == node.mesh.self_name:
+            response = await self._handle(subject.name, request)
+        else:
+            response = await self._runner.tickets.ask(
+                lambda ticket: node.rpc.call(ticket, peer, subject.name, request, seconds, now())
+            )
         try:
-            return msgspec.convert(response, kind)
+            return msgspec.convert(response, subject.response)
         except msgspec.ValidationError as error:
-            raise UserError(f"the answer of another host cannot be read: {error}", 503) from None
+            raise UserError(f"the response of another host cannot be read: {error}", 503) from None
 
     async def call_each(
-        self, peers: Iterable[PeerName], subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
-    ) -> dict[PeerName, T | UserError]:
+        self, peers: Iterable[PeerName], subject: Subject[Request, Response], request: Request
+    ) -> dict[PeerName, Response | UserError]:
         """Call these peers concurrently. Returns the response of each, or why there is none."""
 
-        async def attempt(peer: PeerName) -> tuple[PeerName, T | UserError]:
+        async def attempt(peer: PeerName) -> tuple[PeerName, Response | UserError]:
             try:
-                return peer, await self.call_for(peer, subject, body, kind, timeout)
+                return peer, await self.call(peer, subject, request)
             except UserError as error:
                 return peer, error
 
         return dict(await asyncio.gather(*map(attempt, peers)))
 
     async def call_others(
-        self, subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
-    ) -> dict[PeerName, T | UserError]:
+        self, subject: Subject[Request, Response], request: Request
+    ) -> dict[PeerName, Response | UserError]:
         """``call_each`` for all reachable hosts except this one, in the order of their peer IDs."""
-        return await self.call_each(self._runner.node.hosts.others(), subject, body, kind, timeout)
+        return await self.call_each(self._runner.node.hosts.others(), subject, request)
+
+    async def unconfirmed(
+        self,
+        peers: Iterable[PeerName],
+        subject: Subject[Request, bool],
+        request: Request,
+        expected: bool = True,
+    ) -> dict[PeerName, str]:
+        """The peers that do not confirm that they have applied a change, each with the reason.
+
+        Only the ``expected`` response is proof: an open connection outlasts the start of a partition, and a
+        refusal may come from the rate limit. The handler should use ``await_gossip``.
+        """
+        return {
+            peer: str(response) if isinstance(response, UserError) else "it has not applied the change yet"
+            for peer, response in (await self.call_each(peers, subject, request)).items()
+            if response is not expected
+        }
 
     async def _respond(self, request: RpcRequest) -> None:
         channel = self._runner.node.rpc
@@ -87,18 +125,18 @@ class Rpc:
         except TimeoutError:
             channel.refuse(request, f"it took longer than {MAX_SECONDS:.0f} s")
         except Exception as error:
-            log_error(f"a question about {request.subject!r} was not answered", error)
+            log_error(f"a request about {request.subject!r} has failed", error)
             channel.refuse(request, "an error in tulle, which its log describes")
         finally:
             self._runner.pump()
 
-    async def _handle(self, subject: str, body: object) -> Any:
+    async def _handle(self, subject: str, body: object) -> object:
         handler = self._handlers.get(subject)
         if handler is None:
             raise UserError(f"this version of tulle knows nothing about {subject!r}", 404)
         try:
             return await handler(body)
         except msgspec.ValidationError as error:
-            raise UserError(f"this question about {subject!r} cannot be read: {error}") from None
+            raise UserError(f"the request about {subject!r} cannot be read: {error}") from None
         except OSError as error:
             raise UserError(f"this host refused a part of it: {error.strerror or error}", 500) from error

@@ -8,10 +8,11 @@ connect anywhere.
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from types import NoneType
 
 import msgspec
 
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.errors import UserError
 from tulle.mesh.peername import format_name
 from tulle.mesh.token_bucket import TokenBuckets
@@ -20,7 +21,7 @@ from tulle.node.hosts import Host, Role
 from tulle.node.node import Node
 from tulle.report.schema import Report
 
-SUBJECT = "metrics"
+SUBJECT = Subject("metrics", NoneType, str)
 BURST, PER_SECOND = 8, 2
 """The rate limit for scrapes of one host. They need no credentials, so they must leave room in that host's
 limit for RPCs."""
@@ -49,7 +50,7 @@ class ClusterMetrics:
             raise UserError(f"{host.display_name} does not run tulle 0.16 or later; scrape it directly", 502)
         if host.id != hosts.me and not self._rates.of(host.id).take(time.monotonic()):
             raise UserError(f"too many scrapes of {host.display_name} (limit {PER_SECOND} per second)", 429)
-        return await self._rpc.call_for(host.id, SUBJECT, None, str, timeout)
+        return await self._rpc.call(host.id, SUBJECT, None, timeout)
 
     def targets(self, address: str) -> list[TargetGroup]:
         """A target for each host, to be scraped at ``address``, where Prometheus has reached this daemon."""
@@ -76,7 +77,7 @@ class ClusterMetrics:
     def _lacks_subject(self, host: Host) -> bool:
         return not host.is_current if host.version else self._node.versions.runs_weave_net(host.id)
 
-    async def _respond(self, _body: object) -> str:
+    async def _respond(self, _: None) -> str:
         from tulle.report.metrics import exposition
 
         return exposition(await self._report()).decode()

@@ -35,7 +35,6 @@ class Draining(Feature):
         self._runner.spawn(self._cleanup.run())
 
     def shared_state_changed(self) -> None:
-        self._drains.changed()
         if self._runner.node.drained:
             self._cleanup.request()
 

@@ -10,11 +10,9 @@ A client's ``holder`` is the ID under which its address, its DNS name and the re
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import NamedTuple
 
-import msgspec
-
+from tulle.core.node.rpc import await_gossip
 from tulle.core.node.runner import now
 from tulle.datapath.tables import ShortId
 from tulle.features.gateways.hosts import GatewayHosts, number_of
@@ -34,8 +32,6 @@ from tulle.resources.vpn import Client
 
 SILENCE = 60.0
 """Seconds without a packet after which a client is disconnected. A connected client sends more often."""
-REMOVAL_WAIT = 2.0
-"""Seconds for the gossip about a removal to arrive here and to take effect, if a host asks about it."""
 
 
 class _Activity(NamedTuple):
@@ -59,24 +55,15 @@ class VpnPresence:
         """The reports that the eBPF map was last written from."""
         self._admitted: set[str] | None = None
         """The holders of the clients that WireGuard has; None while it has the previous daemon's clients."""
-        self._changed = asyncio.Event()
 
-    async def is_revoked(self, body: object) -> bool:
+    async def is_revoked(self, holders: list[str]) -> bool:
         """The RPC handler that tells whether WireGuard has dropped all clients with these holders."""
-        holders = msgspec.convert(body, list[str])
-        with suppress(TimeoutError):  # the response says so
-            async with asyncio.timeout(REMOVAL_WAIT):
-                while self._admitted is None or not self._admitted.isdisjoint(holders):
-                    self._changed.clear()
-                    await self._changed.wait()
-                return True
-        return False
+        return await await_gossip(lambda: self._admitted is not None and self._admitted.isdisjoint(holders))
 
     async def admit(self, clients: Mapping[Client, Network]) -> None:
         """Make this host a VPN endpoint for exactly these clients. Raises OSError and UserError."""
         await self._tunnels.use([self._tunnel(client, network) for client, network in clients.items()])
         self._admitted = {client.holder for client in clients}
-        self._changed.set()
         self._register_names(clients)
         peers = await asyncio.to_thread(self._tunnels.peers) if clients else {}
         self._activity = {

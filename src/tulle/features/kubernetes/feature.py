@@ -244,17 +244,17 @@ class Kubernetes(Feature):
         found = await asyncio.to_thread(self._api_server.local)
         return found and (str(found[0]), found[1], bool(await asyncio.to_thread(self._api_server.problems)))
 
-    async def _denied(self, body: object) -> list[DeniedConnection]:
+    async def _denied(self, query: DeniedQuery) -> list[DeniedConnection]:
         """For ``tulle policy ls``: the connections that this node's policies have dropped."""
         if self._policies is None:
             return []
         if self._policies.ruleset is None:
             raise UserError("this node does not know the network policies", 503)
-        return await self._policies.denied_connections(msgspec.convert(body, DeniedQuery))
+        return await self._policies.denied_connections(query)
 
-    async def _denied_scope(self, body: object) -> DeniedScope:
+    async def _denied_scope(self, namespace: str) -> DeniedScope:
         """For ``tulle policy ls``: the nodes that cannot be asked, and whether the namespace exists."""
-        namespace, connected = msgspec.convert(body, str), self._nodes.connected().values()
+        connected = self._nodes.connected().values()
         linux_nodes = {node.key for node in self._nodes.all if node.runs_linux}
         unreachable = linux_nodes - {self._core.options.nickname, *(node.key for node in connected)}
         is_unknown = bool(namespace) and self._policies is not None and self._policies.lacks(namespace)

@@ -7,16 +7,18 @@ could read them. So an address is deleted only when its host reports that no con
 import asyncio
 import time
 from collections import defaultdict
+from types import NoneType
 
 from tulle.core.core import Core
 from tulle.core.feature import Feature
+from tulle.core.node.rpc import Subject
 from tulle.datapath.tables import ShortId
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import Check
 from tulle.networks.mac_address import PREFIX, SHARED_PREFIX
 from tulle.node.host_states import HostState
 
-SUBJECT = "macs-in-use"
+SUBJECT = Subject("macs-in-use", NoneType, list[str])
 FIRST_DELAY, INTERVAL = 120.0, 3600.0
 """Seconds until the first check of the table's size, and between two checks. Shorter times delete unused
 addresses sooner, but read the table more often."""
@@ -69,7 +71,7 @@ class MacPruner(Feature):
         return silent
 
     async def _in_use(self, short_id: ShortId | None) -> set[str] | None:
-        """The addresses that a host has; None if it is down, or its version does not tell."""
+        """The addresses that a host has; None if it is down, or runs Weave Net."""
         hosts = self._node.hosts
         host = hosts.me if short_id is None else self._node.mesh.short_ids.get(short_id)
         # No host has this short id. Its addresses are unused, unless a current host's id is not known yet.
@@ -77,9 +79,9 @@ class MacPruner(Feature):
             current = {known.id for known in hosts.all() if known.state is not HostState.LEFT}
             return set() if current <= set(self._node.mesh.short_ids.values()) else None
         try:
-            return await self._core.rpc.call_for(host, SUBJECT, None, set[str])
+            return set(await self._core.rpc.call(host, SUBJECT, None))
         except UserError:
             return None
 
-    async def _respond(self, _body: object) -> list[str]:
+    async def _respond(self, _: None) -> list[str]:
         return [self._core.kernel.bridge.mac, *(endpoint.mac for endpoint in self._core.containers.endpoints)]

@@ -6,11 +6,10 @@ The map polls the hosts while a page is open. ``status`` and the listings ask th
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 import msgspec
 
-from tulle.core.node.rpc import TIMEOUT, Rpc
+from tulle.core.node.rpc import TIMEOUT, Rpc, Subject
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
 from tulle.features.map.host_view import HostView, host_view, with_traffic
@@ -20,7 +19,7 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.token_bucket import TokenBucket
 from tulle.report.schema import Report
 
-SUBJECT = "host"
+SUBJECT = Subject("host", object, HostView)
 WITHOUT_TRAFFIC = "without traffic"
 """The request body for a view without traffic, which takes a second to measure."""
 MAX_CONCURRENT = 128
@@ -64,7 +63,7 @@ class HostViews:
         self._views: dict[PeerName, HostView | str] = {}  # a string says why a host has no view
         self._in_use_until = 0.0
         self._is_polling = False
-        self._response: object = None
+        self._response: HostView | None = None
         self._response_until = 0.0
         rpc.serve(SUBJECT, self._respond)
 
@@ -121,23 +120,22 @@ class HostViews:
 
     async def _view_of(self, peer: PeerName, body: str | None, timeout: float = TIMEOUT) -> HostView | str:
         try:
-            return await self._rpc.call_for(peer, SUBJECT, body, HostView, timeout)
+            return await self._rpc.call(peer, SUBJECT, body, timeout)
         except UserError as error:
             return str(error)
 
-    async def _respond(self, body: Any) -> object:
+    async def _respond(self, body: object) -> HostView:
         """Respond with the view of this host. A view with traffic is cached: the more CPU time it took, the
         longer.
         """
         if body == WITHOUT_TRAFFIC:
             self._user_asked()
             report = await self._report()
-            view = msgspec.structs.replace(host_view(report), problem_reports=report.problems)
-            return msgspec.to_builtins(view)
-        if time.monotonic() >= self._response_until:
+            return msgspec.structs.replace(host_view(report), problem_reports=report.problems)
+        if self._response is None or time.monotonic() >= self._response_until:
             traffic = (await self._traffic.measure(False)).hosts[0]
             before = time.thread_time()
-            self._response = msgspec.to_builtins(with_traffic(host_view(await self._report()), traffic))
+            self._response = with_traffic(host_view(await self._report()), traffic)
             lifetime = (time.thread_time() - before) / CPU_SHARE
             self._response_until = time.monotonic() + min(lifetime, MAX_CACHE_SECONDS)
         return self._response

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from ipaddress import ip_address
 
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.host.concurrency.checks import Check
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.mesh.peername import PeerName
@@ -17,7 +17,7 @@ from tulle.node.hosts import Hosts
 from tulle.resources.published_ports import Port
 from tulle.resources.unapplied import Unapplied
 
-SUBJECT = "ingress-has-address"
+SUBJECT = Subject("ingress-has-address", str, bool)
 INTERVAL = 5.0
 
 
@@ -36,9 +36,9 @@ class UnownedAddresses:
         self.check = Check("the addresses of published ports", self._ask, INTERVAL)
         rpc.serve(SUBJECT, self._has_address)
 
-    async def _has_address(self, address: object) -> bool:
+    async def _has_address(self, address: str) -> bool:
         own = await asyncio.to_thread(all_addresses)
-        return address in [*map(str, own)] and self._opens(str(address))
+        return address in [*map(str, own)] and self._opens(address)
 
     async def _ask(self) -> None:
         addresses = {port.address for port in self._ports() if _is_of_one_host(port.address)}
@@ -48,7 +48,7 @@ class UnownedAddresses:
         likely = self._owners.get(address) or self._hosts.me
         everybody = self._hosts.connected()
         for hosts in (everybody & {likely}, everybody - {likely}):
-            for host, response in (await self._rpc.call_each(hosts, SUBJECT, address, bool)).items():
+            for host, response in (await self._rpc.call_each(hosts, SUBJECT, address)).items():
                 if response is True:  # an error means Weave Net or a silent host, which are reported
                     return host
         return None

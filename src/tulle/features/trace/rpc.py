@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.errors import UserError
 from tulle.mesh.peername import parse_name
 from tulle.node.hosts import Hosts
@@ -25,7 +25,9 @@ class TraceRpc:
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT
     ) -> T:
         """The response of a host. Raises UserError if there is none, with the reason."""
-        return await self._rpc.call_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
+        return await self._rpc.call(
+            parse_name(peer), Subject(f"trace-{subject}", object, kind), body, seconds
+        )
 
     async def try_call(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT

@@ -12,16 +12,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-import msgspec
-
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
 from tulle.features.traefik.schema import Offer, OfferRequest
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
 
-SUBJECT = "traefik-offer"
+SUBJECT = Subject("traefik-offer", OfferRequest, Offer)
 PACE = 0.1
 """Minimum seconds between two updates."""
 MAX_RETRY_DELAY = 30.0
@@ -122,7 +120,7 @@ class Exchange:
             request = OfferRequest(self._node.hosts.me, networks, changed=version != state.announced)
             state.is_stale = False  # before the call, so that a change during it causes another request
             try:
-                offer = await self._rpc.call_for(peer, SUBJECT, request, Offer)
+                offer = await self._rpc.call(peer, SUBJECT, request)
             except UserError:
                 state.is_stale |= was_stale
                 state.failures += 1
@@ -136,8 +134,7 @@ class Exchange:
                 self.offers[peer] = offer
             self._offers_changed()
 
-    async def _respond(self, body: object) -> Offer:
-        request = msgspec.convert(body, OfferRequest)
+    async def _respond(self, request: OfferRequest) -> Offer:
         peer = PeerName(request.host)
         if peer == self._node.hosts.me or not self._node.hosts.is_connected(peer):
             raise UserError("it is not connected to this host yet", 503)

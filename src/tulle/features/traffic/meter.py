@@ -13,12 +13,13 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from heapq import nlargest
 from time import monotonic
+from types import NoneType
 
 import msgspec
 from msgspec.structs import asdict
 
 from tulle.core.kernel import Kernel
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.core.node.runner import NodeRunner
 from tulle.datapath.tables import ShortId
 from tulle.errors import UserError
@@ -30,6 +31,8 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.mac_address import mac_bytes
 from tulle.networks.network import SHARED
 from tulle.report.schema import ContainerReport
+
+SUBJECT = Subject("traffic", NoneType, HostTraffic)
 
 INTERVAL = 1.0
 """Seconds for which traffic is measured if there was no recent request."""
@@ -65,7 +68,7 @@ class TrafficMeter:
         self._querying = asyncio.Lock()  # for ``_cluster_report``; ``_lock`` is for ``_latest``
         self._queried_at = -math.inf
         self._cluster_report = TrafficReport(hosts=[])
-        rpc.serve("traffic", self._respond)
+        rpc.serve(SUBJECT, self._respond)
 
     async def measure(self, everywhere: bool) -> TrafficReport:
         """The present traffic of this host, or of all reachable ones."""
@@ -73,7 +76,7 @@ class TrafficMeter:
             return TrafficReport(hosts=[await self._measure_here()])
         async with self._querying:
             if monotonic() - self._queried_at >= MIN_INTERVAL:
-                calls = self._rpc.call_others("traffic", None, HostTraffic)
+                calls = self._rpc.call_others(SUBJECT, None)
                 here, others = await asyncio.gather(self._measure_here(), calls)
                 hosts = [here, *(self._named(peer, response) for peer, response in others.items())]
                 self._cluster_report, self._queried_at = TrafficReport(hosts=hosts), monotonic()
@@ -89,8 +92,8 @@ class TrafficMeter:
         for pair, traffic in new.items():
             self._pairs[pair] = traffic.plus(self._pairs.get(pair))
 
-    async def _respond(self, _body: object) -> object:
-        return msgspec.to_builtins(await self._measure_here())
+    async def _respond(self, _: None) -> HostTraffic:
+        return await self._measure_here()
 
     def _named(self, peer: PeerName, response: HostTraffic | UserError) -> HostTraffic:
         """The traffic of another host, under the name that it has here."""

@@ -4,7 +4,6 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
-import msgspec
 import pytest
 
 from tulle.core.networks import creation_lock
@@ -30,13 +29,13 @@ class Member:
         hosts = SimpleNamespace(me=self.id, all=lambda: cluster, has_left=lambda peer: cluster[peer].has_left)
         self.lock = CreationLock(cast(Any, hosts), lambda: self.channel, cast(Any, self))
 
-    def serve(self, subject: str, handler: Any) -> None:
+    def serve(self, subject: object, handler: Any) -> None:
         self.handler = handler
 
-    async def call_for(self, peer: PeerName, subject: str, body: object, kind: type, timeout: float) -> Any:
+    async def call(self, peer: PeerName, subject: object, body: object, timeout: float) -> Any:
         if not self._cluster[peer].responds:
             raise UserError("no response")
-        return msgspec.convert(await self._cluster[peer].handler(body), kind)
+        return await self._cluster[peer].handler(body)
 
 
 @pytest.fixture

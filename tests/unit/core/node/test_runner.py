@@ -13,7 +13,7 @@ from testlib.multicast_groups import group_of
 from tulle.core.ipam.addresses import if_alive, while_alive
 from tulle.core.networks.addresses import NetworkAddresses
 from tulle.core.node import runner as module
-from tulle.core.node.rpc import Rpc
+from tulle.core.node.rpc import Rpc, Subject
 from tulle.core.node.runner import now
 from tulle.core.requests import NameRequest
 from tulle.datapath.multicast.record import Interest
@@ -45,13 +45,17 @@ async def test_rpc_requests_are_dispatched_by_subject(rig: Rig) -> None:
     async def add(body: list[int]) -> int:
         return sum(body)
 
-    rpc = Rpc(rig.runner)
-    rpc.serve("sum", add)
-    assert await rpc.call(PeerName(1), "sum", [1, 2]) == 3
+    rpc, total = Rpc(rig.runner), Subject("sum", list[int], int)
+    rpc.serve(total, add)
+    assert await rpc.call(PeerName(1), total, [1, 2]) == 3
     with pytest.raises(UserError, match="knows nothing about 'product'"):
-        await rpc.call(PeerName(1), "product", [1, 2])
+        await rpc.call(PeerName(1), Subject("product", list[int], int), [1, 2])
+    with pytest.raises(UserError, match="request about 'sum' cannot be read"):
+        await rpc.call(PeerName(1), Subject("sum", str, int), "1 2")
+    with pytest.raises(UserError, match="response of another host cannot be read"):
+        await rpc.call(PeerName(1), Subject("sum", list[int], str), [1, 2])
     with pytest.raises(UserError, match="cannot be reached"):
-        await rpc.call(PeerName(2), "sum", [1, 2])
+        await rpc.call(PeerName(2), total, [1, 2])
 
 
 async def test_an_address_is_allocated_looked_up_and_released(rig: Rig) -> None:

@@ -22,7 +22,7 @@ class Host:
         self.table = dict.fromkeys([*MACS, FOREIGN], 2)
         self.members, self.short_ids = {1, 2}, {1: 1, 2: 2}
         core = Mock()
-        self.ask = core.rpc.call_for = AsyncMock(return_value={IDLE.hex(":")})
+        self.ask = core.rpc.call = AsyncMock(return_value=[IDLE.hex(":")])
         node, path = core.runner.node, core.kernel.path
         node.mesh.short_ids = self.short_ids
         node.hosts.all = lambda: [SimpleNamespace(id=host, state=HostState.UP) for host in self.members]

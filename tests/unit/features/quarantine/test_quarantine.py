@@ -203,14 +203,14 @@ async def test_one_quarantine_spares_the_next_jobs_on_a_small_network() -> None:
 async def test_a_host_confirms_only_once_it_is_up_to_date(
     monkeypatch: pytest.MonkeyPatch, outdated: str
 ) -> None:
-    monkeypatch.setattr(confirmation, "GOSSIP_WAIT", 0.0)
+    monkeypatch.setattr("tulle.core.node.rpc.GOSSIP_WAIT", 0.0)
     node, rpc = Mock(), Mock()
     name = Mock(origin=LIVE, hostname="app" if outdated == "DNS name app" else "guest")
     node.names.directory.at.return_value = [name]
     policy = AsyncMock(return_value=outdated != "network policy")
     ports = AsyncMock(return_value=outdated != "published ports")
     confirmation.Confirmation(node, rpc, policy, ports)
-    respond, request = rpc.serve.call_args.args[1], [LIVE, [[APP.address, ["guest"]]]]
+    respond, request = rpc.serve.call_args.args[1], confirmation.Request(LIVE, [(APP.address, ["guest"])])
     with pytest.raises(UserError, match=outdated):
         await respond(request)
 

@@ -10,7 +10,7 @@ import pytest
 from tulle.errors import UserError
 from tulle.features.traefik import exchange
 from tulle.features.traefik.exchange import Exchange
-from tulle.features.traefik.schema import Backend, Offer
+from tulle.features.traefik.schema import Backend, Offer, OfferRequest
 from tulle.host.concurrency import checks
 from tulle.resources.traefik import Labelled
 
@@ -38,20 +38,18 @@ class Cluster:
         def others() -> list[int]:
             return [peer for peer in self._peers if peer != me and not {me, peer} & self.isolated]
 
-        async def call_for(peer: int, _: str, body: object, kind: type) -> Any:
+        async def call(peer: int, subject: Any, body: object) -> Any:
             self._calls.append((me, peer))
-            response = await self.handlers[peer](msgspec.to_builtins(body))
+            response = await self.handlers[peer](msgspec.convert(msgspec.to_builtins(body), subject.request))
             await asyncio.sleep(0)
-            return msgspec.convert(msgspec.to_builtins(response), kind)
+            return msgspec.convert(msgspec.to_builtins(response), subject.response)
 
         hosts = SimpleNamespace(me=me, others=others, is_connected=lambda peer: peer in others())
         node = SimpleNamespace(hosts=hosts, mesh=SimpleNamespace(peers=lambda: self._peers))
         runner: Any = SimpleNamespace(
             node=node, spawn=lambda work: self._tasks.append(asyncio.create_task(work))
         )
-        rpc: Any = SimpleNamespace(
-            call_for=call_for, serve=lambda _, handler: self.handlers.update({me: handler})
-        )
+        rpc: Any = SimpleNamespace(call=call, serve=lambda _, handler: self.handlers.update({me: handler}))
         self._peers[me].uid += 1
         self.hosts[me] = Exchange(runner, rpc, lambda: None)
         if offer is not None:
@@ -130,4 +128,4 @@ async def test_a_host_that_refuses_keeps_its_backends_and_is_reported(cluster: C
 
 async def test_a_request_for_an_unknown_host_is_refused(cluster: Cluster) -> None:
     with pytest.raises(UserError, match="not connected"):
-        await cluster.handlers[2]({"host": 9, "networks": ["proxy"], "changed": True})
+        await cluster.handlers[2](OfferRequest(host=9, networks=["proxy"], changed=True))

@@ -25,13 +25,13 @@ def test_a_request_ends_when_the_silent_host_has_failed(monkeypatch: pytest.Monk
     mesh, hosts = SimpleNamespace(self_name=HERE), SimpleNamespace(connected=lambda: {HERE, THERE})
     node: Any = SimpleNamespace(names=names, mesh=mesh, hosts=hosts, failed=frozenset())
 
-    async def call_for(peer: PeerName, *_: object) -> list[Labelled]:
+    async def call(peer: PeerName, *_: object) -> list[Labelled]:
         if peer == THERE:
             node.failed = frozenset({THERE})
             await asyncio.Event().wait()
         return [Labelled("web", "10.32.0.1", {"traefik.http.routers.web.rule": "Host(`web`)"})]
 
-    rpc: Any = SimpleNamespace(serve=lambda *_: None, call_for=call_for)
+    rpc: Any = SimpleNamespace(serve=lambda *_: None, call=call)
     unused: Any = None
     traefik = provider.Traefik(node, rpc, unused, unused)
     served = asyncio.run(asyncio.wait_for(traefik.configuration(), 30))
@@ -47,12 +47,12 @@ async def test_replicas_with_different_passwords_are_a_conflict_until_they_agree
         names.add("web", "web", IPv4Address(address), Instant(0, 0))
     node: Any = SimpleNamespace(names=names, hosts=SimpleNamespace(connected=lambda: {HERE}), failed=set())
 
-    async def call_for(*_: object) -> list[Labelled]:
+    async def call(*_: object) -> list[Labelled]:
         router = {"traefik.http.routers.shop.middlewares": "auth"}
         login = "traefik.http.middlewares.auth.basicauth.users"
         return [Labelled("web", address, router | {login: user}) for address, user in users.items()]
 
-    rpc: Any = SimpleNamespace(serve=lambda *_: None, call_for=call_for)
+    rpc: Any = SimpleNamespace(serve=lambda *_: None, call=call)
     unused: Any = None
     traefik = provider.Traefik(node, rpc, unused, unused)
     assert len((await traefik.configuration())["http"]["routers"]["shop"]["middlewares"]) == 2
@@ -66,7 +66,7 @@ async def test_a_new_daemon_waits_for_the_first_labels_of_a_host(monkeypatch: py
     """Traefik keeps its configuration after an error, but drops the sites that a response lacks."""
     node = MagicMock(names=Nameserver(HERE, "tulle.internal"), failed=set())
     node.hosts.connected.return_value = {HERE}
-    rpc = Mock(call_for=AsyncMock(side_effect=UserError("Docker has not described its containers yet", 503)))
+    rpc = Mock(call=AsyncMock(side_effect=UserError("Docker has not described its containers yet", 503)))
     traefik = provider.Traefik(node, rpc, Mock(), Mock())
     with pytest.raises(UserError, match="not known yet"):
         await traefik.configuration()
