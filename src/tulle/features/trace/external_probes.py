@@ -14,7 +14,9 @@ from tulle.core.kernel import Kernel
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.published_ports.controller import PublishedPortsController
-from tulle.features.trace.probes import Probe, Probes
+from tulle.features.trace.probes import Probes
+from tulle.features.trace.requests import ExitQuery, InterfaceQuery, ReachRequest, ipv4
+from tulle.features.trace.sources import ContainerSource, Sources
 from tulle.host.firewall.foreign.checkpoints import Traffic
 from tulle.host.firewall.foreign.outcome import Counts, losses_between
 from tulle.host.maps.egress import Destination
@@ -44,14 +46,15 @@ class ExternalProbes:
         node: Node,
         kernel: Kernel,
         ports: PublishedPortsController,
+        sources: Sources,
         probes: Probes,
         host_reaches: Callable[[IPv4Address], bool],
     ) -> None:
         self._host_reaches = host_reaches  # whether this host's processes reach a container's address
-        self._node, self._kernel, self._ports, self._probes = node, kernel, ports, probes
+        self._node, self._kernel, self._ports, self._sources = node, kernel, ports, sources
         rpc.serve("trace-entrance", self.ingress)
-        rpc.serve("trace-reach", probes.limited(self.reach))
-        rpc.serve("trace-exit", probes.limited(self.exit))
+        rpc.serve("trace-reach", probes.limited(ReachRequest, self.reach))
+        rpc.serve("trace-exit", probes.limited(ExitQuery, self.exit))
         rpc.serve("trace-egress", self.egress)
 
     async def egress(self, _: object) -> list[Dropped]:
@@ -120,32 +123,32 @@ class ExternalProbes:
             dropped=dropped,
         )
 
-    async def reach(self, probe: Probe) -> Replies:
+    async def reach(self, request: ReachRequest) -> Replies:
         """Send packets to the container at ``address``, as a local process does."""
-        target, ipam = IPv4Address(probe.address), self._node.ipam
+        target, ipam = ipv4(request.address), self._node.ipam
         if ipam is None or not (target in ipam.config.allocation_range or self._host_reaches(target)):
             raise UserError(f"{target} is not in the range of the containers")
-        before, address = await self._read_counters(), in_version(target, probe.version)
+        before, address = await self._read_counters(), in_version(target, request.version)
         pinged, answer = await asyncio.gather(
             asyncio.to_thread(packets.ping_host, address, _PROBE_TIMEOUT),
             asyncio.to_thread(
-                packets.connect, address, probe.port or packets.DISCARD, probe.udp, _PROBE_TIMEOUT
+                packets.connect, address, request.port or packets.DISCARD, request.udp, _PROBE_TIMEOUT
             ),
         )
-        dropped = await self._dropped(Traffic.HOST, since=before, version=probe.version)
-        return Replies(ping=pinged, port=answer, dropped=dropped, version=probe.version)
+        dropped = await self._dropped(Traffic.HOST, since=before, version=request.version)
+        return Replies(ping=pinged, port=answer, dropped=dropped, version=request.version)
 
-    async def exit(self, probe: Probe) -> EgressChoice | None:
+    async def exit(self, query: ExitQuery) -> EgressChoice | None:
         """The gateway that the kernel chooses for packets from ``address`` to ``other``; None without one."""
-        path, mesh, endpoint = self._kernel.path, self._node.mesh, self._probes.at(probe.address)
-        if endpoint is None or not isinstance(path, KernelPath):
+        path, mesh, source = self._kernel.path, self._node.mesh, await self._sources.at(query.address)
+        if not isinstance(source, ContainerSource) or not isinstance(path, KernelPath):
             return None
         chosen = path.container_maps.egress.gateways.look_up(
-            Destination(network_of(endpoint.mac), IPv4Network(probe.other))
+            Destination(network_of(source.endpoint.mac), IPv4Network(ipv4(query.other)))
         )
         if chosen is None:
             return None
-        inside = await self._probes.interface(probe)
+        inside = await source.interface(InterfaceQuery(address=query.address, other=query.other))
         if inside.route and not inside.gateway:  # it is on that subnet itself
             return None
         if inside.gateway != str(DEFAULT_RESOLVER):  # its next hop is not its host, so no gateway applies

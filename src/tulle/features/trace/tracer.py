@@ -8,9 +8,10 @@ reply comes, both watch where further packets stop. ``tulle.trace.diagnosis`` dr
 3. ``_test`` reads both interfaces and policies. Then ``_send`` sends packets and looks up the name, and if
    that explains nothing, sends again while both hosts capture.
 
-Each step returns a copy of the ``TracedPath`` with more facts. The probe ``there`` is from start to end, and
-``back`` the reverse. ``peer``, ``me`` and ``router.name`` are peer IDs; ``host`` is the name that users see.
-``try_call`` returns a response or None, and the error. A *namesake* is another container with the same name.
+Each step returns a copy of the ``TracedPath`` with more facts. ``there`` is a request about the path from
+start to end, and ``back`` about the reverse. ``peer``, ``me`` and ``router.name`` are peer IDs; ``host`` is
+the name that users see. ``try_call`` returns a response or None, and the error. A *namesake* is another
+container with the same name.
 """
 
 import asyncio
@@ -26,7 +27,8 @@ from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.published_ports.port_status import PortStatus
 from tulle.features.trace.external_tracer import ExternalTracer
-from tulle.features.trace.probes import Probe, api_service
+from tulle.features.trace.probes import api_service
+from tulle.features.trace.requests import InterfaceQuery, NameQuery, SendRequest, WatchRequest
 from tulle.features.trace.rpc import QUERY_TIMEOUT, TraceRpc
 from tulle.features.trace.search import Search, ip_version, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
@@ -182,8 +184,8 @@ class Tracer:
         plain = without_nearest(name)
         if start.is_host:
             return search.nearest_replica(plain, start.peer) or plain
-        probe = Probe(address=start.address, name=name)
-        found, _ = await self._rpc.try_call(start.peer, "names", probe, DnsAnswer, _LOOKUP_TIMEOUT)
+        query = NameQuery(address=start.address, name=name)
+        found, _ = await self._rpc.try_call(start.peer, "names", query, DnsAnswer, _LOOKUP_TIMEOUT)
         addresses = found.addresses if found is not None else []
         return min(addresses, key=lambda address: (address == start.address, address), default=plain)
 
@@ -268,8 +270,8 @@ class Tracer:
         """Look up a name that is outside the cluster, and the gateway for it."""
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
-        probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
-        found = await self._rpc.call(start.peer, "names", probe, DnsAnswer, _LOOKUP_TIMEOUT)
+        query = NameQuery(address=start.address, name=f"{name.rstrip('.')}.")
+        found = await self._rpc.call(start.peer, "names", query, DnsAnswer, _LOOKUP_TIMEOUT)
         return outside(
             start, name, found, await self._egress_steps(report, [start], min(found.addresses, default=""))
         )
@@ -279,9 +281,7 @@ class Tracer:
         start, end = path.start.location, path.end.location
         if not (start.address and end.address):
             return path
-        there = Probe(
-            address=start.address, other=end.address, port=path.port, udp=path.udp, version=path.version
-        )
+        there = InterfaceQuery(address=start.address, other=end.address, port=path.port, udp=path.udp)
         back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
         (at_start, start_error), (at_end, end_error) = await asyncio.gather(
             self._rpc.try_call(start.peer, "interface", there, Interface),
@@ -294,7 +294,7 @@ class Tracer:
             end=replace(path.end, interface=at_end, verdict=ingress),
         )
         path, start_silence, end_silence = await asyncio.gather(
-            self._send(path, there, back),
+            self._send(path),
             self._why_silent(me, start, start_error),
             self._why_silent(me, end, end_error),
         )
@@ -332,27 +332,35 @@ class Tracer:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
         return Silence(str(error).replace(location.peer, location.host))
 
-    async def _send(self, path: TracedPath, there: Probe, back: Probe) -> TracedPath:
+    async def _send(self, path: TracedPath) -> TracedPath:
         """Send packets from the start, or from the end if only its host can be asked."""
         start, end = path.start, path.end
         if not path.on_one_network or (start.interface is None and end.interface is None):
             return path
         if start.interface is None:  # its host did not respond, so the end pings the start
-            probe = msgspec.structs.replace(back, port=None, udp=False)
-            return replace(path, replies=await self._replies(end.location, probe), returned=True)
+            back = SendRequest(
+                address=end.location.address, other=start.location.address, version=path.version
+            )
+            return replace(path, replies=await self._replies(end.location, back), returned=True)
         # ``ipv6``: an IPv4 trace tests IPv6 too, if both ends have it.
         ipv6 = path.version == 4 and start.interface.ipv6 and end.interface is not None and end.interface.ipv6
-        there = msgspec.structs.replace(there, ipv6=ipv6, via_service=path.via_service)
-        replies, names = await asyncio.gather(
-            self._replies(start.location, there), self._dns_answer(path, there)
+        there = SendRequest(
+            address=start.location.address,
+            other=end.location.address,
+            port=path.port,
+            udp=path.udp,
+            ipv6=ipv6,
+            version=path.version,
+            via_service=path.via_service,
         )
+        replies, names = await asyncio.gather(self._replies(start.location, there), self._dns_answer(path))
         path = replace(path, replies=replies, names=names)
         path = replace(path, namesakes=await self._namesakes(path, there))
         if end.interface is None or path.is_clear:  # ``is_clear``: the result needs no capture
             return path
         start_seen, end_seen, again = await asyncio.gather(
-            self._watch(start.location, there),
-            self._watch(end.location, back),
+            self._watch(start.location, end.location, path.version),
+            self._watch(end.location, start.location, path.version),
             self._replies(start.location, msgspec.structs.replace(there, seconds=WATCHING - 0.2), after=0.2),
         )
         return replace(
@@ -362,29 +370,28 @@ class Tracer:
             replies=again or replies,
         )
 
-    async def _watch(self, location: Location, probe: Probe) -> Sightings | None:
+    async def _watch(self, location: Location, other: Location, version: Literal[4, 6]) -> Sightings | None:
         """Where the host of one end sees further packets."""
-        probe = msgspec.structs.replace(probe, seconds=WATCHING)
-        seen, _ = await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + QUERY_TIMEOUT)
+        watch = WatchRequest(address=location.address, other=other.address, seconds=WATCHING, version=version)
+        seen, _ = await self._rpc.try_call(location.peer, "watch", watch, Sightings, WATCHING + QUERY_TIMEOUT)
         return seen
 
-    async def _replies(self, location: Location, probe: Probe, after: float = 0.0) -> Replies | None:
+    async def _replies(self, location: Location, request: SendRequest, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
         await asyncio.sleep(after)
-        timeout = probe.seconds + FOLLOW_UP_TIMEOUT
-        replies, _ = await self._rpc.try_call(location.peer, "send", probe, Replies, timeout)
-        return replies
+        timeout = request.seconds + FOLLOW_UP_TIMEOUT
+        return (await self._rpc.try_call(location.peer, "send", request, Replies, timeout))[0]
 
-    async def _dns_answer(self, path: TracedPath, probe: Probe) -> DnsAnswer | None:
+    async def _dns_answer(self, path: TracedPath) -> DnsAnswer | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""
         start, end = path.start.location, path.end.location
         name = next(filter(None, [path.wanted_name, *end.names, *start.names]), "")
         if not name or start.is_host:
             return None
-        asked = msgspec.structs.replace(probe, name=name)
-        return (await self._rpc.try_call(start.peer, "names", asked, DnsAnswer, _LOOKUP_TIMEOUT))[0]
+        query = NameQuery(address=start.address, name=name)
+        return (await self._rpc.try_call(start.peer, "names", query, DnsAnswer, _LOOKUP_TIMEOUT))[0]
 
-    async def _namesakes(self, path: TracedPath, there: Probe) -> dict[str, Replies]:
+    async def _namesakes(self, path: TracedPath, there: SendRequest) -> dict[str, Replies]:
         """The replies of other containers to which the name of the end resolves."""
         found = path.names.addresses if path.names is not None and path.wanted_name else []
         others = [candidate for candidate in found if candidate != there.other][:MAX_NAMESAKES]

@@ -1,0 +1,80 @@
+"""The bodies of the trace's requests about one address of the responding host.
+
+``address`` is that address, and ``other`` the other end of the path. Both are IPv4, even if the trace tests
+IPv6 (``version``). New fields need a default, because hosts may run different versions.
+"""
+
+from ipaddress import IPv4Address
+from typing import Annotated, Literal
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.mesh.peer_addresses import parse_ip_address
+
+PortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
+Seconds = Annotated[float, msgspec.Meta(ge=0, le=5)]
+
+
+class InterfaceQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """For ``trace-interface``: how the interface treats the other end, and what listens on ``port``."""
+
+    address: str
+    other: str
+    port: PortNumber | None = None
+    udp: bool = False
+    outside: bool = False  # the packets of the other end come from a host
+
+
+class SendRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """For ``trace-send``: ping the other end, and try its port."""
+
+    address: str
+    other: str
+    port: PortNumber | None = None
+    udp: bool = False
+    seconds: Seconds = 2.0
+    ipv6: bool = False  # both ends have IPv6 addresses, so ping these too
+    version: Literal[4, 6] = 4
+    via_service: bool = False  # connect to the Kubernetes API server's ClusterIP instead of the port
+
+
+class NameQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """For ``trace-names``: look up a DNS name. A name outside the cluster ends with a dot."""
+
+    address: str
+    seconds: Seconds = 2.0
+    name: str
+
+
+class WatchRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """For ``trace-watch``: capture the packets between the two ends."""
+
+    address: str
+    other: str
+    seconds: Seconds
+    version: Literal[4, 6] = 4
+
+
+class ReachRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """For ``trace-reach``: send packets from a process on the host to ``address``."""
+
+    address: str
+    port: PortNumber | None = None
+    udp: bool = False
+    version: Literal[4, 6] = 4
+
+
+class ExitQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """For ``trace-exit``: the egress gateway for packets to the external address ``other``."""
+
+    address: str
+    other: str
+
+
+def ipv4(text: str) -> IPv4Address:
+    """An address in a request. Raises UserError."""
+    address = parse_ip_address(text)
+    if not isinstance(address, IPv4Address):
+        raise UserError("this is no address of a container")
+    return address
