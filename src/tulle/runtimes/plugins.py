@@ -14,7 +14,8 @@ from tulle.core.containers.inventory import Runtime
 from tulle.core.core import Core
 from tulle.core.feature import Feature, start_refusal
 from tulle.core.networks.local_needs import LocalNeeds
-from tulle.core.requests import AttachRequest, NetworkRequest
+from tulle.core.networks.schema import NetworkRequest
+from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
 from tulle.host.concurrency.checks import Check
 from tulle.networks.endpoints import id_in

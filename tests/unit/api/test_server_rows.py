@@ -9,7 +9,8 @@ import pytest
 
 from api.conftest import Ask
 from api.fake_daemon import SUBNET, FakeDaemon
-from tulle.core.requests import AttachRequest, DetachRequest, ExposeRequest, NameRequest
+from tulle.core.dns.schema import NameRequest
+from tulle.core.requests import AttachRequest, DetachRequest, ExposeRequest
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXTERNAL, ContainerRef
 

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
-from tulle.core.requests import AttachRequest, DnsService
+from tulle.core.dns.schema import DnsService
+from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.dns import resolv_conf

@@ -8,8 +8,8 @@ a published port (``names.catalog``).
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address
 
+from tulle.core.dns.schema import NameRequest
 from tulle.core.node.runner import NodeRunner, now
-from tulle.core.requests import NameRequest
 from tulle.errors import StorageError, UserError
 from tulle.host.concurrency import failures
 from tulle.host.state.store import Record

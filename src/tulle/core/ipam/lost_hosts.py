@@ -6,13 +6,36 @@ the daemon starts the count again. That can only make the command remove fewer h
 
 import asyncio
 
+import msgspec
+
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.node.peer_probe import PortState, probe
 from tulle.core.node.runner import now
-from tulle.core.requests import LostHost, LostHosts
 from tulle.mesh.peername import PeerName, format_name
 from tulle.node.hosts import Role
 from tulle.node.node import Node
+
+
+class LostHost(msgspec.Struct):
+    """An unreachable host. ``addresses``: how many were freed. ``reason``: why it is kept.
+
+    ``tokens``: the IDs of the join tokens that end with it.
+    """
+
+    name: str
+    nickname: str
+    unreachable_seconds: int
+    addresses: int = 0
+    reason: str = ""
+    tokens: tuple[str, ...] = ()
+
+
+class LostHosts(msgspec.Struct, frozen=True):
+    """Result of ``host rm --unreachable-for``. ``removed``: false if ``hosts`` were only listed."""
+
+    removed: bool
+    hosts: list[LostHost]
+    kept: list[LostHost]
 
 
 async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, force: bool) -> LostHosts:

@@ -7,7 +7,7 @@ in exactly one cluster.
 To *lock* means to encrypt the cluster, as in ``POST /lock``; no mutex is involved. ``membership``
 has the terms of the protocol.
 
-- ``feature`` creates the parts, and ``routes`` serves them.
+- ``feature`` creates the parts, and ``routes`` serves them, with the bodies in ``schema``.
 - ``members`` rotates the password and revokes hosts; ``invitations`` creates join tokens.
 - ``joining`` moves this host to another cluster, with ``readdressing``.
 - ``locking`` encrypts a cluster, with ``lock_channel``, ``peer_keys`` and ``encryption_record``.

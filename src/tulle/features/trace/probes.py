@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from tulle.core.dns.schema import DnsService
 from tulle.core.kernel import Kernel
 from tulle.core.node.rpc import Rpc
-from tulle.core.requests import DnsService
 from tulle.errors import UserError
 from tulle.features.trace.requests import InterfaceQuery, NameQuery, SendRequest, WatchRequest, ipv4
 from tulle.features.trace.sources import Source, Sources

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from tulle.core.requests import NetworkRequest
+from tulle.core.networks.schema import NetworkRequest
 from tulle.errors import UserError
 from tulle.networks import options
 from tulle.networks.address_arguments import parse_ip, parse_subnet

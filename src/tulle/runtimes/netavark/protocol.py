@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from tulle.core.requests import ConnectRequest, NetworkRequest, Published
+from tulle.core.networks.schema import NetworkRequest
+from tulle.core.requests import ConnectRequest, Published
 from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import PODMAN, Endpoint

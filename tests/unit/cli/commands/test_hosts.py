@@ -14,8 +14,8 @@ from api.fake_daemon import FakeDaemon
 from cli.conftest import Run
 from tulle.api.client import Client
 from tulle.cli.service.settings_file import KNOWN
-from tulle.core.requests import MoveReport
 from tulle.deploy.adding import Cluster
+from tulle.features.membership.schema import MoveReport
 
 
 def test_a_new_host_gets_the_settings_of_the_cluster(daemon: FakeDaemon, tmp_path: Path) -> None:

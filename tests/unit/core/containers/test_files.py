@@ -10,7 +10,8 @@ from testlib.full_disk import files_end_at
 from testlib.problem_codes import provoked_alone
 from tulle.core.containers import files as module
 from tulle.core.containers.files import ContainerFiles
-from tulle.core.requests import AttachRequest, DnsService
+from tulle.core.dns.schema import DnsService
+from tulle.core.requests import AttachRequest
 from tulle.host.concurrency import failures
 from tulle.host.dns import resolv_conf
 from tulle.networks.container_reference import parse_container

@@ -10,12 +10,12 @@ from node.world import RANGE
 
 from core.node.runner_rig import Rig
 from testlib.multicast_groups import group_of
+from tulle.core.dns.schema import NameRequest
 from tulle.core.ipam.addresses import if_alive, while_alive
 from tulle.core.networks.addresses import NetworkAddresses
 from tulle.core.node import runner as module
 from tulle.core.node.rpc import Rpc, Subject
 from tulle.core.node.runner import now
-from tulle.core.requests import NameRequest
 from tulle.datapath.multicast.record import Interest
 from tulle.datapath.sleeve.commands import PathCounters, PathId, ReceivedMessage, SendRefused, UdpAddress
 from tulle.datapath.tables import Tables

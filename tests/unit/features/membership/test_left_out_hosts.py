@@ -4,9 +4,9 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from tulle.core.requests import LockTerms
 from tulle.features.membership import locking
 from tulle.features.membership.locking import Locking, Ready
+from tulle.features.membership.schema import LockTerms
 from tulle.membership.host_key import HostKey
 
 

@@ -14,7 +14,7 @@ from api.fake_daemon import FakeDaemon
 
 from tulle.api.listen import UnixAddress
 from tulle.config.proxy_options import ProxyOptions
-from tulle.core.requests import DnsService
+from tulle.core.dns.schema import DnsService
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.proxy.create_request import JoinOptions
 from tulle.runtimes.docker.proxy.memory import ProxyMemory

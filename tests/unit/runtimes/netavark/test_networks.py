@@ -4,7 +4,7 @@ from ipaddress import IPv4Network
 import msgspec
 import pytest
 
-from tulle.core.requests import NetworkRequest
+from tulle.core.networks.schema import NetworkRequest
 from tulle.errors import UserError
 from tulle.networks.network import Network
 from tulle.runtimes.netavark.networks import CreatedNetwork, is_same, network_request

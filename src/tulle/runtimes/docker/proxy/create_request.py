@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from tulle.config.proxy_options import ProxyOptions, derived_hostname
-from tulle.core.requests import DnsService
+from tulle.core.dns.schema import DnsService
 from tulle.errors import UserError
 from tulle.networks.address_arguments import AddressSpec, parse_spec
 from tulle.runtimes.docker.proxy.json_fields import Json, key_of, part, put, text, words

@@ -12,7 +12,7 @@ import pytest
 from core.fakes import SHARED_ONLY, FakeAddresses, FakeFiles, FakeNames, FakeVeths
 
 from tulle.core.containers import Containers
-from tulle.core.requests import DnsService, NameRequest
+from tulle.core.dns.schema import DnsService, NameRequest
 from tulle.errors import UserError
 from tulle.host.containers import docker_routes
 from tulle.host.containers.docker_routes import Sandbox

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from tulle.core.requests import DnsService
+from tulle.core.dns.schema import DnsService
 from tulle.errors import UserError
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.networks.engine_networks import ListedNetwork

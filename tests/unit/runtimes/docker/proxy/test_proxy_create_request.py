@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tulle.config.proxy_options import ProxyOptions
-from tulle.core.requests import DnsService
+from tulle.core.dns.schema import DnsService
 from tulle.errors import UserError
 from tulle.networks.address_arguments import AutoAddress, parse_spec
 from tulle.runtimes.docker.proxy.create_request import (

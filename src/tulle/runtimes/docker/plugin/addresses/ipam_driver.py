@@ -21,8 +21,8 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import TypeVar
 
 from tulle.core.containers import Containers
+from tulle.core.dns.schema import NameRequest
 from tulle.core.networks.addresses import ON
-from tulle.core.requests import NameRequest
 from tulle.errors import Kind, UserError
 from tulle.host.concurrency.waiting import within
 from tulle.networks.container_reference import DOCKER_HOLDER

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 import pytest
 
-from tulle.core.requests import DnsService, NameRequest
+from tulle.core.dns.schema import DnsService, NameRequest
 from tulle.errors import UserError
 from tulle.networks.ipv6 import interface_with_prefix
 from tulle.runtimes.docker.plugin.addresses import ipam_driver as ipam

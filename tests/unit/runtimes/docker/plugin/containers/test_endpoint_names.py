@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tulle.core.containers.inventory import Inventory
-from tulle.core.requests import NameRequest
+from tulle.core.dns.schema import NameRequest
 from tulle.host.concurrency import checks
 from tulle.names.hostname import complete
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint, Endpoints

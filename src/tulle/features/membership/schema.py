@@ -1,0 +1,82 @@
+"""The requests and responses of the membership routes."""
+
+import msgspec
+
+
+class PasswordChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """All hosts get a new password, which is in ``password_file`` on each.
+
+    Revoking an ephemeral host changes no password, so ``password_file`` is empty. The fields from ``guests``
+    on are only for ``revoke``.
+    """
+
+    password_file: str
+    outdated: list[str]  # hosts that have not received it yet
+    disconnected: list[str]  # hosts without a key, which must be launched again with the new password
+    overtaken: bool = False  # another password is in force, which was set on another host at the same time
+    tokens: list[str] = []  # the IDs of the join tokens that end
+    guests: list[str] = []  # hosts that only the revoked host admitted, and that stay
+    excluded: list[str] = []  # hosts that are expelled with it
+    restored: list[str] = []  # hosts that are members again
+    kept_out: list[str] = []  # hosts that it revoked or removed, and that stay out
+    suspects: dict[str, str] = {}  # the names, by fingerprint, of hosts that may have used its password
+    senior: bool = False  # it joined before this host or admitted it, and the owner key was not used
+
+
+class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """How to encrypt an unauthenticated cluster.
+
+    ``without``: peer IDs or host names of hosts that stay outside. ``trusted_subnets``: see the option of
+    ``launch``. ``force``: proceed even if other hosts would stay outside. ``preview``: change nothing.
+    ``expected``: the names of the members that the user has seen; None: all current hosts.
+    """
+
+    without: list[str] = []
+    trusted_subnets: str = ""
+    force: bool = False
+    preview: bool = False
+    expected: list[str] | None = None
+
+
+class LockedHost(msgspec.Struct, frozen=True):
+    """A member of the encrypted cluster. ``address``: where it was reached last; "" if that is not known."""
+
+    name: str
+    nickname: str
+    address: str
+    off: bool = False
+
+
+class Locked(msgspec.Struct, frozen=True):
+    """``members``: the hosts of the encrypted cluster, this host first. ``outside``: others, and why they
+    cannot be members. ``left_out``: the hosts that the user excluded. ``blocked``: between which members no
+    encrypted traffic passes.
+    """
+
+    members: list[LockedHost]
+    outside: list[str]
+    left_out: list[str]
+    blocked: list[str] = []
+
+
+class RevokeTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """``since``: what the revoked host did after this Unix time is ignored; None: see ``revoking``.
+    ``owner_key``: the text of the owner key. ``preview``: change nothing.
+    """
+
+    since: float | None = None
+    owner_key: str | None = None
+    preview: bool = False
+
+
+class MoveReport(msgspec.Struct, frozen=True):
+    """How a host moves to another cluster.
+
+    ``state`` is "connecting", "returned" (to its own cluster, for this ``reason``), "unsaved" (a failed
+    write is being retried), "done", or "" if it does not move. ``changed``: a line for each container that
+    has another address now.
+    """
+
+    state: str = ""
+    reason: str = ""
+    changed: list[str] = []
