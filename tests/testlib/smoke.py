@@ -9,6 +9,9 @@ SMOKE_TESTS = {
         "e2e/tunnels/test_daemon_death.py::test_a_new_daemon_takes_over_without_losing_a_packet",
         "e2e/tunnels/test_encryption.py::test_nothing_readable_leaves_a_host",
     ),
+    "claims": (
+        "docker/claims/test_data_claims.py::test_a_second_start_is_refused_while_the_owner_keeps_the_data",
+    ),
     "discovery": ("e2e/dns/test_names.py::test_attached_containers_find_each_other_by_name",),
     "drain": ("e2e/published_ports/test_failover.py::test_drained_and_failed_hosts_get_no_new_connections",),
     "gateways": (

@@ -446,6 +446,13 @@ class Code(Enum):
         " Podman tried to start it.",
         "Run `podman start NAME`, or remove the container. A Quadlet unit with `Restart=` retries by itself.",
     )
+    SECOND_COPY = (
+        Severity.ERROR,
+        "A Compose service runs here although another host has its data, so this container has no DNS names"
+        " and accepts no connections.",
+        "Remove the container with `--scale SERVICE=0`. If this host has the right data, run `tulle project"
+        " claim PROJECT SERVICE`.",
+    )
     PODMAN_UNREADABLE = (
         Severity.WARNING,
         "Podman's database cannot be read, so health checks have no effect.",

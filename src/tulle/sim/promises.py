@@ -52,7 +52,10 @@ class Promise(Enum):
         f"A host that loses power is failed over within {FAILOVER:g} s on a LAN and {WAN_FAILOVER:g} s on a "
         f"WAN, or {MASS_FAILOVER:g} s if there are other failures."
     )
-    CONTAINERS_START = "A host with free addresses starts containers, whichever hosts it reaches."
+    CONTAINERS_START = (
+        "A host with free addresses starts containers, whichever hosts it reaches. The exception is a "
+        "container that needs what another host or project has claimed."
+    )
     UNIQUE_ADDRESSES = (
         "No address has two owners, unless a host was removed by force or has lost its stored state."
     )

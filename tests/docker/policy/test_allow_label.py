@@ -37,7 +37,7 @@ def write_project(folder: Path) -> Path:
     text = text.replace('"shop:5432"', '"shop:5432, backup"')  # a rule for all ports, too
     text = text.removeprefix("name: site\n")  # which Compose 1 refuses
     folder.mkdir()
-    folder.joinpath(".env").write_text("DB_PASSWORD=unused\nPROXY_REPLICAS=1\nDB_REPLICAS=1\n")
+    folder.joinpath(".env").write_text("DB_PASSWORD=unused\n")
     folder.joinpath("docker-compose.yaml").write_text(f'version: "3.5"\n{text}')
     return folder / "docker-compose.yaml"
 

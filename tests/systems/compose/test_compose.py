@@ -96,37 +96,41 @@ def test_a_network_that_is_created_again_is_not_replaced(joined: list[Engine]) -
 STORAGE = f"""
 x-service: &service {{image: "{IMAGE}", command: sleep 1000, stop_signal: SIGKILL}}
 services:
-  db: {{<<: *service, volumes: [/var/lib/data], scale: 1}}
-  files: {{<<: *service, volumes: ["DIRECTORY:/srv"], scale: 1}}
+  db: {{<<: *service, volumes: [/var/lib/data]}}
+  files: {{<<: *service, volumes: ["DIRECTORY:/srv"]}}
   web: {{<<: *service, volumes: ["DIRECTORY:/srv:ro"], depends_on: [db]}}
 networks:
   default: {{driver: tulle}}
 """
 
 
-def test_a_second_database_is_reported(program: str, joined: list[Engine], tmp_path: Path) -> None:
-    """With the remedy of the warning, the plain commands remove it, and start none."""
+def test_a_second_database_is_refused(program: str, joined: list[Engine], tmp_path: Path) -> None:
+    """The remedy of the message starts the rest, and updates and one-off containers keep working."""
     first, second = joined
     text = STORAGE.replace("DIRECTORY", str(tmp_path))
     compose(program, first, "store", text, "up", "--detach")
     second.wait_network("store_default")
-    compose(program, second, "store", text, "up", "--detach")
-    evidence = "an anonymous volume", f"the writable bind mount {tmp_path}"
-    for engine in joined:
-        wait_until(lambda: all(each in engine.host.view("status") for each in evidence))  # noqa: B023
-        assert "the service web of store" not in engine.host.view("status")
+    wait_until(lambda: second.host.tulle("project", "ls").count("store") == 2)
+    remedies: list[str] = []
+    for service, mount in (("db", "the volume at /var/lib/data"), ("files", f"the directory {tmp_path}")):
+        with pytest.raises(CommandFailed) as refused:
+            compose(program, second, "store", text, "up", "--detach", service)
+        assert f"has its data on {first.host.short} ({mount})" in refused.value.stderr
+        remedies += re.findall(r"`docker compose up -d (.*?)`", refused.value.stderr)[0].split()
+    compose(program, second, "store", text, "up", "--detach", *remedies)
+    assert second.api("GET", "/containers/store-db-1/json")[0] == 404
+    wait_until(lambda: second.inside("store-web-1", "ping", "-c1", "-W1", "db"))
 
-    (scale,) = re.findall(r"`scale:\s+(\$\{DB_\S+)`", second.host.view("status"))
-    assert f"`scale: {scale}`" in PAGE.read_text()
-    text = text.replace("scale: 1", f'scale: "{scale}"', 1)
-    text = text.replace("scale: 1", f'scale: "{scale.replace("DB_", "FILES_")}"')
     (migration,) = re.findall(r"run a migration.*?`docker compose (run .*?) COMMAND`", PAGE.read_text())
-    for command in ("up --detach", f"{migration} true"):
+    for command in (f"{migration} true", "run --rm db true"):
         compose(program, second, "store", text, *command.split())
-        assert second.api("GET", "/containers/store-db-1/json")[0] == 404
+    compose(program, first, "store", text, "up", "--detach", "--force-recreate")
     assert_healthy(first.host, second.host)
     for engine in joined:
-        compose(program, engine, "store", text, "down")
+        compose(program, engine, "store", text, "down", "--volumes")
+    wait_until(
+        lambda: second.host.tulle("project", "ls").count("store") == 1, what="only the directory is left"
+    )
 
 
 PRIORITY = f"""

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import socket
 from collections.abc import Iterator
 from functools import partial
@@ -10,10 +11,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from lab import Host, Lab, run, wait_until
+from lab import CommandFailed, Host, Lab, run, wait_until
 from lab.debian import REPOSITORY
 from lab.engine_image import HOST_LIBRARIES, image_archive
 from lab.engines import CLIENT, IMAGE, Engine, joined_engines
+from lab.host import tulle_program
 from systems.stack import guide
 from testlib.health import assert_healthy
 
@@ -55,6 +57,7 @@ def write_project(engine: Engine, name: str, project: dict[str, object], variabl
 
 def type_command(engine: Engine, directory: Path, command: str) -> None:
     compose = run([REPOSITORY / "scripts/docker-compose"], timeout=600).stdout.strip()
+    command = command.replace("tulle project", f"{shlex.join(tulle_program())} project")
     command = command.replace("docker compose", compose).replace("docker ", f"{CLIENT} ")
     engine.host.run("sh", "-ec", f"cd {directory}; {command}", env=engine.host.environment(), timeout=180)
 
@@ -80,12 +83,9 @@ def test_staging_with_another_name_is_isolated(cluster: list[Engine]) -> None:
 
 
 def test_a_database_moves_with_its_volume(cluster: list[Engine], tmp_path: Path) -> None:
-    db = SERVER | {"scale": "${DB_REPLICAS:-0}", "volumes": ["data:/var"]}
+    db = SERVER | {"volumes": ["data:/var"]}
     project = SPANNING | {"name": "shop", "services": {"db": db}, "volumes": {"data": {}}}
-    directories = (
-        write_project(cluster[0], "shop", project, "DB_REPLICAS=1"),
-        write_project(cluster[1], "shop", project),
-    )
+    directories = [write_project(engine, "shop", project) for engine in cluster]
     type_command(cluster[0], directories[0], "docker compose up -d")
     cluster[0].inside("shop-db-1", "sh", "-c", "echo orders >/var/rows; chown 999:999 /var/rows /var")
     steps = block("docker.md", "Move a database").replace("\\\n", "").replace("alpine", IMAGE)
@@ -97,6 +97,10 @@ def test_a_database_moves_with_its_volume(cluster: list[Engine], tmp_path: Path)
             type_command(cluster[1], directories[1], f"{receiver} <{pipe}")
     moved = cluster[1].inside("shop-db-1", "sh", "-c", "cat /var/rows; stat -c %u /var/rows /var")
     assert moved.split() == ["orders", "999", "999"]
+    with pytest.raises(CommandFailed, match="has its data on"):
+        type_command(cluster[0], directories[0], "docker compose up -d")
+    (override,) = re.findall(r"`(services: .*?)`", (REPOSITORY / "docs/docker.md").read_text())
+    (directories[0] / "compose.override.yaml").write_text(override)
     type_command(cluster[0], directories[0], "docker compose up -d")
     assert cluster[0].api("GET", "/containers/shop-db-1/json")[0] == 404
 
@@ -143,7 +147,7 @@ def test_a_static_address_is_reachable_from_another_host(cluster: list[Engine]) 
     project = yaml.safe_load(block("docker.md", "Static IP addresses"))
     ((name, service),) = project["services"].items()
     service |= SERVER | {"hostname": name}
-    directory = write_project(cluster[0], "static", project, f"{name.upper()}_REPLICAS=1")
+    directory = write_project(cluster[0], "static", project)
     type_command(cluster[0], directory, "docker compose up -d")
     network = f"{project['name']}_default"
     cluster[1].wait_network(network)
@@ -184,13 +188,12 @@ def test_kamals_commands(cluster: list[Engine]) -> None:
 
 def test_komodos_commands(cluster: list[Engine]) -> None:
     """As in bin/periphery/src/api/compose.rs of Komodo 2.3."""
-    services = {
-        name: SERVER | {"hostname": name, "scale": f"${{{name.upper()}_REPLICAS:-0}}"}
-        for name in ("db", "web")
-    }
-    for engine, stack, variables in zip(cluster, "ab", ("DB_REPLICAS=1", "WEB_REPLICAS=1"), strict=True):
-        directory = write_project(engine, stack, SPANNING | {"name": stack, "services": services}, variables)
-        type_command(engine, directory, "docker compose -p blog -f compose.yaml --env-file .env up -d")
+    services = {name: SERVER | {"hostname": name} for name in ("db", "web")}
+    for engine, stack, extra in zip(cluster, "ab", ("--scale web=0", "--scale db=0"), strict=True):
+        directory = write_project(engine, stack, SPANNING | {"name": stack, "services": services})
+        type_command(
+            engine, directory, f"docker compose -p blog -f compose.yaml --env-file .env up -d {extra}"
+        )
     reaches(cluster[1], "blog-web-1", "db", "db")
 
 

@@ -1,8 +1,8 @@
-"""Finds Compose services that are meant to exist once, and run on several hosts.
+"""Warns of Compose services that look like single instances, and run on several hosts.
 
-A plain ``compose up`` on a second host starts all services again, also a database, with an empty volume. Its
-name then resolves to both. Compose names the container alike on each host, which distinguishes the same
-project from another project with the same service name.
+``features.claims`` prevents that for a service with local data, unless it ran like that under 0.15. A service
+with only a ``container_name`` is never refused. Compose names the container alike on each host, which
+distinguishes the same project from another project with the same service name.
 """
 
 import re
@@ -45,13 +45,14 @@ def unintended_replicas(
     hosts = {host for name in names for endpoint in endpoints for host in elsewhere(name, endpoint)}
     if not hosts:
         return []
-    variable = re.sub(r"[^A-Z0-9]|^(?=[0-9])", "_", labels.service.upper()) + "_REPLICAS"
+    remedy = f"run `docker compose up -d --scale {labels.service}=0` on all hosts but one"
+    if container.data:
+        remedy += f", and `tulle project claim {labels.project} {labels.service}` on the host with its data"
     return [
         Unapplied(
             f"the service {labels.service} of {labels.project}",
             f"also runs on {some_of(sorted(hosts))} and shares its clients, although it has {evidence}",
-            f"give it `scale: ${{{variable}:-0}}`, put {variable}=1 into .env only on the host with its data,"
-            f" and run `docker compose up -d` on each host; or give it the label {REPLICATED}=true",
+            f"{remedy}; or give it the label {REPLICATED}=true",
         )
     ]
 

@@ -16,8 +16,10 @@ from itertools import islice
 from pathlib import Path, PurePath
 
 import msgspec
+from msgspec import structs
 
 from tulle.host.system.system_calls import call_libc
+from tulle.resources.containers.record import Location
 
 log = logging.getLogger(__name__)
 
@@ -41,30 +43,21 @@ _AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
 
 
 class DataMount(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A directory of the host that a container writes to. ``volume`` is its name, or "" for a bind mount."""
+    """A directory of the host that a container writes to. ``volume`` is its name, or "" for a bind mount.
+    ``target`` is its path in the container."""
 
     path: str
     volume: str = ""
+    target: str = ""
 
 
-class Location(msgspec.Struct, frozen=True):
-    """What is needed to recognize a directory later. ``mount_point`` is where its file system is mounted.
-
-    ``fingerprint`` differs for a copy, and for a new directory at the same path; "" if it is not known.
-    """
-
-    path: str
-    mount_point: str
-    fingerprint: str
-
-
-def volume_mount(name: str, driver: str, options: Mapping[str, str], path: str) -> DataMount | None:
+def volume_mount(volume: DataMount, driver: str, options: Mapping[str, str]) -> DataMount | None:
     """The directory behind a volume of Docker or Podman. None for plugins, NFS, tmpfs and the like."""
     kind = options.get("type", "")
     if driver not in ("", "local") or kind == "tmpfs" or _SHARED_FILE_SYSTEMS.fullmatch(kind):
         return None
     is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
-    return DataMount(options.get("device", path) if is_bind else path, name)
+    return structs.replace(volume, path=options.get("device", volume.path)) if is_bind else volume
 
 
 def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[DataMount, ...]:

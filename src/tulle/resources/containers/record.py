@@ -92,11 +92,23 @@ class ClaimKind(StrEnum):
     """The subject is a published port, such as "443/tcp"."""
 
 
+class Location(msgspec.Struct, frozen=True):
+    """What is needed to recognize a directory later. ``mount_point`` is where its file system is mounted.
+
+    ``fingerprint`` differs for a copy, and for a new directory at the same path; "" if it is not known.
+    """
+
+    path: str
+    mount_point: str
+    fingerprint: str
+
+
 class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A host's statement that something belongs to a Compose project there. It outlasts the containers.
 
-    Rival claims are decided without clocks: the highest ``generation`` wins. A first claim has generation 1,
-    and a takeover exceeds all that its host knows. A host that returns after its removal has generation 0.
+    ``claims.py`` decides between rival claims. A first claim has ``generation`` 1, and a takeover exceeds all
+    that its host knows. A host that joins with its containers, or returns after its removal, has generation
+    0.
     """
 
     host: PeerName = UNKNOWN_PEER
@@ -106,6 +118,17 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     generation: int = 1
     detail: str = ""
     """What the kind needs to know, or to tell users, such as a mount or a directory."""
+    locations: tuple[Location, ...] = ()
+    """The directories with which it ends."""
+    has_older_data: bool = False
+    """The data existed before the container that made the claim, so it is not a new, empty copy."""
+    tenure: int = 0
+    """Grows with the time for which its service has run."""
+    is_shared: bool = False
+    """Its service ran under 0.15, which allowed that on several hosts. It excludes only hosts without a
+    claim."""
+    previous_host: PeerName = UNKNOWN_PEER
+    """The peer ID under which its host has made it, if the host has another ID now."""
 
 
 class HostRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -20,7 +20,7 @@ from tulle.errors import BadMessage
 from tulle.events import Save
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Keys, Merged, Outgoing
-from tulle.mesh.gossip.numbers import is_peer, is_version
+from tulle.mesh.gossip.numbers import MAX_VERSION, is_peer, is_version
 from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.gossip.removed_records import RemovedRecords
 from tulle.mesh.peer_summary import PeerSummary
@@ -41,6 +41,9 @@ SAVE_DELAY = 5.0
 """Seconds for which changes gather before they are stored, so that no container's start waits for them."""
 _MESSAGE_BYTES = 256 << 10
 """A message takes no further host when it has reached this size."""
+_ERASED_AHEAD = 1 << 16
+"""Versions by which an erasure also covers what the removed host writes before it hears of that. Otherwise
+its claims could come back in their old generation."""
 _FINGERPRINT_SIZE = HASH_SIZE + 6  # with the peer ID
 
 
@@ -98,7 +101,10 @@ class Replica(ABC):
     def erase(self, host: PeerName) -> None:
         """Remove the entries of a host that has left the cluster, on all hosts."""
         if host != self._me and (known := self._hosts.get(host)) is not None:
-            self._apply(host, Update(known.last_version, dict.fromkeys(known.entries)))
+            self._apply(
+                host,
+                Update(min(known.last_version + _ERASED_AHEAD, MAX_VERSION), dict.fromkeys(known.entries)),
+            )
             self.outbox.append(Broadcast(frozenset((host,))))
 
     def save_now(self) -> None:

@@ -215,6 +215,7 @@ class Mount(msgspec.Struct, frozen=True, rename="pascal"):
     type: str = ""
     name: str = ""
     source: str = ""
+    destination: str = ""
     writable: bool = msgspec.field(name="RW", default=True)
 
 

@@ -39,6 +39,7 @@ class HealthCheck(msgspec.Struct, frozen=True, rename="pascal"):
 
 class Volume(msgspec.Struct, frozen=True):
     name: str = msgspec.field(name="volumeName", default="")
+    destination: str = msgspec.field(name="dest", default="")
     options: list[str] | None = None
 
 

@@ -344,11 +344,15 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
     )
     if not container.labels.project:
         return container
-    writable = [DataMount(mount.source) for mount in binds if "ro" not in (mount.options or ())]
+    writable = [
+        DataMount(mount.source, target=mount.destination)
+        for mount in binds
+        if "ro" not in (mount.options or ())
+    ]
     for used in config.volumes or ():
         if "ro" not in (used.options or ()) and (volume := database.volume(used.name)) is not None:
-            directory = volume_mount(used.name, volume.driver, volume.options or {}, volume.mount_point)
-            writable += filter(None, [directory])
+            mounted = DataMount(volume.mount_point, used.name, used.destination)
+            writable += filter(None, [volume_mount(mounted, volume.driver, volume.options or {})])
     return with_data(container, writable, config.created)
 
 

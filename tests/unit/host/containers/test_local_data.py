@@ -51,7 +51,7 @@ def test_shared_storage_is_not_local(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_volumes(driver: str, options: dict[str, str], path: str | None) -> None:
-    assert volume_mount("data", driver, options, "/volume") == (path and DataMount(path, "data"))
+    assert volume_mount(DataMount("/volume", "data"), driver, options) == (path and DataMount(path, "data"))
 
 
 def test_data_is_older_than_a_container_only_if_it_has_an_earlier_file(tmp_path: Path) -> None:

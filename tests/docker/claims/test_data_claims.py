@@ -1,0 +1,161 @@
+"""A Compose service with local data runs on one host, and an empty copy never locks out the real one."""
+
+from pathlib import Path
+
+import pytest
+from released_engines import use_released
+from shop_services import (
+    REFUSED,
+    create_network,
+    owners,
+    start_db,
+    start_web,
+    try_db,
+    try_service,
+    wait_owners,
+    wait_served_by,
+)
+
+from e2e.releases import PREVIOUS_RELEASE
+from lab import Lab, wait_until
+from lab.engines import Engine, engines, joined_engines
+from testlib.problem_codes import provoked
+from tulle.problems import Code
+
+
+def test_a_second_start_is_refused_while_the_owner_keeps_the_data(joined: list[Engine]) -> None:
+    first, second = joined
+    create_network("shop", first, second)
+    start_db(first, "shop")
+    wait_owners(joined, "shop", first)
+    refusal = try_db(second, "shop").stderr
+    ways_out = "--scale db=0", "-p NAME", ":ro", "tulle.replicated=true", "tulle project claim shop db"
+    for part in (f"{REFUSED} {first.host.short} (the volume shop_data)", *ways_out):
+        assert part in refusal
+    start_web(second, "shop")
+    wait_served_by([second], "shop", first)
+
+    first.docker("rm", "--force", "shop-db-1")
+    assert REFUSED in second.docker("start", "shop-db-1", check=False).stderr
+    first.docker("volume", "rm", "shop_data")
+    wait_owners(joined, "shop")  # the refused container has claimed nothing
+    second.docker("start", "shop-db-1")
+    wait_owners(joined, "shop", second)
+    assert REFUSED in try_db(first, "shop").stderr
+
+
+def test_what_is_meant_to_run_on_several_hosts_starts(joined: list[Engine], tmp_path: Path) -> None:
+    first, second = joined
+    create_network("many", first, second)
+    (tmp_path / "settings").touch()
+    directory = "--volume", f"{tmp_path}:/data"
+    assert try_service(first, "many", "db", *directory).returncode == 0
+    wait_owners(joined, "many", first)
+    assert f"the directory {tmp_path}" in try_service(second, "many", "db", *directory).stderr
+    for options in (
+        (*directory, "--label=tulle.replicated=true"),
+        (*directory, "--label=com.docker.compose.oneoff=True"),
+        ("--volume", f"{tmp_path}:/data:ro"),
+        ("--volume", f"{tmp_path}/settings:/settings", "--volume", "/var/log:/logs"),
+    ):
+        assert try_service(second, "many", "db", *options).returncode == 0, options
+    assert owners(second, "many") == [first.host.short]
+    assert try_service(second, "many", "db", *directory, "--hostname=db2").returncode == 0
+    wait_owners(joined, "many", first, second)
+
+
+def test_a_claim_outlasts_the_peer_id_but_not_the_removal_of_its_host(lab: Lab) -> None:
+    other, owner = both = joined_engines(lab, 2)
+    create_network("shop", other, owner)
+    start_web(other, "shop")
+    start_db(owner, "shop")
+    wait_owners(both, "shop", owner)
+    owner.docker("rm", "--force", "shop-db-1")
+    previous_id = owner.host.report()["Router"]["Name"]
+    owner.host.kill()
+    owner.host.forget_state()
+    owner.host.begin_launch("--name", "02:00:00:00:00:99", other.host, token=other.host.invite())
+    owner.host.wait_ready()
+    wait_until(
+        lambda: other.host.json("project", "ls")["claims"][0]["reachable"], what="the claim is inherited"
+    )
+    wait_until(lambda: other.host.tulle("host", "rm", "--force", previous_id))
+    assert REFUSED in try_db(other, "shop").stderr
+    wait_until(lambda: try_db(owner, "shop").returncode == 0, what="the owner starts")
+    wait_served_by([other], "shop", owner)
+
+    lab.partition([other.host], [owner.host])
+    wait_until(lambda: other.host.tulle("host", "rm", "--force", owner.host.short), 60)
+    start_db(other, "shop")
+    lab.heal()
+    owner.host.stop()
+    owner.host.begin_launch("--name", "02:00:00:00:00:99", other.host, token=other.host.invite())
+    owner.host.wait_ready()
+    wait_until(lambda: provoked(Code.SECOND_COPY, owner.host.report()), 60)
+    wait_owners(both, "shop", other)
+
+
+def test_a_joining_host_loses_to_an_existing_claim(lab: Lab) -> None:
+    joining, member = both = engines(lab, 2)
+    joining.run(
+        "import", "sh", "-c", "echo row >/data/rows; sleep 2", options=["--volume", "shop_data:/data"]
+    )
+    for engine in both:
+        engine.host.launch()
+        engine.wait_network()
+    joining.docker("wait", "import")
+    for engine in both:
+        create_network("shop", engine)
+        start_db(engine, "shop")
+        wait_owners([engine], "shop", engine)
+    joining.host.tulle("join", member.host.address, timeout=120)
+    wait_until(lambda: provoked(Code.SECOND_COPY, joining.host.report()))
+    wait_owners(both, "shop", member)
+
+
+def test_hosts_that_shared_a_service_keep_it_after_the_upgrade(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = both = engines(lab, 2)
+    with monkeypatch.context() as late:
+        use_released(second.host, PREVIOUS_RELEASE, late)
+        with monkeypatch.context() as early:
+            use_released(first.host, PREVIOUS_RELEASE, early)
+            lab.form_cluster(lab.hosts)
+            for project in ("shared", "single", "later"):
+                create_network(project, first, second)
+                start_web(first, project)
+                start_db(second, project)
+                wait_served_by([first], project, second)
+            start_db(first, "shared")
+            wait_served_by([first], "shared", first, second)
+            second.docker("stop", "single-db-1")
+            first.host.stop()
+        first.host.relaunch()
+        start_db(first, "later")
+        wait_owners([first], "later", first)
+        second.host.stop()
+    second.host.relaunch()
+    wait_owners(both, "single", second)
+    assert REFUSED in try_db(first, "single").stderr
+    for project in ("shared", "later"):
+        wait_owners(both, project, first, second)
+        for engine in both:
+            start_db(engine, project)
+        wait_served_by([first], project, first, second)
+    wait_until(lambda: "the service db of shared also runs on" in first.host.view("status"))
+
+
+def test_a_generic_name_at_another_path_needs_a_confirmation(joined: list[Engine], tmp_path: Path) -> None:
+    first, second = joined
+    shop, wiki = (tmp_path / name / "docker" for name in ("shop", "wiki"))
+    for directory in (shop, wiki):
+        directory.mkdir(parents=True)
+    create_network("docker", first, second)
+    assert try_service(first, "docker", "api", directory=str(shop)).returncode == 0
+    wait_owners(joined, "docker", first)
+    refusal = try_service(second, "docker", "api", directory=str(wiki)).stderr
+    assert f"like the project in {shop} on {first.host.short}" in refusal
+    second.host.tulle(*refusal.partition("`tulle ")[2].partition("`")[0].split())
+    for engine, directory in ((second, wiki), (first, shop)):
+        assert try_service(engine, "docker", "api", directory=str(directory)).returncode == 0
