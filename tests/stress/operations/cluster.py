@@ -108,6 +108,10 @@ class Cluster:
     def has_fault(self) -> bool:
         return bool(self.without_daemon or self.partitioned)
 
+    @property
+    def running_engines(self) -> dict[str, Engine]:
+        return self.engines
+
     def have_path(self, host: str, other: str) -> bool:
         return host == other or self.partitioned not in (host, other)
 
@@ -137,7 +141,7 @@ class Cluster:
     def containers(self) -> list[Container]:
         found = [
             self._container(host, listed["Id"])
-            for host, engine in self.engines.items()
+            for host, engine in self.running_engines.items()
             for listed in engine.api("GET", "/containers/json?all=1")[1]
         ]
         return sorted(filter(None, found), key=str)

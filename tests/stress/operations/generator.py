@@ -28,7 +28,7 @@ _FOCUSES = (
     r"-p 80|admin|wiki|healthy|pause|drain",
 )
 """One at a time is preferred, because a uniform mix rarely gets deep into a feature."""
-_FAULTS = (
+FAULTS = (
     "{0} daemon stop ; {0} daemon start",
     "{0} daemon kill ; {0} daemon start",
     "{0} daemon stop",
@@ -74,7 +74,7 @@ class Generator:
                     host = self._pick([host for host in HOSTS if not self._cluster.has_podman(host)])
                     yield f"{host} api-client job{self._rng.randrange(10**6)}"
                 elif self._model.containers and self._chance(0.15):
-                    yield self._pick(_FAULTS).format(self._pick(HOSTS))
+                    yield self._pick(FAULTS).format(self._pick(HOSTS))
                 elif not self._cluster.has_fault and self._chance(0.06):
                     yield from self._change_network(self._pick(list(PROJECTS)))
                 elif not self._cluster.has_fault and self._chance(0.12):

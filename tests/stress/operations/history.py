@@ -7,8 +7,9 @@ from pathlib import Path
 KEPT_HISTORIES = Path(__file__).with_name("histories")
 VARIANTS = ("kernel-path", "live-restore", "few-subnets", "always-ipv6", "wan", "podman")
 INSTALLED, FROM_RELEASE, ONLY_RELEASE = "installed", "from-release", "only-release"
-FURNISHED = "furnished"
-ALL_VARIANTS = (*VARIANTS, INSTALLED, FROM_RELEASE, ONLY_RELEASE, FURNISHED)
+FURNISHED, HURRIED = "furnished", "hurried"
+WITH_OWN_COMMANDS = INSTALLED, FURNISHED, HURRIED
+ALL_VARIANTS = (*VARIANTS, INSTALLED, FROM_RELEASE, ONLY_RELEASE, FURNISHED, HURRIED)
 CONCURRENTLY, THEN = " & ", " ; "
 
 
@@ -54,7 +55,7 @@ def shrink(history: History, fails: Callable[[History], bool]) -> Iterator[Histo
 
 def _simplifications(history: History) -> Iterator[History]:
     for variant in history.variants:
-        if variant not in (INSTALLED, FURNISHED):  # these clusters have commands of their own
+        if variant not in WITH_OWN_COMMANDS:
             yield replace(history, variants=tuple(other for other in history.variants if other != variant))
     for index, step in enumerate(history.steps):
         for part in step.split(CONCURRENTLY if CONCURRENTLY in step else THEN):

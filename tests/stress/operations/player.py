@@ -83,6 +83,9 @@ class Player:
         asyncio.run(self._converge(self._checks, _PATIENCE_AFTER_FAULT if is_fault else _PATIENCE))
         print(f"    commands {executed - began:.1f} s, checks {time.monotonic() - executed:.1f} s")
         self._check_logs()
+        self._end_step()
+
+    def _end_step(self) -> None:
         self.model.note_agreement()
         if not self.cluster.has_fault:
             self.cluster.wait_connected()

@@ -58,6 +58,11 @@ async def responder(
     return (await _reply(namespace, (address, port), protocol, b"?", timeout)).decode()
 
 
+async def request(namespace: str, address: str, port: int, data: bytes) -> str:
+    """The reply over TCP; empty if there is none."""
+    return (await _reply(namespace, (address, port), TCP, data, TIMEOUT)).decode()
+
+
 async def server_address(namespace: str, address: str, port: int) -> str:
     """The container's address at which a connection arrives; empty if none replies."""
     return (await _reply(namespace, (address, port), TCP, b"@", TIMEOUT)).decode().removeprefix("::ffff:")

@@ -15,7 +15,20 @@ from stress.operations.furnished.generator import FurnishedGenerator
 from stress.operations.furnished.model import FurnishedModel
 from stress.operations.furnished.player import FurnishedPlayer
 from stress.operations.generator import Generator
-from stress.operations.history import FURNISHED, INSTALLED, KEPT_HISTORIES, Finding, History, shrink
+from stress.operations.history import (
+    FURNISHED,
+    HURRIED,
+    INSTALLED,
+    KEPT_HISTORIES,
+    WITH_OWN_COMMANDS,
+    Finding,
+    History,
+    shrink,
+)
+from stress.operations.hurried.cluster import HurriedCluster
+from stress.operations.hurried.generator import HurriedGenerator
+from stress.operations.hurried.model import HurriedModel
+from stress.operations.hurried.player import HurriedPlayer
 from stress.operations.installed.cluster import InstalledCluster
 from stress.operations.installed.generator import InstalledGenerator
 from stress.operations.installed.model import InstalledModel
@@ -30,7 +43,7 @@ def play_random(
     seed: int, length: int, deadline: float, variants: Collection[str]
 ) -> tuple[History, Finding | None]:
     """``variants`` apply in addition to the seed's."""
-    generators = {INSTALLED: InstalledGenerator, FURNISHED: FurnishedGenerator}
+    generators = {INSTALLED: InstalledGenerator, FURNISHED: FurnishedGenerator, HURRIED: HurriedGenerator}
     generator = next((generators[variant] for variant in variants if variant in generators), Generator)
 
     def steps(model: Model) -> Iterable[str]:
@@ -49,6 +62,8 @@ def create_player(lab: Lab, variants: Collection[str]) -> Player:
         return InstalledPlayer(InstalledModel(InstalledCluster(lab, variants)))
     if FURNISHED in variants:
         return FurnishedPlayer(FurnishedModel(FurnishedCluster(lab, variants)))
+    if HURRIED in variants:
+        return HurriedPlayer(HurriedModel(HurriedCluster(lab, variants)))
     return Player(Model(Cluster(lab, variants)))
 
 
@@ -100,6 +115,6 @@ def keep_shrunk(name: str, history: History, finding: Finding, minutes: float) -
         found = replay(f"{name}-shrinking", candidate) if time.monotonic() < deadline else None
         return found is not None and found.kind == finding.kind
 
-    directory = KEPT_HISTORIES.joinpath(*{INSTALLED, FURNISHED}.intersection(history.variants))
+    directory = KEPT_HISTORIES.joinpath(*set(WITH_OWN_COMMANDS).intersection(history.variants))
     for smaller in itertools.chain([history], shrink(history, fails)):
         keep(directory / f"{name}.txt", smaller, finding)

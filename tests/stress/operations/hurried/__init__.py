@@ -1,0 +1,1 @@
+"""The variant ``hurried``: users who type the obvious commands, and read no warning."""

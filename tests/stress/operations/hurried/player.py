@@ -1,0 +1,74 @@
+"""The player, which judges refusals, and gives a second copy its time to hear of the owner."""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable
+
+from lab.wait import SLOWNESS
+from stress.operations.history import CONCURRENTLY
+from stress.operations.hurried import checks
+from stress.operations.hurried.cluster import HurriedCluster
+from stress.operations.hurried.model import HurriedModel
+from stress.operations.hurried.workloads import PROJECTS
+from stress.operations.model import Checks
+from stress.operations.player import Player
+
+GRACE = 5 * SLOWNESS
+"""Seconds after hosts have reconnected for which a copy that could not know of the claim may serve."""
+_SPREADS = re.compile(r" (heal|returns|join|remove|claim|daemon start|reboot|engine|down -v)\b| & ")
+"""After these steps, hosts may have news for each other."""
+_REFUSED_DATABASE, _REFUSED_PORT = "has its data on", re.compile(r"port 8001\S* .*project")
+
+
+class HurriedPlayer(Player):
+    cluster: HurriedCluster
+    model: HurriedModel
+    _step = ""
+
+    def play(self, steps: Iterable[str]) -> None:
+        self._play_and_repair(steps)
+
+    def _prepare(self, step: str) -> tuple[set[str], bool]:
+        self._step = step
+        impaired, is_fault = super()._prepare(step)
+        return impaired, is_fault or bool(_SPREADS.search(step))
+
+    def _error_of(self, command: str) -> str:
+        host, verb, *words = command.split()
+        if not self.cluster.applies(command):
+            return ""
+        if verb == "claim":  # a user who moves a database knows where it is
+            database = self.model.databases[words[0]]
+            if not database.owner or host not in database.informed:
+                return ""
+        if not (error := super()._error_of(command)):
+            self.model.note_success(command)
+        return error
+
+    def _is_expected(self, command: str, error: str) -> bool:
+        host, verb, *words = command.split()
+        if verb == "compose" and _REFUSED_DATABASE in error:
+            is_concurrent = CONCURRENTLY in self._step
+            has_no_owner = not self.model.databases[words[0]].owner
+            return self.model.may_refuse_database(words[0], host) or (is_concurrent and has_no_owner)
+        if verb == "compose" and _REFUSED_PORT.search(error):
+            return self.model.port_owner != words[0] or self.model.has_returned(host)
+        return super()._is_expected(command, error)
+
+    async def _converge(self, list_checks: Callable[[], Checks], seconds: float) -> None:
+        model = self.model
+        model.refresh()
+        has_rivals = all(model.running(project, "web") for project in PROJECTS) or any(
+            len(database.holders) > 1 for database in model.databases.values()
+        )
+        if _SPREADS.search(self._step):
+            self.cluster.wait_connected()
+            await asyncio.sleep(GRACE if has_rivals or " down -v" in self._step else 1)
+        model.note_contacts()
+        await super()._converge(list_checks, seconds)
+
+    def _checks(self) -> Checks:
+        return checks.checks(self.model)
+
+    def _end_step(self) -> None:
+        self.model.note_contacts()

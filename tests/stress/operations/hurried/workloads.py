@@ -1,0 +1,49 @@
+"""What hurried users deploy: one file without ``scale:`` under two project names, and bystanders."""
+
+import json
+
+from stress.operations.workloads import HOSTS, IMAGE
+
+PRODUCTION, STAGING = PROJECTS = "shop", "staging"
+PUBLISHED_PORT = 8001
+ROWS = "/data/rows"
+BYSTANDERS = "wiki", "hub"
+"""Projects without tulle networks: on a bridge with ``ports``, and also on a macvlan network."""
+WIKI_PORT = 8101
+
+
+def project_file(version: str) -> str:
+    """The database appends each line that it gets to a file in its volume, and replies with its ID."""
+    store = f"read row && echo $$row >>{ROWS} && hostname"
+    common = {"image": IMAGE, "restart": "always", "environment": {"VERSION": version}}
+    db = {
+        "command": ["nc", "-ll", "-p", "80", "-e", "sh", "-c", store],
+        "stop_signal": "SIGKILL",
+        "volumes": ["data:/data"],
+        "ports": ["80"],
+    }
+    web = {"labels": {"tulle.publish": f"{PUBLISHED_PORT}:80"}}
+    return json.dumps(
+        {
+            "services": {"db": common | db, "web": common | web},
+            "volumes": {"data": {}},
+            "networks": {"default": {"driver": "tulle"}},
+        }
+    )
+
+
+def lan_address(host: str) -> str:
+    return f"10.99.0.{200 + HOSTS.index(host)}"
+
+
+def bystander_file(project: str, host: str) -> str:
+    service = {"image": IMAGE, "restart": "always"}
+    if project != "hub":
+        return json.dumps({"services": {"app": service | {"ports": [f"{WIKI_PORT}:80"]}}})
+    lan = {
+        "driver": "macvlan",
+        "driver_opts": {"parent": "eth0"},
+        "ipam": {"config": [{"subnet": "10.99.0.0/24"}]},
+    }
+    service["networks"] = {"default": {}, "lan": {"ipv4_address": lan_address(host)}}
+    return json.dumps({"services": {"app": service}, "networks": {"lan": lan}})
