@@ -19,7 +19,7 @@ from functools import partial
 from random import Random
 
 from tulle import hkdf
-from tulle.datapath.sleeve.commands import EncryptEndToEnd
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, KeyPair
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.membership.channel import MembersChannel
@@ -62,7 +62,7 @@ class PublicKeys(PeerValues):
         self._members = members
         self._last_inputs: tuple[int, object, object] = (-1, None, None)
         """The generation, the members' view, and ``relay_only`` at the last ``collect``."""
-        self._last_command: object = None  # the last result of ``collect``, which is not repeated
+        self._last_command: EncryptEndToEnd | None = None  # which ``collect`` does not repeat
 
         # The public keys of the peers
         self._keys: Mapping[PeerName, bytes] = {}  # the current key of each peer
@@ -122,21 +122,14 @@ class PublicKeys(PeerValues):
             peer: (key, self._previous_keys[peer]) if peer in self._previous_keys else (key,)
             for peer, key in self._next_keys.items()
         }
-        common = partial(self._shared_secret, self._private)
-        previous = partial(self._shared_secret, self._previous_private) if self._previous_private else None
-        command = EncryptEndToEnd(
-            self._me,
-            self._mtu,
-            self._keys,
-            common,
-            self._keyless,
-            other_keys,
-            self._renewals,
-            previous,
-            relay_only,
+        own = tuple(
+            KeyPair(self._renewals - age, partial(self._shared_secret, private))
+            for age, private in enumerate((self._private, self._previous_private))
+            if private
         )
-        before, self._last_command = self._last_command, (command, command.generations)
-        return [] if self._last_command == before else [command]
+        command = EncryptEndToEnd(self._me, self._mtu, self._keys, own, self._keyless, other_keys, relay_only)
+        before, self._last_command = self._last_command, command
+        return [] if command == before else [command]
 
     def next_deadline(self) -> float:
         return min(super().next_deadline(), self._step_at, *self._awaited_until.values())

@@ -11,10 +11,8 @@ from dataclasses import dataclass
 
 from tulle.datapath.sleeve.commands import (
     ClosePath,
-    EncryptEndToEnd,
     NativePath,
     OpenPath,
-    Pairing,
     PathCounters,
     PathId,
     ReceivedMessage,
@@ -24,6 +22,7 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, Pairing
 from tulle.datapath.tables import ShortId
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from membership.members_lab import Lab
 
-from tulle.datapath.sleeve.commands import EncryptEndToEnd
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast
@@ -80,7 +80,7 @@ def test_order_and_repetition_of_messages_do_not_matter(
 
 
 def test_an_invalid_public_key_gives_no_secret() -> None:
-    assert order_of(keys()).common(FRIEND, bytes(32)) is None
+    assert order_of(keys()).own[0].secret_with(FRIEND, bytes(32)) is None
 
 
 def test_unsigned_keys_are_forwarded_but_not_used() -> None:
@@ -180,9 +180,9 @@ def signing(lab: Lab, number: int) -> PublicKeys:
 
 def shared(one: EncryptEndToEnd, other: EncryptEndToEnd) -> bytes:
     """What two hosts have in common, as both see it."""
-    common = one.common(other.me, one.keys[other.me])
+    common = one.own[0].secret_with(other.me, one.keys[other.me])
     assert common is not None
-    assert common == other.common(one.me, other.keys[one.me])
+    assert common == other.own[0].secret_with(one.me, other.keys[one.me])
     return common
 
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from node.world import RANGE, Disk, Member, World
-from tulle.datapath.sleeve.commands import EncryptEndToEnd
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd
 from tulle.datapath.tables import Hop, ShortId, Tables
 from tulle.datapath.transport import SendControl, SendFrame, Unanswered
 from tulle.datapath.wireguard import WireguardPeer

@@ -4,12 +4,13 @@ A path has an index for each direction, by which the receiver of a datagram iden
 address.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, NewType
 
 import msgspec
 
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd
 from tulle.datapath.tables import ShortId
 from tulle.mesh.peername import PeerName
 
@@ -108,55 +109,6 @@ class SetPeerNames(msgspec.Struct, frozen=True):
     """Set the short ids of all peers. Frames in Weave Net's format contain peer IDs instead."""
 
     names: Mapping[ShortId, PeerName]
-
-
-class Pairing(NamedTuple):
-    """One of our key pairs, and a public key of a peer. Together they make a shared secret."""
-
-    generation: int
-    peer_key: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class EncryptEndToEnd:
-    """Set the end-to-end keys, so that a relay cannot read the frames that it forwards for us.
-
-    Keys are renewed, and gossip takes time. So received frames may also use a peer's ``other_keys``, and our
-    previous key pair, whose secrets ``previous_common`` returns. ``generation`` counts our key pairs.
-    """
-
-    me: PeerName
-    mtu: int
-    """The overlay's MTU: encrypted frames travel in packets like ordinary container traffic."""
-    keys: Mapping[PeerName, bytes]
-    """The peers' public keys."""
-    common: Callable[[PeerName, bytes], bytes | None] = field(repr=False, compare=False)
-    """Returns the secret that we share with the owner of a public key, or None."""
-    keyless: frozenset[PeerName] = frozenset()
-    """Frames to these peers are relayed as they are. Frames to other peers without a key are dropped."""
-    other_keys: Mapping[PeerName, tuple[bytes, ...]] = field(default_factory=dict)
-    generation: int = 0
-    previous_common: Callable[[PeerName, bytes], bytes | None] | None = field(
-        default=None, repr=False, compare=False
-    )
-    relay_only: frozenset[PeerName] = frozenset()
-    """No direct path is expected to these peers, so new TCP connections get an MSS that suits a relay."""
-
-    @property
-    def generations(self) -> tuple[int, ...]:
-        """Our valid key pairs."""
-        return (self.generation, self.generation - 1) if self.previous_common else (self.generation,)
-
-    def pairings(self, peer: PeerName) -> list[Pairing]:
-        """All keys that are valid with a peer. The first pairing is for sending."""
-        keys = (self.keys[peer], *self.other_keys.get(peer, ())) if peer in self.keys else ()
-        return [Pairing(generation, key) for generation in self.generations for key in keys]
-
-    def secret(self, peer: PeerName, pairing: Pairing) -> bytes | None:
-        """The secret of a valid pairing, which takes 0.1 ms; None if the peer's key is insecure."""
-        common = self.common if pairing.generation == self.generation else self.previous_common
-        assert common is not None
-        return common(peer, pairing.peer_key)
 
 
 SleeveCommand = OpenPath | ClosePath | UsePath | SendMessage | SetPeerNames | EncryptEndToEnd

@@ -26,16 +26,9 @@ from typing import Protocol
 
 import msgspec
 
-from tulle.datapath.sleeve.commands import (
-    EncryptEndToEnd,
-    Keys,
-    NativePath,
-    Pairing,
-    PathId,
-    UdpAddress,
-    UsePath,
-)
+from tulle.datapath.sleeve.commands import Keys, NativePath, PathId, UdpAddress, UsePath
 from tulle.datapath.sleeve.key_derivation import session_secret
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, Pairing
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.batch import NO_INDEX, Batch, Run
 from tulle.host.sleeve.buffers import SealBuffers
@@ -105,7 +98,7 @@ class EndToEndEncryption:
         self._senders = {
             peer: sender
             for peer, sender in self._senders.items()
-            if sender.pairing == (settings.generation, settings.keys.get(peer))  # our key, and the peer's
+            if sender.pairing == (settings.own[0].generation, settings.keys.get(peer))
         }
         for sessions in self._inbound.values():
             sessions.set_keys(settings)

@@ -12,8 +12,8 @@ tries all of them as candidates, until one decrypts. A ``Run`` is consecutive da
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tulle.datapath.sleeve.commands import EncryptEndToEnd, Pairing
 from tulle.datapath.sleeve.key_derivation import session_secret
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, Pairing
 from tulle.host.sleeve.batch import Run
 from tulle.host.sleeve.buffers import Opened
 from tulle.host.sleeve.ciphers import ReceivingKeys

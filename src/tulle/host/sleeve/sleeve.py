@@ -19,7 +19,6 @@ from collections.abc import Callable, Mapping, Sequence, Set
 
 from tulle.datapath.sleeve.commands import (
     ClosePath,
-    EncryptEndToEnd,
     NativePath,
     OpenPath,
     PathCounters,
@@ -32,6 +31,7 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve import relayed_datagrams, vnet_header
 from tulle.host.sleeve.batch import Batch, Run, Unit

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from host.sleeve.sleeve_wire import tap_frame
-from tulle.datapath.sleeve.commands import EncryptEndToEnd
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, KeyPair
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve.end_to_end import EndToEndEncryption
 from tulle.host.sleeve.vnet_header import PREFIX, TAP_HEADER, VNET
@@ -33,7 +33,7 @@ class End:
 
     def set_keys(self) -> None:
         keys = {peer: key for peer, key in self.keys.items() if peer != self.name}
-        self.sealed.set_keys(EncryptEndToEnd(self.name, MTU, keys, self.common))
+        self.sealed.set_keys(EncryptEndToEnd(self.name, MTU, keys, (KeyPair(0, self.common),)))
 
     def forward(self, frame: memoryview, neighbour: int) -> None:
         self.sent.append((bytes(frame), neighbour))

@@ -11,14 +11,8 @@ from hypothesis import strategies as st
 
 from host.sleeve.sleeve_ends import MTU, NAMES, RELAY, SMALL, A, B, End, addressed
 from host.sleeve.sleeve_wire import PATH, tap_frame, tcp_superframe, tcp_syn
-from tulle.datapath.sleeve.commands import (
-    EncryptEndToEnd,
-    NativePath,
-    OpenPath,
-    SetPeerNames,
-    UdpAddress,
-    UsePath,
-)
+from tulle.datapath.sleeve.commands import NativePath, OpenPath, SetPeerNames, UdpAddress, UsePath
+from tulle.datapath.sleeve.key_ring import EncryptEndToEnd, KeyPair
 from tulle.datapath.tables import ShortId
 from tulle.host.sleeve import ciphers, inbound_sessions
 from tulle.host.sleeve import end_to_end as module
@@ -75,7 +69,7 @@ def test_encrypted_frames_are_valid_packets() -> None:
 
 def announced_mss(relay_only: frozenset[PeerName]) -> int:
     one, other = End(A), End(B)
-    one.sealed.set_keys(EncryptEndToEnd(A, MTU, {B: b"b"}, one.common, relay_only=relay_only))
+    one.sealed.set_keys(EncryptEndToEnd(A, MTU, {B: b"b"}, (KeyPair(0, one.common),), relay_only=relay_only))
     other.take(*one.send(addressed(tcp_syn(b"\x02\x04" + (MTU - 40).to_bytes(2)))))
     return int.from_bytes(other.got[0][0][-2:])
 
@@ -155,7 +149,7 @@ def test_own_frames_are_encrypted_even_if_another_host_has_taken_our_short_id() 
 
 def test_frames_to_a_keyless_peer_are_sent_unchanged() -> None:
     one = End(A)
-    one.sealed.set_keys(EncryptEndToEnd(A, MTU, {}, one.common, keyless=frozenset({B})))
+    one.sealed.set_keys(EncryptEndToEnd(A, MTU, {}, (KeyPair(0, one.common),), keyless=frozenset({B})))
     assert not one.sealed.send(memoryview(bytearray(SMALL)))
 
 
@@ -306,7 +300,7 @@ def host() -> Iterator[tuple[Sleeve, Tap]]:
     sleeve, tap = Sleeve(0, "127.0.0.1"), Tap()
     sleeve.use_tap(tap)  # type: ignore[arg-type]
     sleeve.do(SetPeerNames(NAMES))
-    sleeve.do(EncryptEndToEnd(B, MTU, {A: b"a"}, lambda peer, key: bytes(32)))
+    sleeve.do(EncryptEndToEnd(B, MTU, {A: b"a"}, (KeyPair(0, lambda peer, key: bytes(32)),)))
     yield sleeve, tap
     sleeve.close()
 
