@@ -10,21 +10,15 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from testlib.problem_codes import provoked_alone
-from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.core.networks import host_routes
 from tulle.core.networks.anti_spoofing import AntiSpoofing
 from tulle.errors import UserError
-from tulle.features.discovery.feature import Discovery
 from tulle.features.membership import members
-from tulle.features.published_ports.labels import PublishLabels
-from tulle.features.published_ports.port_status import OpenPorts
-from tulle.features.published_ports.projects import ProjectRecords
 from tulle.host.concurrency import failures
 from tulle.host.vxlan.device import KernelPath
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED
 from tulle.problems import Code
-from tulle.resources.labels import PROJECT, SERVICE, Labels
 from tulle.runtimes.docker.hosts_file import write_attached_hosts
 from tulle.runtimes.docker.plugin.network_driver import Driver
 from tulle.runtimes.docker.plugin.networks.swarm_networks import SwarmNetworks
@@ -34,7 +28,6 @@ NO_MEMORY, REFUSED = OSError(errno.ENOMEM, "no memory"), UserError("too many nam
 ENDPOINT = Endpoint(
     Container("web", "1", "/web"), SHARED, (IPv4Interface("10.32.0.1/12"),), "76:6f:0:0:0:1", "", "te1", 7
 )
-LABELS = {PROJECT: "shop", SERVICE: "web", "tulle.publish": "8080"}
 
 
 @contextmanager
@@ -51,40 +44,6 @@ def check_cure(work: Callable[[], object], code: Code, text: str, step: Mock, er
         work()
     work()
     assert failures.problems() == []
-
-
-def running(labels: dict[str, str]) -> ContainerInfo:
-    own = Labels.of(labels, ())
-    return ContainerInfo(id="web", runtime=Runtime.DOCKER, name="web", labels=own, state=RunState.RUNNING)
-
-
-@pytest.fixture
-def containers() -> Mock:
-    """Each container has ``ENDPOINT``."""
-    inventory = Mock(endpoints_of=lambda _: [ENDPOINT], sidecars_of=lambda _: [], unlisted=set())
-    inventory.network_owner = lambda container: container
-    return Mock(inventory=inventory, full_name=lambda name, _: name)
-
-
-def test_a_publish_label(containers: Mock) -> None:
-    labels, web = PublishLabels(containers, OpenPorts([range(1, 65536)], [])), running(LABELS)
-    step = containers.names.publish
-    check_cure(lambda: labels.reconcile(web), Code.SETTING_UNAPPLIED, "web publishes no port", step, REFUSED)
-
-
-def test_the_project_of_a_backend(containers: Mock) -> None:
-    records, web = ProjectRecords(containers, Mock(of_kind=lambda _: [])), running(LABELS)
-    step = containers.names.add_internal
-    check_cure(lambda: records.reconcile(web), Code.SETTING_UNAPPLIED, "other projects", step, REFUSED)
-
-
-def test_the_names_for_allow_rules(containers: Mock) -> None:
-    discovery = Discovery(Mock(containers=containers, inventory=containers.inventory, names=containers.names))
-    one_off = running(LABELS | {"com.docker.compose.oneoff": "True"})
-    step, text = containers.names.add_internal, "allow rules do not know web"
-    check_cure(
-        lambda: discovery.container_changed(None, one_off), Code.SETTING_UNAPPLIED, text, step, REFUSED
-    )
 
 
 def test_the_addresses_that_a_container_may_use() -> None:

@@ -207,14 +207,16 @@ def names_for(label: str, name: str) -> list[str]:
     """The DNS names with which the container ``name`` claims the ports of its label. Raises UserError."""
     if not is_hostname(f"{name}.") or len(name) > _MAX_NAME_LENGTH:
         raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
-    return [_dns_name(port, target, name) for port, target in parse_ports(label)]
+    return [claim_name(port, target, name) for port, target in parse_ports(label)]
 
 
-def _dns_name(port: Port, target: int, name: str) -> str:
+def claim_name(port: Port, target: int, name: str, place: int = 0) -> str:
+    """The DNS name of a claim, without the domain."""
     options = [f"_range-{port.size}"] if port.size > 1 else []
     options += ["_affinity"] if port.affinity else []
     options += [f"_at-{ip_address(port.address).packed.hex()}"] if port.address else []
-    return ".".join([*options, f"_{port.number}-{target}", f"_{port.protocol}", name])
+    numbers = f"{port.number}-{target}-{place}" if place else f"{port.number}-{target}"
+    return ".".join([*options, f"_{numbers}", f"_{port.protocol}", name])
 
 
 class Claim(NamedTuple):

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
-from tulle.core.dns.names import Names
 from tulle.core.requests import AttachRequest, Published
 from tulle.errors import UserError
 from tulle.host.concurrency.keyed_lock import KeyedLock
@@ -92,14 +91,10 @@ class FakeNames:
     """Names by container."""
 
     domain = "tulle.internal."
-    publish = Names.publish
 
     def __init__(self) -> None:
         self.known: dict[str, set[tuple[str, IPv4Address]]] = defaultdict(set)
         self.refusal: Exception | None = None
-
-    def queued(self, name: str) -> str:
-        return name
 
     async def add(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> None:
         self.put(container, hostname, addresses)

@@ -8,8 +8,8 @@ container's lock. An address is released only when no interface has it.
 - Requests: ``attach``, ``expose``, ``lookup``, ``subnet_overlap``.
 - Steps of reconciling: ``default_gateway``, ``port_mappings``, ``files``, ``renumbering``.
 - Restarts of the daemon and of containers: ``takeover``, ``resuming``.
-- What is known about containers: ``inventory``, ``project_names``, ``bridged_services``,
-  ``gwbridge_addresses``, ``listening``.
+- What is known about containers: ``inventory``, ``records`` (for all hosts), ``project_names``,
+  ``bridged_services``, ``gwbridge_addresses``, ``listening``.
 """
 
 from tulle.core.containers.attach import Containers

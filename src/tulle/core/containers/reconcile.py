@@ -27,7 +27,7 @@ from msgspec import structs
 from tulle.core.containers.attachments import Attachment, Attachments, network_key
 from tulle.core.containers.files import ContainerFiles
 from tulle.core.containers.gwbridge_addresses import GwbridgeAddresses
-from tulle.core.containers.inventory import Inventory
+from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.core.containers.port_mappings import PortMappings
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
@@ -39,10 +39,11 @@ from tulle.host.containers import netns_lookup
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.reconcile.reconciler import Difference
-from tulle.names.catalog import Kind
+from tulle.names.catalog import Kind, encode_name
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
+from tulle.resources.containers.record import ContainerRecord
 
 log = logging.getLogger(__name__)
 
@@ -90,6 +91,8 @@ class AttachmentReconciler:
         """The running checks whether a container that has lost its interface has exited."""
         self.exit_listeners: list[Callable[[str], None]] = []
         """Called for each container of an engine that seems to have exited."""
+        self.record_sources: list[Callable[[ContainerInfo, ContainerRecord], ContainerRecord]] = []
+        """Each lets a runtime complete the gossiped record of a running container (``records``)."""
         veths.events.changed.subscribe(Subscriber.ATTACHMENTS, self._endpoint_changed)
 
     async def reconcile(
@@ -159,8 +162,12 @@ class AttachmentReconciler:
 
     def full_name(self, name: str, endpoint: Endpoint) -> str:
         """The complete DNS name for a name on the network of an endpoint."""
-        zone = self.networks.zone(endpoint.network) or f".{self.names.domain}"
-        return f"{name}{zone.rstrip('.')}."
+        return f"{name}.{self.domain_of(endpoint.network)}"
+
+    def domain_of(self, network: Network) -> str:
+        """The domain of the names on a network, with its final dot; "" without DNS."""
+        zone = self.networks.zone(network)
+        return f"{zone[1:]}." if zone else self.names.domain
 
     def register_names(
         self, record: Attachment, network: Network, hostname: str | None, addresses: Iterable[IPv4Interface]
@@ -175,8 +182,8 @@ class AttachmentReconciler:
             return
         named = {address for _, address in self.names.records_of(ident)}
         if record.project and self.names.domain:  # first, so that no host sees a name without its project
-            project = f"{record.project}{(zone or f'.{self.names.domain}').rstrip('.')}."
-            self.names.add_internal(ident, Kind.PROJECT, [project], ips)
+            project = f"{record.project}.{self.domain_of(network)}".lower()
+            self.names.put(ident, encode_name(project, Kind.PROJECT), ips)
         for name in record.names:
             self.names.add_derived(ident, name + zone, [ip for ip in ips if ip not in named])
 

@@ -1,8 +1,9 @@
-"""Registers and removes the DNS names of containers.
+"""Registers and removes the DNS names that requests ask for, and looks up this host's names.
+
+Those are the names of attached containers, of ``tulle dns add`` and of the exposed host. All other DNS
+records of a container follow from its record (``container_names``).
 
 Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
-Internal records encode other facts as names in the same way, such as ``_443-8443._tcp.web`` for a backend of
-a published port (``names.catalog``).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -13,7 +14,7 @@ from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import StorageError, UserError
 from tulle.host.concurrency import failures
 from tulle.host.state.store import Record
-from tulle.names.catalog import Kind, decode_name, encode_name, resolvable, when_not_ready, when_ready
+from tulle.names.catalog import resolvable, when_not_ready, when_ready
 from tulle.names.hostname import complete_inside, is_hostname, of_container
 from tulle.names.nameserver import Nameserver
 from tulle.names.nearest import prefer_host, without_nearest
@@ -22,7 +23,7 @@ from tulle.node.node import Node
 from tulle.node.records import saved_values
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
-from tulle.resources.published_ports import claim_of_name, name_of, queued
+from tulle.resources.published_ports import claim_of_name, name_of
 
 _WORK, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
 """The key in ``failures``, and the remedy, for a container that gets no DNS name."""
@@ -65,11 +66,13 @@ class Names:
     def __init__(
         self, runner: NodeRunner, is_ready: Callable[[str, IPv4Address], bool] = lambda holder, address: True
     ) -> None:
-        """``is_ready``: whether a container may get new clients. Call ``refresh`` when that changes."""
+        """``is_ready``: whether a container may get new clients."""
         self._is_ready = is_ready
         self._runner = runner
         self.unnamed: dict[str, str] = {}
         """Containers that could not have their own name in DNS, with the reason."""
+        self.listeners: list[Callable[[str], None]] = []
+        """Called with a container whose names have changed."""
 
     @property
     def nameserver(self) -> Nameserver:
@@ -106,6 +109,7 @@ class Names:
         self.unnamed.pop(container, None)
         failures.cured(_WORK, of=container)
         if new:
+            self._changed(container)
             self._runner.pump_soon()
         return new
 
@@ -117,24 +121,20 @@ class Names:
         marked = when_not_ready(complete_inside(hostname, self.domain))
         return marked if is_hostname(marked) else hostname
 
-    def refresh(self, container: str) -> None:
-        """Update the names of a container to its readiness. Does not wait for the disk, which may be full."""
-        for name, address in self.records_of(container):
-            self.put(container, name, [address])
+    def _changed(self, container: str) -> None:
+        for listener in self.listeners:
+            listener(container)
 
     def _remove(self, container: str | None, hostname: str | None, address: IPv4Address | None) -> int:
         """Remove names, whether their container is ready or not. Returns their number."""
         removed = 0
+        for changed in self.holders() if container is None else [container]:
+            self._changed(changed)
         if hostname is not None:
             marked = when_not_ready(of_container(hostname, self.domain))
             if is_hostname(marked):
                 removed = self.nameserver.remove(container, marked, address, now())
         return removed + self.nameserver.remove(container, hostname, address, now())
-
-    def queued(self, name: str, project: str = "") -> str:
-        """The record name with which a container claims a published port, behind any earlier claims."""
-        ports = self._runner.node.settings.of_kind(PublishedPort)
-        return queued(name, self.nameserver.directory, self.domain, ports, project)
 
     async def remove(self, request: NameRequest) -> int:
         """Remove the matching names of this host; returns their number. Raises UserError, or StorageError."""
@@ -211,35 +211,6 @@ class Names:
                 self._remove(container, name, address)
                 self._runner.pump_soon()
 
-    def publish(
-        self, container: str, names: Iterable[str], addresses: Sequence[IPv4Address], project: str = ""
-    ) -> None:
-        """Let a container publish ports with these complete names, and with no others. Raises UserError."""
-        wanted = [self.queued(name, project) for name in names]
-        named_addresses = [address for _, address in self.records_of(container)]
-        self.add_internal(container, Kind.PUBLISHED_PORT, wanted, addresses)
-        self.remove_internal(container, Kind.PUBLISHED_PORT, addresses, keep=wanted)
-        self.remove_internal(container, Kind.PUBLISHED_PORT, set(named_addresses).difference(addresses))
-
-    def add_internal(
-        self, container: str, kind: Kind, names: Iterable[str], addresses: Sequence[IPv4Address]
-    ) -> None:
-        """Add records of this kind, with complete names. Raises UserError."""
-        for name in names:
-            if self.put(container, encode_name(name.lower(), kind), addresses):
-                self._runner.pump()  # network policies follow these records
-
-    def remove_internal(
-        self, container: str, kind: Kind, addresses: Collection[IPv4Address], keep: Iterable[str] = ()
-    ) -> None:
-        """Remove the records of this kind at these addresses, except those with these complete names."""
-        kept = {name.lower() for name in keep}
-        for hostname, address in self.records_of(container):
-            name, its_kind, _ = decode_name(hostname.lower())
-            if its_kind is kind and address in addresses and name not in kept:
-                self._remove(container, hostname, address)
-                self._runner.pump()
-
     def published_ports(self, container: str) -> set[tuple[str, int]]:
         """The ports of a container to which published ports forward, each with "tcp" or "udp"."""
         names = {name.lower() for name, _ in self.records_of(container)}
@@ -259,7 +230,7 @@ class Names:
 
     def address_gone(self, container: str, address: IPv4Address) -> None:
         if self._runner.node.names is not None:
-            self._runner.node.names.remove(container, None, address, now())
+            self._remove(container, None, address)
             self._runner.pump()
 
     def holders(self) -> Collection[str]:

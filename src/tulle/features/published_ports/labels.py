@@ -1,8 +1,5 @@
-"""The label ``tulle.publish``: turns it into *claims*, the DNS names that make a container a backend of a
-published port on all hosts.
-
-It writes only this host's names (see ``resources.published_ports``). They follow the container's
-readiness like all its names, and are removed with its address.
+"""The label ``tulle.publish``: puts its ports into the container's record. They become *claims*, the DNS
+names that make the container a backend of a published port on all hosts (``resources.published_ports``).
 
 Services that claim the same port queue for it, and each claim's name includes its *place* in that queue. It
 also includes the network, so replicas share a port only if they publish it on the same network. A container
@@ -13,21 +10,23 @@ import logging
 from collections.abc import Iterable, Sequence, Set
 from typing import NamedTuple
 
+from msgspec import structs
+
 from tulle.core.containers import Containers
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.dns.views import belongs_to
 from tulle.errors import UserError
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.features.published_ports.projects import project_of
-from tulle.host.concurrency import failures
-from tulle.names.catalog import Catalog, Kind
-from tulle.names.hostname import is_hostname
+from tulle.names.catalog import Catalog, Record
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
-from tulle.problems import Code
-from tulle.resources.channel import PublishedPort
+from tulle.resources.channel import PublishedPort, SettingsChannel
+from tulle.resources.containers.dns_records import project_label
+from tulle.resources.containers.record import BackendPort, ContainerRecord
 from tulle.resources.published_ports import (
     LABEL,
+    Claim,
+    claim_name,
     claim_of_name,
     name_of,
     names_for,
@@ -35,6 +34,7 @@ from tulle.resources.published_ports import (
     parts_outside,
     port_of,
     ports_in_label,
+    queued,
 )
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
@@ -121,53 +121,55 @@ def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, doma
 
 class PublishLabels:
     def __init__(
-        self, containers: Containers, open_ports: OpenPorts, pre_upgrade: Set[str] = frozenset()
+        self,
+        containers: Containers,
+        settings: SettingsChannel,
+        open_ports: OpenPorts,
+        pre_upgrade: Set[str] = frozenset(),
     ) -> None:
-        self._pre_upgrade = pre_upgrade
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
-        self._open_ports = open_ports
+        self._settings, self._open_ports, self._pre_upgrade = settings, open_ports, pre_upgrade
         self._logged: dict[str, Sequence[Unapplied]] = {}  # the last warnings, by container id
         self._chosen: dict[str, Endpoint] = {}
         """The endpoint that gets the clients, for each container that has several."""
 
-    def reconcile(self, container: ContainerInfo) -> None:
-        """A container or one of its endpoints has changed. While its label is not known, its names stay."""
+    def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
+        """Give the ports of the label to the one endpoint that gets the clients."""
         labels = container.labels
         self._chosen.pop(container.id, None)
-        if not container.runs or not self._names.domain or LABEL not in {*labels.own, *labels.inherited}:
-            return
+        if not self._names.domain or LABEL not in {*labels.own, *labels.inherited}:
+            return record
         endpoints = self._inventory.endpoints_of(container)
         backend = self._backend(container, endpoints)
         if self._logged.get(container.id, ()) != backend.unapplied:
             self._logged[container.id] = backend.unapplied
             for item in backend.unapplied:
                 log.warning("%s", item)
-        # The holder of an endpoint's names is "" while the endpoint can have none.
-        chosen_holder = self._containers.name_holder(backend.endpoint) if backend.endpoint is not None else ""
-        moved = self._moved_names(container, backend)
-        for holder in set(map(self._containers.name_holder, endpoints)) - {"", chosen_holder}:
-            self._names.publish(holder, (), ())  # withdraw the claims on its other networks
-        if backend.endpoint is not None and chosen_holder:
-            names = [self._containers.full_name(name, backend.endpoint) for name in backend.names]
-            try:
-                addresses = [address.ip for address in backend.endpoint.addresses]
-                # The moved claims come first, or ``publish`` would queue the container at the end.
-                self._names.add_internal(chosen_holder, Kind.PUBLISHED_PORT, moved, addresses)
-                self._names.publish(chosen_holder, names, addresses, project_of(container))
-            except UserError as error:
-                effect = f"the container {container.shown} publishes no port"
-                failures.report(LABEL, Code.SETTING_UNAPPLIED, effect, error, of=backend.endpoint.veth)
-            else:
-                failures.cured(LABEL, of=backend.endpoint.veth)
-        if backend.endpoint is not None and len(endpoints) > 1:
-            self._chosen[container.id] = backend.endpoint
+        if (chosen := backend.endpoint) is None:
+            return record
+        if len(endpoints) > 1:
+            self._chosen[container.id] = chosen
+        claims = (self._claim(container, name, backend.moves_from or chosen) for name in backend.names)
+        ports = tuple(
+            BackendPort(port=str(claim.port), target=claim.target, place=claim.place) for claim in claims
+        )
+        addresses = set(map(str, chosen.ips))
+        with_ports = (
+            structs.replace(endpoint, ports=ports) if addresses.intersection(endpoint.addresses) else endpoint
+            for endpoint in record.endpoints
+        )
+        return structs.replace(record, endpoints=tuple(with_ports))
 
-    def follow_replicas(self) -> None:
-        """Names have changed. Replicas that started at the same time may have chosen different networks."""
-        for container in filter(None, map(self._inventory.get, list(self._chosen))):
-            wanted = self._backend(container, self._inventory.endpoints_of(container)).endpoint
-            if container.id in self._chosen and wanted != self._chosen[container.id]:
-                self.reconcile(container)
+    def on_other_network(self) -> list[str]:
+        """The containers that must follow their replicas: those that started at the same time may have
+        chosen different networks."""
+        return [
+            container.id
+            for container in filter(None, map(self._inventory.get, self._chosen))
+            if container.runs
+            and self._backend(container, self._inventory.endpoints_of(container)).endpoint
+            not in (None, self._chosen[container.id])
+        ]
 
     def _desired(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
         return desired_backend(container, endpoints, self._open_ports, container.id in self._pre_upgrade)
@@ -189,10 +191,8 @@ class PublishLabels:
         holder_of = self._containers.name_holder
         claims: dict[_Rank, Endpoint] = {}  # the networks on which its service has claimed the port already
         for endpoint in endpoints:
-            name = self._claim_name(container, default.names[0], endpoint)
-            exists = is_hostname(name) and self._names.nameserver.catalog.named(name)
-            claim = claim_of_name(name, self._names.domain) if exists else None
-            if claim is not None and not endpoint.network.internal and holder_of(endpoint):
+            claim = self._claim(container, default.names[0], endpoint)
+            if self._holders(claim) and not endpoint.network.internal and holder_of(endpoint):
                 claims.setdefault(_Rank(claim.place, is_foreign(endpoint), claim.name), endpoint)
         if not claims:
             return default
@@ -200,22 +200,25 @@ class PublishLabels:
         # replica has it, move it to the default, which must be on a network of the project.
         claimed = claims[min(claims)]
         if is_foreign(claimed) and not is_foreign(default.endpoint) and holder_of(default.endpoint):
-            name = self._claim_name(container, default.names[0], claimed)
-            if all(record.ip in claimed.ips for record in self._names.nameserver.catalog.named(name)):
+            holders = self._holders(self._claim(container, default.names[0], claimed))
+            if all(holder.ip in claimed.ips for holder in holders):
                 return default._replace(moves_from=claimed)
         return default._replace(endpoint=claimed)
 
-    def _claim_name(self, container: ContainerInfo, name: str, endpoint: Endpoint) -> str:
-        """The complete DNS name of a claim on an endpoint's network, with its place in the queue."""
-        return self._names.queued(self._containers.full_name(name, endpoint), project_of(container)).lower()
+    def _claim(self, container: ContainerInfo, name: str, endpoint: Endpoint) -> Claim:
+        """The claim with one of the label's names on an endpoint's network, with its place in the queue."""
+        nameserver, project = self._names.nameserver, project_label(container.labels.project)
+        full, settings = self._containers.full_name(name, endpoint), self._settings.of_kind(PublishedPort)
+        claim = claim_of_name(
+            queued(full, nameserver.directory, nameserver.domain, settings, project), nameserver.domain
+        )
+        assert claim is not None  # ``names_for`` has made the name
+        return claim
 
-    def _moved_names(self, container: ContainerInfo, backend: DesiredBackend) -> list[str]:
-        """The complete names on the new network, each with the place that it has on the former network."""
-        if backend.endpoint is None or backend.moves_from is None:
-            return []
-        zone = self._containers.full_name("", backend.moves_from).lower()
-        former = (self._claim_name(container, name, backend.moves_from) for name in backend.names)
-        return [self._containers.full_name(name.removesuffix(zone), backend.endpoint) for name in former]
+    def _holders(self, claim: Claim) -> list[Record]:
+        """The containers that have exactly this claim."""
+        name = claim_name(claim.port, claim.target, claim.name, claim.place)
+        return self._names.nameserver.catalog.named(f"{name}.{self._names.domain}")
 
     def forget(self, container_id: str) -> None:
         self._logged.pop(container_id, None)

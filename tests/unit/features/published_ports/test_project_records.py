@@ -3,24 +3,29 @@
 from unittest.mock import Mock
 
 import pytest
+from core.containers.records_rig import RecordsRig, service
 
-from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
-from tulle.features.published_ports.projects import ProjectRecords
-from tulle.resources.labels import Labels
+from tulle.config.options import LaunchOptions
+from tulle.features.published_ports.feature import PublishedPorts
+from tulle.resources.channel import PublishedPort
 
 
 @pytest.mark.parametrize(
-    ("published", "announced"),
-    [("web", ["shop"]), ("www", ["shop"]), ("front", ["shop"]), ("web.proxy", ["shop"]), ("db", [])],
+    ("published", "is_announced"),
+    [("web", True), ("www", True), ("web-1", True), ("web.proxy", True), ("db", False)],
 )
-def test_a_port_for_any_name_of_a_podman_container(published: str, announced: list[str]) -> None:
-    labels = Labels.of({"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}, ())
-    web = ContainerInfo(
-        id="1", runtime=Runtime.PODMAN, name="front", labels=labels, state=RunState.RUNNING, aliases=("www",)
-    )
-    inventory = Mock(endpoints_of=lambda _: [Mock(addresses=[])], __iter__=lambda _: iter([web]))
-    containers, port = Mock(inventory=inventory, full_name=lambda name, _: name), Mock()
-    port.name = published
-    ProjectRecords(containers, Mock(of_kind=lambda _: [port])).reconcile(web)
-    _, _, names, _ = containers.names.add_internal.call_args.args
-    assert names == announced
+def test_a_port_for_any_name_of_a_podman_container(published: str, is_announced: bool) -> None:
+    rig = RecordsRig()
+    core = Mock(runner=rig.runner, containers=rig.containers, inventory=rig.inventory, pre_upgrade=set())
+    core.container_records, core.options = rig.records, LaunchOptions()
+    feature = PublishedPorts(core)
+    rig.completers.append(feature.complete_record)
+    rig.inventory.put(service("web-1", aliases=("www",)))
+    rig.connect("web-1")
+    setting = PublishedPort("tcp", 443, published, 80)
+    rig.node.settings.add(bytes(8), setting)
+    feature.shared_state_changed()
+    assert rig.names_of("web-1") == ({"_project._0-0._tcp.shop"} if is_announced else set())
+    rig.node.settings.remove(setting)
+    feature.shared_state_changed()
+    assert rig.names_of("web-1") == set()

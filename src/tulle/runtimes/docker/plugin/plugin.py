@@ -130,7 +130,7 @@ class Plugin:
             lambda listed: listed.as_network(name, wire.mtu, wire.multicast, wire.ipv6),
             self._isolated,
         )
-        self._names = EndpointNames(engine, containers, self._ipam, refresh)
+        self._names = EndpointNames(engine, containers, self._networks, self._ipam, refresh)
         self.gwbridge_isolation = GwbridgeIsolation(records, keep)
         self._gwbridge = Gwbridge(engine, self._container_subnets, self.gwbridge_isolation)
         self._driver = Driver(
@@ -141,7 +141,6 @@ class Plugin:
             self._isolated or SharedOnly(self._ipam),
             routed=routed,
             gwbridge=self._gwbridge,
-            names=self._names,
             start_check=start_check,
         )
         self._server = DriverServer(self._driver)

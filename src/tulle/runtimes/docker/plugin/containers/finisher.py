@@ -1,5 +1,5 @@
 """Completes a container's network setup after Docker's ``Join`` call, with what a driver cannot ask Docker to
-do, such as interface names, DNS names and routes. Each step can be repeated.
+do, such as interface names and routes. Each step can be repeated.
 
 Docker reveals a container in two stages. First it moves the interface into an anonymous namespace
 (``finish_interface``). Later its API describes the container (``finish_container``).
@@ -21,7 +21,6 @@ from tulle.host.containers.reply_routing import follow_own_routes
 from tulle.host.netlink.requests import on_link_route, prepend_route
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.ranking import ranked
-from tulle.runtimes.docker.plugin.containers.endpoint_names import EndpointNames
 from tulle.runtimes.docker.plugin.containers.interface_naming import InterfaceNaming
 from tulle.runtimes.docker.plugin.containers.mapped_addresses import MappedAddresses
 from tulle.runtimes.docker.plugin.containers.port_redirects import PortRedirects
@@ -31,7 +30,7 @@ from tulle.runtimes.docker.rechecks import Rechecks
 
 class Finisher:
     """``prefix``: the interfaces' name without its number. ``resolver``: the host's address on every tulle
-    network, which is both DNS server and default gateway. ``names`` is None in a swarm, which has DNS.
+    network, which is both DNS server and default gateway.
     """
 
     def __init__(
@@ -40,9 +39,8 @@ class Finisher:
         networks: NetworkRecords,
         prefix: str,
         resolver: IPv4Address | None,
-        names: EndpointNames | None,
     ) -> None:
-        self._containers, self._veths, self._names = containers, containers.veths, names
+        self._containers, self._veths = containers, containers.veths
         self._networks, self._resolver = networks, resolver
         self.naming = InterfaceNaming(networks, prefix)
         self.hosts_files = MappedAddresses(containers.inventory, networks)
@@ -98,8 +96,6 @@ class Finisher:
             endpoint = self._veths.endpoints.at(interface.veth)
             if endpoint is not None and self._has_wrong_mac(endpoint, interface.mac):
                 self._rechecks.request(self._correct_mac, endpoint.veth)
-            if self._names is not None:
-                self._names.register(container, interface)
         self.hosts_files.correct_container(container)
         self.ports.follow(container.id)
         for endpoint in self._containers.inventory.endpoints_of(container)[:1]:  # once for the namespace

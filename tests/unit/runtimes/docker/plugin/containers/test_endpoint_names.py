@@ -3,20 +3,18 @@ answers."""
 
 import asyncio
 import json
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from core.containers.records_rig import DOMAIN, RecordsRig
 
 from tulle.core.containers.inventory import Inventory
-from tulle.core.dns.schema import NameRequest
 from tulle.host.concurrency import checks
-from tulle.names.hostname import complete
-from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint, Endpoints
+from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.mac_address import isolated_mac
 from tulle.networks.network import SHARED, Network
 from tulle.resources.labels import Labels
@@ -37,7 +35,6 @@ from tulle.runtimes.docker.client import (
 from tulle.runtimes.docker.inventory import DockerInventory, describe
 from tulle.runtimes.docker.plugin.containers import endpoint_names as names
 from tulle.runtimes.docker.plugin.containers.endpoint_names import EndpointNames
-from tulle.runtimes.docker.plugin.containers.finisher import Finisher
 from tulle.runtimes.docker.plugin.network_driver import NOBODY
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import veth_of
 
@@ -65,7 +62,7 @@ class FakeEngine(DockerClient):
             raise self.errors.pop(0)
         if container in self.gates:
             await self.gates[container].wait()
-        place = {"IPAddress": ADDRESSES[container], "Aliases": ["a1b2c3d4e5f6", "alias"]}
+        place = {"IPAddress": ADDRESSES[container], "Aliases": ["alias"], "NetworkID": "net"}
         networks = {"tulle": place | {"EndpointID": ENDPOINT_IDS[container]}}
         state = {"Pid": 7, "Health": {"Status": self.health}}
         settings = {"Networks": networks}
@@ -80,12 +77,17 @@ class FakeEngine(DockerClient):
 class FakeNames:
     """The names of the daemon, and who holds which address."""
 
-    domain = "tulle.internal."
-
     def __init__(self) -> None:
-        self.known: dict[str, set[str]] = {}
+        self.rig = RecordsRig()
+        self.rig.runner.saved = AsyncMock()
+        self.networks: dict[str, object] = {}
+        """The Docker networks with tulle's driver. Without any, the containers only use its IPAM driver."""
         self.released = False
         """Whether Docker has released the addresses."""
+
+    @property
+    def known(self) -> dict[str, set[str]]:
+        return {holder: self.rig.names_of(holder) for holder in self.rig.names.holders()}
 
     def is_used(self, address: IPv4Address, ident: str) -> bool:
         return not self.released
@@ -95,25 +97,6 @@ class FakeNames:
 
     def held(self) -> dict[IPv4Address, str]:
         return {IPv4Address(address): container for container, address in ADDRESSES.items()}
-
-    async def remove(self, request: NameRequest) -> int:
-        return len(self.known.pop(str(request.container), ()))
-
-    def records_of(self, container: str) -> list[tuple[str, IPv4Address]]:
-        address = IPv4Address(ADDRESSES.get(container, "10.32.0.9"))
-        return [(complete(name, self.domain), address) for name in self.known.get(container, ())]
-
-    def holders(self) -> set[str]:
-        return set(self.known)
-
-    def keep_only(self, container: str, records: Collection[tuple[str, IPv4Address]]) -> None:
-        kept = {name for name, _ in records}
-        self.known[container] = {
-            name for name in self.known[container] if complete(name, self.domain) in kept
-        }
-
-    def put(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> None:
-        self.known.setdefault(container, set()).add(hostname)
 
 
 @pytest.fixture
@@ -132,14 +115,13 @@ class Watched(NamedTuple):
     names: EndpointNames
 
 
-def watch(engine: Any, daemon: Any, endpoints: Endpoints | None = None) -> Watched:
-    inventory, veths = Inventory(Endpoints()), Mock(endpoints=endpoints or Endpoints())
-    networks = SimpleNamespace(outdated_mac=lambda endpoint: None)
-    containers = Mock(names=daemon, veths=veths, inventory=inventory, networks=networks)
-    writer = DockerInventory(engine, inventory, AsyncMock(return_value=True))
-    endpoint_names = EndpointNames(engine, containers, daemon, writer.refresh)
-    Finisher(containers, Mock(), "tulle", None, endpoint_names)
-    return Watched(inventory, writer, endpoint_names)
+def watch(engine: Any, daemon: Any) -> Watched:
+    rig = daemon.rig
+    writer = DockerInventory(engine, rig.inventory, AsyncMock(return_value=True))
+    networks = Mock(find=daemon.networks.get)
+    return Watched(
+        rig.inventory, writer, EndpointNames(engine, rig.containers, networks, daemon, writer.refresh)
+    )
 
 
 @pytest.fixture
@@ -223,7 +205,7 @@ async def test_stopping_does_not_wait_for_the_engine(watched: Watched, engine: F
 async def test_a_lost_name_is_restored(watched: Watched, engine: FakeEngine, daemon: FakeNames) -> None:
     look_at(watched, "first", "second")
     await reconciled(watched)
-    del daemon.known["first"]
+    daemon.rig.names.container_gone("first")
     await watched.names.repair([IPv4Address(address) for address in ADDRESSES.values()])
     await reconciled(watched)
     assert (sorted(engine.asked), engine.lists) == (["first", "first", "second"], 0)
@@ -240,7 +222,8 @@ async def test_a_container_that_was_never_heard_of_gets_its_name(
 
 
 async def test_names_without_an_address_are_removed(watched: Watched, daemon: FakeNames) -> None:
-    daemon.known = {"docker:ended": {"web"}, "netns:web": {"web"}, "first": {"web"}, "second": {"db"}}
+    for holder in ("docker:ended", "netns:web", "first", "second"):
+        daemon.rig.names.put(holder, "web", [IPv4Address("10.32.0.9")])
     await watched.names.repair([])
     assert daemon.known.keys() == {"netns:web", "first", "second"}
 
@@ -259,17 +242,12 @@ def test_names_with_dots_belong_to_the_domain() -> None:
     place = EndpointSettings(address="10.32.0.1", aliases=["v1.web", "b.tulle.internal"])
     config, networks = Config(hostname="db.example.org"), NetworkSettings({"tulle": place})
     container = describe(Inspected("0" * 64, "/web.1", State(), config, network_settings=networks), Labels())
-    assert names.names_of(container, container.interfaces[0], "tulle.internal.") == [
-        "web.1.tulle.internal.",
-        "v1.web.tulle.internal.",
-        "b.tulle.internal",
-        "db.example.org.tulle.internal.",
-        "0" * 12,
-    ]
+    found = names.names_of(container, container.interfaces[0], DOMAIN, DOMAIN)
+    assert found == ("web.1", "v1.web", "b", "db.example.org", "0" * 12)
 
 
 @pytest.mark.parametrize(
-    ("domainname", "more"), [("example.org", []), ("tulle.internal", ["db.tulle.internal"])]
+    ("domainname", "more"), [("example.org", []), ("tulle.internal", ["db.tulle.internal."])]
 )
 def test_the_names_on_an_isolated_network_are_those_of_a_bridge(domainname: str, more: list[str]) -> None:
     config = Config(hostname="db", domainname=domainname)
@@ -277,10 +255,8 @@ def test_the_names_on_an_isolated_network_are_those_of_a_bridge(domainname: str,
     container = describe(
         Inspected("a" * 64, "/shop-db-1", State(), config, network_settings=networks), Labels()
     )
-    assert names.names_of(container, container.interfaces[0], "tulle.internal.", "shop") == [
-        *(f"{name}.shop.tulle.internal." for name in ("shop-db-1", "sql", "db", "a" * 12)),
-        *more,
-    ]
+    found = names.names_of(container, container.interfaces[0], DOMAIN, f"shop.{DOMAIN}")
+    assert found == ("shop-db-1", "sql", "db", "a" * 12, *more)
 
 
 async def test_only_a_healthy_container_is_ready(watched: Watched, engine: FakeEngine) -> None:
@@ -335,18 +311,18 @@ def test_a_container_with_a_health_check_is_not_ready_before_it_has_begun() -> N
 
 async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, daemon: Any) -> None:
     """Even if Docker describes the container before the network is known again, after the state was lost."""
-    address, endpoints = IPv4Interface(ADDRESSES["first"]), Endpoints()
+    address, endpoints = IPv4Interface(ADDRESSES["first"]), daemon.rig.veths.endpoints
     port, mac = veth_of(ENDPOINT_IDS["first"]), isolated_mac(7, address.ip)
     endpoint = Endpoint(NOBODY, SHARED, (address,), mac, "", port, 5, DOCKER_NETWORK)
     endpoints.put(endpoint)
-    watched = watch(engine, daemon, endpoints)
+    watched = watch(engine, daemon)
     look_at(watched, "first")
     await reconciled(watched)
     assert daemon.known == {}
     endpoints.put(replace(endpoint, network=Network(name="shop", subnet="10.32.0.0/24")))
     await watched.names.repair([address.ip])
     await reconciled(watched)
-    assert daemon.known == {"first": {"web.shop.tulle.internal.", "alias.shop.tulle.internal."}}
+    assert daemon.known == {"first": {"web.shop", "alias.shop"}}
 
 
 async def test_a_container_that_exits_meanwhile_gets_no_more_names(
@@ -361,12 +337,27 @@ async def test_a_container_that_exits_meanwhile_gets_no_more_names(
 async def test_a_container_on_a_bridge_does_not_name_a_container_with_its_address(
     engine: Any, daemon: Any
 ) -> None:
-    address, endpoints = IPv4Interface(ADDRESSES["first"]), Endpoints()
+    address, endpoints = IPv4Interface(ADDRESSES["first"]), daemon.rig.veths.endpoints
     shop, veth = Network(name="shop", subnet="10.32.0.0/24"), veth_of(ENDPOINT_IDS["second"])
     endpoints.put(
         Endpoint(NOBODY, shop, (address,), isolated_mac(7, address.ip), "", veth, 5, DOCKER_NETWORK)
     )
-    watched = watch(engine, daemon, endpoints)
+    watched = watch(engine, daemon)
     look_at(watched, "first")
     await reconciled(watched)
     assert daemon.known == {}
+
+
+async def test_an_exiting_container_gets_no_names_on_the_shared_network(engine: Any, daemon: Any) -> None:
+    """Docker removes the endpoint before it releases the address, and before it reports the exit."""
+    address, veth = IPv4Interface(ADDRESSES["first"]), veth_of(ENDPOINT_IDS["first"])
+    shop, daemon.networks["net"] = Network(name="shop", subnet="10.32.0.0/24"), object()
+    daemon.rig.put(
+        Endpoint(NOBODY, shop, (address,), isolated_mac(7, address.ip), "", veth, 5, DOCKER_NETWORK)
+    )
+    watched = watch(engine, daemon)
+    look_at(watched, "first")
+    await reconciled(watched)
+    daemon.rig.records.endpoint_changed(daemon.rig.veths.endpoints.remove(veth))
+    assert daemon.known == {"first": {"web.shop", "alias.shop"}}
+    assert not daemon.rig.record("first").runs

@@ -1,0 +1,202 @@
+"""Keeps the gossiped record of each container of this host up to date, and with it the container's DNS names.
+
+A record is built anew after each change, from the inventory and the endpoints. Runtimes and features then
+complete it. They never write a container's DNS records themselves: those follow from the record.
+
+An attached container's own names are the exception. They come from requests (``attach``, ``dns add``), which
+must register them in one transaction with the addresses, so the record lists what is registered.
+"""
+
+from collections.abc import Callable, Sequence
+
+from msgspec import structs
+
+from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo, RunState
+from tulle.core.dns.container_names import write_names
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import UserError
+from tulle.host.concurrency import failures
+from tulle.host.concurrency.checks import RETRY_DELAY, Check
+from tulle.names.catalog import Kind, decode_name
+from tulle.networks.container_reference import DOCKER_HOLDER
+from tulle.networks.endpoints import PODMAN, Change, Endpoint
+from tulle.problems import Code
+from tulle.resources.containers.dns_records import relative_name
+from tulle.resources.containers.record import ContainerRecord, EndpointRecord, State
+
+Complete = Callable[[ContainerInfo, ContainerRecord], ContainerRecord]
+
+
+class ContainerRecords:
+    """``complete`` lets the features fill in the record of a running Docker or Podman container."""
+
+    def __init__(self, runner: NodeRunner, containers: Containers, complete: Complete) -> None:
+        self._runner, self._containers, self._complete = runner, containers, complete
+        self._inventory, self._channel = containers.inventory, runner.node.containers
+        self._me = runner.node.mesh.self_name
+        self._is_started = False
+        self._renamed: set[str] = set()
+        """The attached containers whose names a request has changed."""
+        self.renamed_check = Check("the names in the containers' records", self._follow_names)
+        self.removed_check = Check("the records of removed containers", self._forget_removed)
+        containers.names.listeners.append(self._names_changed)
+
+    def start(self) -> None:
+        """All endpoints of the previous daemon are known."""
+        self._is_started = True
+        recorded = {record.id for record in self._channel.of_host(self._me)}
+        for container_id in recorded.union(map(self._id_of, self._containers.endpoints)):
+            self.refresh(container_id)
+
+    def container_changed(self, container: ContainerInfo) -> None:
+        """A runtime has described or removed a container. A sidecar is part of its owner's record."""
+        self.refresh(container.id)
+        if container.network_of and (owner := self._inventory.network_owner(container)) is not None:
+            self.refresh(owner.id)
+
+    def endpoint_changed(self, change: Change) -> None:
+        self.refresh(self._id_of(change.endpoints[-1]))
+
+    def refresh(self, container_id: str) -> None:
+        """Build a container's record again, and apply it to DNS. ``container_id`` is the record's ``id``."""
+        if not self._is_started or not container_id:
+            return
+        old = self._channel.get(self._me, container_id)
+        if (container := self._inventory.get(container_id)) is None:
+            if old is None or old.runtime not in self._inventory.unlisted:
+                self._store(container_id, self._without_runtime(container_id))
+            return
+        if container.namespace:  # it may have been connected before Podman described it
+            self._store(container.namespace, None)
+        record = self._describe(container, old)
+        if record.endpoints and container.state is RunState.UNKNOWN:
+            return  # its record and names stay until its runtime has described it
+        if record.endpoints and container.runs:
+            record = self._complete(container, record)
+            self._store(container_id, record)
+            if record.is_second_copy:
+                self._channel.save_now()  # only the record has its names now
+            veths = (endpoint.veth for endpoint in self._inventory.endpoints_of(container))
+            write_names(self._runner, record, next(veths, ""))
+        elif old is not None:
+            was_disconnected = self._was_disconnected(container, old)
+            self._store(container_id, None if was_disconnected else _stopped(container, record, old))
+
+    def _was_disconnected(self, container: ContainerInfo, old: ContainerRecord) -> bool:
+        """Whether a container without endpoints keeps running. An exiting container loses its endpoints too
+        before its runtime reports the exit, but still has its attachments or addresses then."""
+        if not container.runs or container.namespace or self._containers.attachments.of(container.id):
+            return False
+        last = {address for endpoint in old.endpoints for address in endpoint.addresses}
+        return last.isdisjoint(interface.address for interface in container.interfaces)
+
+    def _store(self, container_id: str, record: ContainerRecord | None) -> None:
+        """None removes the record."""
+        work = "record", container_id
+        try:
+            if record is None:
+                self._channel.remove(container_id)
+            else:
+                self._channel.put(record)
+        except UserError as error:
+            effect = f"other hosts do not list the container {record.name if record else container_id}"
+            failures.report(work, Code.LIMIT_REACHED, effect, error)
+        else:
+            failures.cured(work)
+        self._runner.pump_soon()
+
+    def _id_of(self, endpoint: Endpoint) -> str:
+        container = self._inventory.of(endpoint)
+        return container.id if container is not None else endpoint.container.id
+
+    def _describe(self, container: ContainerInfo, old: ContainerRecord | None) -> ContainerRecord:
+        labels = container.labels
+        withheld = old.endpoints if old is not None and old.is_second_copy else ()
+        endpoints = self._inventory.endpoints_of(container)
+        record = ContainerRecord(
+            id=container.id,
+            name=container.name,
+            runtime=container.runtime.value,
+            project=labels.project,
+            service=labels.service,
+            directory=labels.directory,
+            is_one_off=labels.one_off,
+            not_ready=container.not_ready,
+            endpoints=tuple(part for endpoint in endpoints for part in self._endpoint(endpoint, withheld)),
+        )
+        for complete in self._containers.record_sources if container.runs else ():
+            record = complete(container, record)
+        return record
+
+    def _without_runtime(self, container_id: str) -> ContainerRecord | None:
+        """The record of a container that neither Docker nor Podman knows; None if it is not connected."""
+        if not (endpoints := self._containers.endpoints.of(container_id)):
+            return None
+        projects = (attachment.project for attachment in self._containers.attachments.of(container_id))
+        return ContainerRecord(
+            id=container_id,
+            name=endpoints[0].container.shown,
+            project=next(projects, ""),
+            endpoints=tuple(part for endpoint in endpoints for part in self._endpoint(endpoint)),
+        )
+
+    def _endpoint(self, endpoint: Endpoint, withheld: Sequence[EndpointRecord] = ()) -> list[EndpointRecord]:
+        """One record, or several if its addresses have different names.
+
+        ``withheld``: the endpoints of a second copy, whose names are not registered.
+        """
+        containers = self._containers
+        holder = containers.name_holder(endpoint)
+        attachment = containers.attachments.get(endpoint.container.id, endpoint.network)
+        if endpoint.engine == PODMAN and attachment is not None and attachment.aliases:
+            holder = ""  # ``KilledContainers`` has withdrawn its names
+        domain = containers.domain_of(endpoint.network)
+        registered = [
+            (name, at)
+            for name, at in containers.names.records_of(holder)
+            if decode_name(name)[1] is Kind.NAME
+        ]
+        by_names: dict[tuple[str, ...], list[str]] = {}
+        for address in (interface.ip for interface in endpoint.addresses):
+            names = {relative_name(name, domain) for name, at in registered if at == address}
+            names.update(*(each.names for each in withheld if str(address) in each.addresses))
+            by_names.setdefault(tuple(sorted(names)), []).append(str(address))
+        return [
+            EndpointRecord(
+                network=endpoint.network.name if endpoint.network.isolated else "",
+                addresses=tuple(addresses),
+                has_ipv6=endpoint.ipv6,
+                holder=holder,
+                domain=domain,
+                names=names,
+            )
+            for names, addresses in by_names.items()
+        ]
+
+    def _names_changed(self, holder: str) -> None:
+        if not holder.startswith(DOCKER_HOLDER):
+            self._renamed.add(holder)
+            self.renamed_check.request()
+
+    def _follow_names(self) -> None:
+        renamed, self._renamed = self._renamed, set()
+        for holder in renamed:
+            if self._containers.endpoints.of(holder):
+                container = self._inventory.attached_as(holder)
+                self.refresh(container.id if container is not None else holder)
+
+    def _forget_removed(self) -> float | None:
+        """Remove the records of containers that were removed while no daemon ran, once their runtime has
+        listed the others."""
+        missing = [record for record in self._channel.of_host(self._me) if not self._inventory.get(record.id)]
+        for record in missing:
+            self.refresh(record.id)
+        return RETRY_DELAY if any(record.runtime in self._inventory.unlisted for record in missing) else None
+
+
+def _stopped(container: ContainerInfo, record: ContainerRecord, old: ContainerRecord) -> ContainerRecord:
+    """The record of a stopped container, with its last endpoints."""
+    endpoints = tuple(structs.replace(endpoint, holder="") for endpoint in old.endpoints)
+    described = record if container.labels.decided else structs.replace(old, is_second_copy=False)
+    return structs.replace(described, state=State.STOPPED, not_ready=None, endpoints=endpoints)

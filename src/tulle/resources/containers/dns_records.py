@@ -1,0 +1,67 @@
+"""Derives all DNS records of a container from its record.
+
+Hosts with tulle 0.15 or Weave Net know containers only by these DNS records, so the records also encode
+readiness, identities and published ports (``names.catalog``).
+"""
+
+import re
+from collections.abc import Iterator
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+from tulle.names.catalog import Kind, encode_name, when_not_ready
+from tulle.names.hostname import is_hostname
+from tulle.resources.containers.record import ContainerRecord, EndpointRecord
+from tulle.resources.published_ports import claim_name, parse_ports
+
+_MAX_LABEL = 63
+
+
+class DnsRecord(NamedTuple):
+    """``hostname`` is fully qualified, but may be invalid: runtimes accept names that DNS does not."""
+
+    holder: str
+    hostname: str
+    address: IPv4Address
+
+
+def dns_records(container: ContainerRecord) -> list[DnsRecord]:
+    """A backend's project comes before its ports, so that no host takes it for another project's replica."""
+    if not container.runs or container.is_second_copy:
+        return []
+    return [
+        DnsRecord(endpoint.holder, _marked(name) if container.not_ready else name, IPv4Address(address))
+        for endpoint in container.endpoints
+        if endpoint.holder and endpoint.domain
+        for name in _names(container, endpoint)
+        for address in endpoint.addresses
+    ]
+
+
+def project_label(project: str) -> str:
+    """A Compose project as one DNS label."""
+    return re.sub(r"[^a-z0-9_-]", "-", project.lower())[:_MAX_LABEL]
+
+
+def relative_name(name: str, domain: str) -> str:
+    """The form of a fully qualified name in ``EndpointRecord.names``."""
+    return name.removesuffix(f".{domain}")
+
+
+def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[str]:
+    def complete(name: str) -> str:
+        return name if name.endswith(".") else f"{name}.{endpoint.domain}"
+
+    if endpoint.is_backend and container.project:
+        yield encode_name(complete(project_label(container.project)), Kind.PROJECT)
+    yield from map(complete, endpoint.names)
+    yield from (encode_name(complete(name).lower(), Kind.IDENTITY) for name in endpoint.identities)
+    for backend in endpoint.ports:
+        ((port, _),) = parse_ports(backend.port)
+        name = claim_name(port, backend.target, container.service or container.name, backend.place)
+        yield complete(name).lower()
+
+
+def _marked(name: str) -> str:
+    """``_unhealthy.web`` for ``web``, unless that is too long."""
+    return marked if is_hostname(marked := when_not_ready(name)) else name
