@@ -6,7 +6,7 @@ from bench.load import Ends
 from lab.container import Container
 from lab.host import Host
 from lab.wait import wait_until
-from tulle.host.firewall.foreign import checkpoints
+from tulle.host.firewall import tables
 from tulle.host.firewall.foreign.outcome import BUSY_RATE
 from tulle.mtu import DEFAULT_MTU as MTU
 
@@ -36,7 +36,7 @@ def pause_firewall_check(hosts: Sequence[Host]) -> None:
     """Keep these hosts busy until their firewall check has paused, as it does on a busy host after 30 s."""
 
     def is_counting(host: Host) -> bool:
-        return checkpoints.TABLE in host.run("nft", "list", "tables").stdout
+        return tables.CHECK[4].name in host.run("nft", "list", "tables").stdout
 
     def have_paused() -> bool:
         for host in hosts:

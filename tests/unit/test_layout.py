@@ -22,3 +22,9 @@ def test_no_test_module_imports_another() -> None:
 
 def test_each_kernel_test_is_in_the_directory_of_a_feature() -> None:
     assert [path for kind in ("e2e", "docker", "netns") for path in (TESTS / kind).glob("test_*.py")] == []
+
+
+def test_one_module_creates_the_nftables_tables_of_the_host() -> None:
+    """``OwnTables`` would take a table that another module writes for stale."""
+    creators = [path for path in SOURCE.rglob("*.py") if re.search(r"\bOwnedTable\(", path.read_text())]
+    assert creators == [SOURCE / "host" / "firewall" / "tables.py"]

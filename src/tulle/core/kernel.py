@@ -37,12 +37,11 @@ from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig
 from tulle.host.firewall import published_ports
 from tulle.host.firewall.forwarding import Forwarding, NoRouter
 from tulle.host.firewall.published_ports import PublishedPortsTable
+from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink.requests import KernelRefused
-from tulle.host.nftables import nft
-from tulle.host.nftables.stale_tables import StaleTables
 from tulle.host.probes.full_tables import FullTables
 from tulle.host.reconcile.mark_conflicts import MarkConflicts
 from tulle.host.reconcile.objects import KernelObject
@@ -52,7 +51,7 @@ from tulle.host.sleeve.sleeve import Sleeve
 from tulle.host.userspace.path import DataPath, UserSpacePath
 from tulle.host.vxlan.device import KernelPath, mark_device, mark_of_device, remove_device
 from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined
-from tulle.host.wireguard import relay
+from tulle.host.wireguard import fair_queue, relay
 from tulle.host.wireguard.device import Wireguard, remove_wireguard
 from tulle.host.wireguard.endpoints import EndpointReconciler
 from tulle.host.wireguard.vpn import ClientTunnels
@@ -125,7 +124,8 @@ class Kernel:
         """Whether a previous daemon had made this host the gateway of containers."""
         self.reannouncer = Reannouncer(bridge.name)  # repeats gratuitous ARP for hosts that were away
         self._plan = plan
-        self.firewall = firewall
+        self.firewall, self.tables = firewall, firewall.tables
+        self.resolver_port = ResolverPort(self.tables)
         firewall.has_ipv6_containers = lambda: any(endpoint.ipv6 for endpoint in veths.endpoints)
         self.published = PublishedPortsTable(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
@@ -138,7 +138,8 @@ class Kernel:
                 firewall,
                 self.published,
                 self.client_tunnels,
-                NoRouter(),
+                NoRouter(self.tables),
+                self.tables,
                 self._mark_conflicts,
             ]
         )
@@ -174,13 +175,11 @@ class Kernel:
                 undo.push_async_callback(remove_bridge, bridge.name)
                 undo.push_async_callback(asyncio.to_thread, remove_wireguard, bridge.name)
                 undo.push_async_callback(remove_device, bridge.name)
-            stale_tables = await asyncio.to_thread(StaleTables, takes_over=bridge.adopted)
-            await asyncio.to_thread(stale_tables.remove)
             firewall = Firewall(plan.firewall)
+            await firewall.tables.start(takes_over=bridge.adopted)
             undo.push_async_callback(firewall.stop if bridge.adopted else firewall.remove)
             exposure = Exposure(bridge, firewall)
-            publishes = await asyncio.to_thread(nft.exists, published_ports.TABLE)
-            await firewall.start(await exposure.exposed(), publishes)
+            await firewall.start(await exposure.exposed())
             wireguard, wireguard_use = await _open_wireguard(plan)
             path = await _open_path(plan, missing, wireguard)
             undo.callback(path.close)
@@ -188,7 +187,7 @@ class Kernel:
                 wireguard, wireguard_use = None, wireguard_use.without(NO_EBPF)
             if wireguard is None and wireguard_use.has_device:
                 await asyncio.to_thread(remove_wireguard, bridge.name)
-                await asyncio.to_thread(relay.remove_tables)
+                await asyncio.to_thread(fair_queue.remove_programs)
             await exposure.start(path.names.vxlan)
             sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
             undo.pop_all()
@@ -197,9 +196,10 @@ class Kernel:
         kernel.reannouncer.device = path.names.vxlan
         kernel.reannouncer.sources += [veths.announcements, exposure.announcements]
         if wireguard is not None:
-            kernel.relay_rules = await asyncio.to_thread(relay.RelayRules, plan.port, sleeve.socket.set_gro)
+            kernel.relay_rules = await asyncio.to_thread(
+                relay.RelayRules, kernel.tables, plan.port, sleeve.socket.set_gro
+            )
             kernel.reconciler.add(kernel.relay_rules)
-        kernel.reconciler.add(stale_tables)
         await kernel.reconciler.adapt()
         kernel.reconciler.start()
         return kernel
@@ -255,7 +255,7 @@ class Kernel:
     def watch_endpoints(self, report: Callable[[Mapping[bytes, UdpAddress]], None]) -> None:
         """Call ``report`` regularly from now on with the endpoints that WireGuard uses, by public key."""
         if self.wireguard is not None:
-            self._wireguard_endpoints = EndpointReconciler(self.wireguard, report)
+            self._wireguard_endpoints = EndpointReconciler(self.tables, self.wireguard, report)
             self._tasks.spawn(self._wireguard_endpoints.check.run())
 
     def traffic_seen(self) -> None:

@@ -1,7 +1,7 @@
 """Removes what a daemon left on this machine.
 
-``remove_from_kernel`` is the only list of tulle's kernel objects for removal: a reset uses it with and
-without a daemon, and so does a first start that fails. A new device, table or rule gets a line there.
+A reset uses ``remove_from_kernel`` with and without a daemon, and so does a first start that fails. A new
+device or routing rule gets a line there, and a new nftables table one in ``host.firewall.tables``.
 """
 
 import asyncio
@@ -13,7 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from tulle.config.options import LaunchOptions
-from tulle.core.containers import port_mappings
 from tulle.core.containers.files import ContainerFiles
 from tulle.daemon.state.cut_off import CutOffContainers
 from tulle.daemon.state.identity import saved_bridge
@@ -25,23 +24,19 @@ from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
-from tulle.host.firewall import forwarding, host_access, published_ports, source_routing
+from tulle.host.firewall import forwarding, host_access, source_routing, tables
 from tulle.host.firewall.foreign import firewalld_api
 from tulle.host.firewall.kubernetes import node_routes
-from tulle.host.firewall.pods import remove_node_tables
-from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.links import list_links
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.nftables.stale_tables import StaleTables
 from tulle.host.state import safeguards
 from tulle.host.state.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.state.store import STATE_FILE, Store
 from tulle.host.vxlan.device import remove_device
-from tulle.host.wireguard import relay
+from tulle.host.wireguard import fair_queue
 from tulle.host.wireguard.device import remove_wireguard
-from tulle.host.wireguard.vpn import remove_client_rules
 from tulle.runtimes.docker import runtime as docker
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.plugins import installed_files
@@ -125,19 +120,14 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
         await Veths(VethConfig(bridge, options.interface)).remove_all()
     await remove_device(bridge)
     await asyncio.to_thread(remove_wireguard, bridge)
-    await asyncio.to_thread(relay.remove_tables)
+    await asyncio.to_thread(fair_queue.remove_programs)
     await remove_bridge(bridge)
     await Firewall(FirewallConfig(bridge)).remove()
-    await port_mappings.remove_tables()
-    await published_ports.remove()
-    await asyncio.to_thread(source_routing.remove)
-    await asyncio.to_thread(host_access.remove)
-    await ResolverPort().remove()
-    await remove_client_rules()
-    await asyncio.to_thread(remove_node_tables)
+    await asyncio.to_thread(source_routing.remove_routing_rules)
+    await asyncio.to_thread(host_access.remove_routing_rule)
     await asyncio.to_thread(node_routes.remove, bridge)
-    await asyncio.to_thread(StaleTables(takes_over=False).remove)
     await asyncio.to_thread(forwarding.turn_off)
+    await asyncio.to_thread(tables.remove_all)  # last: two tables tell the steps above which sysctls to reset
 
 
 def _has_bridge(name: str) -> bool:

@@ -16,6 +16,7 @@ from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.veth import VethConfig
 from tulle.host.firewall import published_ports
 from tulle.host.firewall.table import Firewall, FirewallConfig
+from tulle.host.firewall.tables import PUBLISHED, OwnTables
 from tulle.host.netlink.conntrack import ConntrackEntry, forget_udp
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.nftables import encoder
@@ -44,18 +45,21 @@ def test_ports_are_published_where_replies_can_return(
     """Over IPv6 only if the host is a gateway. Otherwise clients continue with IPv4 at once."""
     veths = Veths(VethConfig("tulle", "tulle0", resolver=resolver))
     veths.endpoints.put(WEB)
-    published = PortMappings(veths)
+    published = PortMappings(veths, OwnTables())
     run(published.present(WEB, [Published(80, 8080)]))
     tables = [f"table {family} tulle-ports-tl1" for family in families]
     assert sorted(host.run("nft", "list", "tables").stdout.splitlines()) == sorted(tables)
 
     host.run("nft", "flush", "ruleset")
-    again = PortMappings(veths)
+    again = PortMappings(veths, OwnTables())
     run(again.take_over({WEB.veth: [Published(80, 8080)]}))
     (difference,) = run(again.differences(True))
     run(difference.restore())
     assert run(again.differences(True)) == []
-    run(PortMappings(veths).take_over({}))
+    own_tables = OwnTables()
+    run(own_tables.start(takes_over=True))
+    run(PortMappings(veths, own_tables).take_over({}))
+    run(own_tables.owners_started())
     assert host.run("nft", "list", "tables").stdout == ""
 
 
@@ -63,10 +67,10 @@ def test_ports_are_published_where_replies_can_return(
 def test_a_flushed_table_of_a_container_is_restored(host: Namespace, run: Run, restart: bool) -> None:
     veths = Veths(VethConfig("tulle", "tulle0", resolver=DEFAULT_RESOLVER))
     veths.endpoints.put(WEB)
-    published = PortMappings(veths)
+    published = PortMappings(veths, OwnTables())
     run(published.present(WEB, [Published(80, 8080)]))
     if restart:
-        published = PortMappings(veths)
+        published = PortMappings(veths, OwnTables())
         run(published.take_over({WEB.veth: [Published(80, 8080)]}))
     assert run(published.differences(True)) == []
     host.nft("flush chain ip6 tulle-ports-tl1 ports")
@@ -80,7 +84,7 @@ def test_no_ports_are_published_for_a_container_that_has_exited(host: Namespace,
     """Its address may belong to another one soon, and clients of the ports would reach that."""
     veths = Veths(VethConfig("tulle", "tulle0"))
     veths.endpoints.put(WEB)
-    published = PortMappings(veths)
+    published = PortMappings(veths, OwnTables())
     run(published.present(WEB, [Published(80, 8080)]))
     host.run("nft", "flush", "ruleset")
     (difference,) = run(published.differences(True))
@@ -95,7 +99,7 @@ def test_a_cancelled_start_leaves_no_ports(host: Namespace, run: Run) -> None:
     """Many ports, so that they are still being written."""
     veths = Veths(VethConfig("tulle", "tulle0"))
     veths.endpoints.put(WEB)
-    published = PortMappings(veths)
+    published = PortMappings(veths, OwnTables())
 
     async def start_and_undo() -> None:
         start = asyncio.ensure_future(published.present(WEB, [Published(10_000, 20_000, range=300)]))
@@ -113,7 +117,7 @@ def test_published_ports_follow_the_address_of_a_container(host: Namespace, run:
     """As after `tulle join`: the former address may belong to a container of another host."""
     veths = Veths(VethConfig("tulle", "tulle0"))
     veths.endpoints.put(WEB)
-    published = PortMappings(veths)
+    published = PortMappings(veths, OwnTables())
     run(published.present(WEB, [Published(80, 8080)]))
     veths.endpoints.put(replace(WEB, addresses=(IPv4Interface("10.32.0.9/12"),)))
     (difference,) = run(published.differences(True))
@@ -147,7 +151,7 @@ def test_a_udp_client_that_came_before_the_container_is_forgotten(host: Namespac
     """So its next packet reaches the container."""
     send_to_closed_ports(host, 8080, 8081)
     veths = Veths(VethConfig("tulle", "tulle0"))
-    run(PortMappings(veths).present(WEB, [Published(80, 8080, protocol="udp")]))
+    run(PortMappings(veths, OwnTables()).present(WEB, [Published(80, 8080, protocol="udp")]))
     assert host.inside(tracked) == [8081]
 
 
@@ -177,12 +181,12 @@ def test_ports_of_all_hosts_that_end_during_a_repair_do_not_return(
     async def work() -> None:
         published = published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
         await published.publish({Port("tcp", 80): frozenset({Backend(IPv4Address("10.32.0.1"), 80)})}, {})
-        await published_ports.remove()
+        await asyncio.to_thread(PUBLISHED.remove)
         (difference,) = await published.differences(True)
         await asyncio.gather(published.publish({}, {}), difference.restore())
 
     run(work())
-    assert published_ports.TABLE not in host.run("nft", "list", "tables").stdout
+    assert PUBLISHED.name not in host.run("nft", "list", "tables").stdout
 
 
 def replicas(count: int) -> frozenset[Backend]:
@@ -191,7 +195,7 @@ def replicas(count: int) -> frozenset[Backend]:
 
 def rules_of_ports(host: Namespace) -> dict[int, str]:
     """By their handles."""
-    listed = json.loads(host.run("nft", "--json", "list", "table", "inet", published_ports.TABLE).stdout)
+    listed = json.loads(host.run("nft", "--json", "list", "table", "inet", PUBLISHED.name).stdout)
     rules = [one["rule"] for one in listed["nftables"] if "comment" in one.get("rule", ())]
     return {one["handle"]: f"{one['comment']} {one['expr']}" for one in rules}
 
@@ -210,7 +214,7 @@ def test_a_change_replaces_only_the_rules_of_its_ports(
     before = rules_of_ports(host)
     kept = {handle: rule for handle, rule in before.items() if rule.startswith("port 8/")}
     if damaged:
-        host.nft(f"replace rule inet {published_ports.TABLE} ports handle {min(kept)} counter")
+        host.nft(f"replace rule inet {PUBLISHED.name} ports handle {min(kept)} counter")
     wanted = {stays: replicas(2), grows: replicas(3), begins: replicas(1)}
     run(published.publish(wanted, {}))
     after = rules_of_ports(host)
@@ -247,7 +251,7 @@ def test_a_new_daemon_keeps_the_rules_that_are_right(host: Namespace, run: Run, 
     run(old.publish(dict.fromkeys((stays, grows, ends, damaged), replicas(2)), {}))
     before = rules_of_ports(host)
     handle = min(handle for handle, rule in before.items() if rule.startswith("port 82/"))
-    host.nft(f"replace rule inet {published_ports.TABLE} ports handle {handle} drop")
+    host.nft(f"replace rule inet {PUBLISHED.name} ports handle {handle} drop")
     wanted = {stays: replicas(2), grows: replicas(3), damaged: replicas(2)}
     run(new.start())
     run(new.publish(wanted, {}))
@@ -256,7 +260,7 @@ def test_a_new_daemon_keeps_the_rules_that_are_right(host: Namespace, run: Run, 
     assert run(new.differences(True)) == []
 
     def listed() -> list[str]:
-        return sorted(host.run("nft", "list", "table", "inet", published_ports.TABLE).stdout.splitlines())
+        return sorted(host.run("nft", "list", "table", "inet", PUBLISHED.name).stdout.splitlines())
 
     adopted = listed()
     run(fresh.publish(wanted, {}))
@@ -312,7 +316,7 @@ def test_a_new_daemon_removes_the_neighbours_of_former_backends(
 def test_udp_flows_end_with_their_port(host: Namespace, run: Run) -> None:
     """A client that keeps sending would reach the next container with that address."""
     host.ip("link set lo up", "link add lan up type veth", "address add 10.32.0.9/12 dev lan")
-    published = PortMappings(Veths(VethConfig("tulle", "tulle0")))
+    published = PortMappings(Veths(VethConfig("tulle", "tulle0")), OwnTables())
     run(published.present(WEB, [Published(80, 8080, protocol="udp")]))
     with host.socket() as client:
         client.sendto(b"hello", ("10.32.0.9", 8080))

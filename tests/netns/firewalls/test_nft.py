@@ -15,6 +15,7 @@ from netns.support import MAC
 from tulle.core.containers import port_mappings as published_ports
 from tulle.core.requests import Published
 from tulle.host.firewall import ruleset as rules
+from tulle.host.firewall import tables
 from tulle.host.firewall.default_gateway import EGRESS_SETS, NO_EGRESS_SETS, Gateway, Routed
 from tulle.host.firewall.foreign import checkpoints
 from tulle.host.firewall.published_ports import ANY, Forward, cluster_table, rules_of
@@ -100,11 +101,11 @@ def test_networks_are_read_as_they_were_written(host: Namespace, networks: Route
     others = OtherHosts(frozenset(MANY_HOSTS), OTHERS.ports)
 
     def write_and_read() -> Routed:
-        own = OwnedTable("tulle")
+        own = OwnedTable(tables.MAIN)
         own.write(whole_table(GATEWAY, MANY_HOSTS, Wanted(routed=networks, others=others)))
         assert own.difference() == ""
         names = EGRESS_SETS["ip"], NO_EGRESS_SETS["ip"]
-        return Routed(*(nft.parse_networks(own.members(name)) for name in names))
+        return Routed(*(nft.parse_networks(tables.MAIN.members(name)) for name in names))
 
     assert host.inside(write_and_read) == networks
 
@@ -112,7 +113,7 @@ def test_networks_are_read_as_they_were_written(host: Namespace, networks: Route
 def test_sets_are_read_again_only_after_changes_of_others(
     host: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own, sets = OwnedTable("tulle"), rules.PEERS
+    own, sets = OwnedTable(tables.MAIN), rules.PEERS
     host.inside(lambda: own.write(whole_table(PLAIN, PEERS, Wanted())))
     host.inside(lambda: own.change_addresses(sets, [IPv4Address("10.0.0.2")], []))
     with monkeypatch.context() as patched:
@@ -129,7 +130,7 @@ def test_the_kernel_balances_over_the_largest_number_of_backends(host: Namespace
     backends = frozenset(Backend(IPv4Address("127.1.0.1") + number, 8080) for number in range(MAX_BACKENDS))
     commands = cluster_table(rules_of(Forward(Port("udp", 80), backends, ANY[4])), (), spares_listeners=False)
     host.ip("link set lo up")
-    host.inside(lambda: OwnedTable("tulle-published").write(commands))
+    host.inside(lambda: OwnedTable(tables.PUBLISHED).write(commands))
 
     def destinations() -> set[bytes]:
         reached = set()

@@ -8,7 +8,7 @@ import pytest
 
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import ACCEPT
-from tulle.host.nftables.owned_table import OwnedTable
+from tulle.host.nftables.owned_table import OwnedTable, Table
 
 
 def limit(name: str) -> int:
@@ -20,7 +20,7 @@ def rules(count: int) -> list[nft.Rule]:
 
 
 def change_a_table() -> None:
-    table = OwnedTable("test")
+    table = OwnedTable(Table("inet", "test"))
     table.write(nft.whole_table("test", [nft.Chain("chain")], rules(1)))
     assert table.change_rules((), rules(2))
     assert not table.change_rules((), rules(limit("rmem_max") // 8000)), "the table must be written instead"

@@ -5,7 +5,7 @@ import pytest
 from lab.namespace import Namespace
 from netns.support import Run
 from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
-from tulle.host.firewall.forwarding import TABLE, Forwarding
+from tulle.host.firewall.forwarding import Forwarding
 from tulle.host.reconcile.objects import restore
 
 
@@ -22,5 +22,5 @@ def test_turning_forwarding_on_changes_no_other_firewall(run: Run, host: Namespa
         return before, others.fingerprint
 
     before, after = run(fingerprints())
-    assert TABLE in host.run("nft", "list", "tables").stdout
+    assert "tulle-no-router" in host.run("nft", "list", "tables").stdout
     assert after == before

@@ -14,6 +14,7 @@ from lab.saved_firewall import assert_loads_at_boot
 from netns.wireguard_messages import ANSWER, COOKIE, DATA, HANDSHAKE, SLEEVE, WIREGUARD
 from tulle.datapath.relay_tables import RelayClient, RelayedPath, RelayTables
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
+from tulle.host.firewall.tables import OwnTables
 from tulle.host.nftables import nft
 from tulle.host.sleeve.control_messages import UDP_GRO
 from tulle.host.sleeve.udp import UdpSocket
@@ -62,7 +63,7 @@ class Cluster:
 
 
 def take_over(host: Host) -> RelayRules:
-    return host.inside(lambda: RelayRules(MESH_PORT, lambda _: None))
+    return host.inside(lambda: RelayRules(OwnTables(), MESH_PORT, lambda _: None))
 
 
 def use(host: Host, tables: RelayTables) -> None:
@@ -113,7 +114,7 @@ def test_the_next_daemon_takes_over_and_needs_single_datagrams(cluster: Cluster)
             closing(UdpSocket(MESH_PORT)) as sleeve,
             socket.socket(fileno=socket.dup(sleeve.fileno())) as raw,
         ):
-            rules = RelayRules(MESH_PORT, sleeve.set_gro)
+            rules = RelayRules(OwnTables(), MESH_PORT, sleeve.set_gro)
             assert rules.tables == tables
             assert not raw.getsockopt(socket.IPPROTO_UDP, UDP_GRO)
             rules.use(RelayTables())
@@ -129,7 +130,7 @@ def test_rejected_rules_are_reported(cluster: Cluster, monkeypatch: pytest.Monke
     """The kernel has the same error for a missing chain as for a missing module."""
 
     def reject_and_accept() -> None:
-        rules = RelayRules(MESH_PORT, lambda _: None)
+        rules = RelayRules(OwnTables(), MESH_PORT, lambda _: None)
         monkeypatch.setattr(relay, "DROP", {"jump": {"target": "missing"}})
         for tables in (rules.tables, RelayTables(), rules.tables):
             rules.use(tables)

@@ -13,6 +13,7 @@ from netns.vxlan_lab import BRIDGE, MTU, open_path
 from netns.wireguard_tunnels import make_encrypted
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import CorrectEndpoint, WireguardPeer, inside_address
+from tulle.host.firewall.tables import OwnTables
 from tulle.host.reconcile.objects import restore
 from tulle.host.wireguard.device import TABLE, Wireguard, is_available, remove_wireguard
 from tulle.host.wireguard.endpoints import EndpointReconciler
@@ -97,7 +98,7 @@ def test_an_endpoint_without_a_route_does_not_stop_other_corrections(lab: Lab) -
         device.use([WireguardPeer(key, inside_address(key), endpoint) for key, endpoint in wanted.items()])
         with WireguardSocket() as kernel:
             kernel.change_peers(device.name, [Peer(key, inside_address(key), roamed) for key in wanted], ())
-        reconciler = EndpointReconciler(device, reported.update)
+        reconciler = EndpointReconciler(OwnTables(), device, reported.update)
         for key, endpoint in wanted.items():
             reconciler.correct(CorrectEndpoint(key, roamed, endpoint, ""))
         await reconciler.check.finish()

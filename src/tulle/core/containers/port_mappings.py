@@ -16,10 +16,11 @@ from tulle.core.requests import Published
 from tulle.errors import UserError
 from tulle.host.concurrency.tasks import uncancelled
 from tulle.host.containers.bridge_endpoints import Veths
-from tulle.host.firewall.published_ports import ANY, FAMILIES, Forward, move_udp_clients, table
+from tulle.host.firewall.published_ports import ANY, Forward, move_udp_clients, table
+from tulle.host.firewall.tables import CONTAINER_PORTS, OwnTables
 from tulle.host.netlink import sysctl
 from tulle.host.nftables import nft
-from tulle.host.nftables.owned_table import OwnedTable
+from tulle.host.nftables.owned_table import OwnedTable, Table
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.published_ports import Backend, Port
@@ -28,10 +29,6 @@ Addresses = dict[int, IPv4Address]
 """A container's address for each IP version (4, 6) over which it is reached. Both have the IPv4 address:
 the IPv6 rules derive their target from it, by putting tulle's IPv6 prefix in front."""
 
-TABLE = "tulle-ports-"
-"""The prefix of the table name. The name of the host-side veth follows."""
-OF_DOCKER = "docker"
-"""The suffix of a table with the same prefix that belongs to ``features.published_ports.docker_ports``."""
 _PRIORITY = -101
 """Before the port mappings of other processes."""
 _PROTOCOLS = ("tcp", "udp")
@@ -49,22 +46,19 @@ class _Publication(NamedTuple):
 class PortMappings:
     """Writes the tables again after another process has changed them, or their container's address has."""
 
-    def __init__(self, veths: Veths) -> None:
-        self._veths = veths
+    def __init__(self, veths: Veths, own_tables: OwnTables) -> None:
+        self._veths, self._own_tables = veths, own_tables
         self._published: dict[str, _Publication] = {}
         """By host-side veth."""
-        self._tables: dict[str, dict[int, OwnedTable]] = {}
-        """By host-side veth and IP version."""
         self._changing = asyncio.Lock()
 
     async def take_over(self, published: Mapping[str, Sequence[Published]]) -> None:
-        """Keep the previous daemon's tables for these host-side veths; remove all others. Raises OSError."""
+        """Keep the previous daemon's tables for these host-side veths."""
         for veth, ports in published.items():
             if (endpoint := self._veths.endpoints.at(veth)) is not None:
                 self._published[veth] = _Publication(self._reachable(endpoint), ports)
                 for version, owned_table in self._tables_of(veth).items():
                     owned_table.expect(commands(veth, version, *self._published[veth]))
-        await remove_tables(but={*self._published, OF_DOCKER})
 
     async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:
         """Forward connections from exactly these ports of the host to a container. Raises UserError."""
@@ -84,9 +78,8 @@ class PortMappings:
         """Withdraw the ports of a container. Raises OSError."""
         if veth in self._published:
             async with self._changing:
-                for owned_table in self._tables_of(veth).values():
-                    await asyncio.to_thread(owned_table.remove)
-                del self._tables[veth]
+                for version in CONTAINER_PORTS:
+                    await self._own_tables.release(_table_of(veth, version))
                 await _move_udp_clients(self._published.pop(veth).ports, ())
 
     async def _apply(self, veth: str) -> None:
@@ -100,8 +93,7 @@ class PortMappings:
         await _move_udp_clients(ports, set(addresses.values()))
 
     def _tables_of(self, veth: str) -> dict[int, OwnedTable]:
-        new = {version: OwnedTable(TABLE + veth, family) for version, family in FAMILIES.items()}
-        return self._tables.setdefault(veth, new)
+        return {version: self._own_tables.own(_table_of(veth, version)) for version in CONTAINER_PORTS}
 
     def _reachable(self, endpoint: Endpoint) -> Addresses:
         """The addresses at which this host can reach a container. Over IPv6, replies need the gateway."""
@@ -114,7 +106,7 @@ class PortMappings:
         The tables are read only if ``complete``. False means that the kernel has reported no change since the
         last comparison.
         """
-        tables = [(veth, owned) for veth, both in self._tables.items() for owned in both.values()]
+        tables = [(veth, owned) for veth in self._published for owned in self._tables_of(veth).values()]
         changed = await asyncio.to_thread(_changed, tables) if complete and tables else set()
         found = []
         for veth, (addresses, _) in self._published.items():
@@ -153,12 +145,9 @@ def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:
     return {veth for veth, owned_table in tables if owned_table.difference()}
 
 
-async def remove_tables(but: Container[str] = ()) -> None:
-    """Remove the tables of all containers, except the tables for these host-side veths. Raises OSError."""
-    for family in FAMILIES.values():
-        for name in await asyncio.to_thread(nft.table_names, family):
-            if name.startswith(TABLE) and name.removeprefix(TABLE) not in but:
-                await asyncio.to_thread(OwnedTable(name, family).remove)
+def _table_of(veth: str, version: int) -> Table:
+    family, pattern = CONTAINER_PORTS[version]
+    return Table(family, pattern.replace("*", veth))
 
 
 def commands(veth: str, version: int, addresses: Addresses, ports: Sequence[Published]) -> list[nft.Command]:
@@ -166,7 +155,7 @@ def commands(veth: str, version: int, addresses: Addresses, ports: Sequence[Publ
     if version not in addresses:
         return []
     forwards = [found for port in ports for found in forwards_of(port, addresses[version], version)]
-    return table(forwards, TABLE + veth, FAMILIES[version], _PRIORITY)
+    return table(forwards, _table_of(veth, version), _PRIORITY)
 
 
 def _check(port: Published, versions: Container[int]) -> None:

@@ -38,6 +38,7 @@ from tulle.host.concurrency.tasks import Tasks, uncancelled
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.endpoint_events import Subscriber
+from tulle.host.firewall.tables import OwnTables
 from tulle.host.reconcile.reconciler import Difference
 from tulle.names.catalog import Kind, encode_name
 from tulle.networks.container_reference import is_engine_id
@@ -85,7 +86,7 @@ class AttachmentReconciler:
         self.veths = veths
         self.attachments = attachments or Attachments()  # the *records*: one per container and network
         self.inventory = inventory or Inventory(veths.endpoints)
-        self.published = published or PortMappings(veths)  # the host ports of each veth
+        self.published = published or PortMappings(veths, OwnTables())  # the host ports of each veth
         self.unreconciled: set[str] = set()  # containers that could not be reconciled yet
         self._exit_checks = Tasks()
         """The running checks whether a container that has lost its interface has exited."""

@@ -26,11 +26,10 @@ from tulle.features.kubernetes.leftovers import FLANNEL, KUBE_ROUTER, Leftovers,
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall.pods import HAIRPINS, MIGRATION_TABLE, migration_table
+from tulle.host.firewall.pods import migration_table
+from tulle.host.firewall.tables import MIGRATION
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.route_conflicts import HostRoute
-from tulle.host.nftables import nft
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.problems import Code, Problem
@@ -78,7 +77,7 @@ class Migration:
     def __init__(self, core: Core, nodes: Nodes, policies: Policies | None) -> None:
         self._core, self._nodes, self._policies = core, nodes, policies
         self._range = core.addresses.allocator.config.allocation_range
-        self._table = OwnedTable(MIGRATION_TABLE, "ip", dynamic_sets=[HAIRPINS])
+        self._table = core.kernel.tables.own(MIGRATION)
         self._hiding_routes: list[HostRoute] = []  # the host's routes that hide parts of the pod range
         # The results of the last check:
         self._leftovers: dict[PodNetwork, Leftovers] = {}  # what other pod networks have on this node
@@ -184,7 +183,7 @@ class Migration:
         reverse-path filtering, because requests and replies use different tunnels.
         """
         bridge = self._core.options.bridge
-        had_table = nft.exists(MIGRATION_TABLE, "ip")
+        had_table = MIGRATION.exists()
         if is_wanted != self._coexists or self._table.difference():
             self._table.write(migration_table(self._range, bridge) if is_wanted else [])
         if is_wanted:

@@ -32,8 +32,8 @@ from tulle.features.kubernetes.underlay import MAX_REPEATED_PROBES, Finding, Fou
 from tulle.host.concurrency.checks import Check
 from tulle.host.firewall.kubernetes import node_routes
 from tulle.host.firewall.kubernetes.node_routes import Selection
+from tulle.host.firewall.tables import NODES
 from tulle.host.netlink.host_addresses import all_addresses
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import restore
 from tulle.host.reconcile.reconciler import Difference, KernelObjects
 from tulle.mesh.dialing.sites import is_private
@@ -63,7 +63,7 @@ class NodeRouting:
 
     def __init__(self, core: Core, api_server: ApiEndpoints, nodes: Nodes) -> None:
         self._core, self._nodes, self._underlay = core, nodes, Underlay(core.runner.node.mesh)
-        self._table, self._lock = OwnedTable(node_routes.TABLE, "ip"), asyncio.Lock()
+        self._table, self._lock = core.kernel.tables.own(NODES), asyncio.Lock()
         self._selection: Selection | None = None  # what was last written to the kernel
         self._objects = KernelObjects(lambda: self._selection.kernel_objects() if self._selection else ())
         self._blocked: list[IPv4Address] = []

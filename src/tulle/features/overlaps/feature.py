@@ -20,11 +20,8 @@ from tulle.errors import UserError
 from tulle.features.gateways.feature import Gateways
 from tulle.features.published_ports.feature import PublishedPorts
 from tulle.host.concurrency.checks import Check
-from tulle.host.firewall import overlaps
+from tulle.host.firewall import overlaps, tables
 from tulle.host.firewall.default_gateway import Routed
-from tulle.host.nftables import nft
-from tulle.host.nftables.owned_table import OwnedTable
-from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change
 from tulle.networks.network import Network
 from tulle.networks.overlaps import AddressUse, Overlaps, Winners
@@ -40,8 +37,6 @@ _MAX_SHOWN = 5
 
 
 class OverlappingNetworks(Feature):
-    """A ``Feature`` and a ``reconciler.Part``."""
-
     def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways) -> None:
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node
         self._ports, self._gateways = ports, gateways
@@ -49,9 +44,7 @@ class OverlappingNetworks(Feature):
         self._connecting: list[AddressUse] = []  # the addresses of local containers that have no endpoint yet
         self._moving: set[IPv4Address] = set()
         """The addresses with a new winner, which are blocked until the former winner's entries are gone."""
-        self._table = OwnedTable(overlaps.TABLE)
-        self._written: list[nft.Command] | None = None
-        """None: the table may have anything, such as the rules of a previous daemon."""
+        self._table = self._kernel.tables.own(tables.OVERLAPS)
         self._was_overlapping = False  # at the last check
         self._is_started = False
         """False while a starting daemon adopts existing containers: the check does not run yet."""
@@ -62,7 +55,6 @@ class OverlappingNetworks(Feature):
         self.networks_changed()
 
     async def start(self) -> None:
-        self._kernel.reconciler.add(self)
         self._core.runner.spawn(self._check.run())
         self._is_started = True
 
@@ -204,17 +196,8 @@ class OverlappingNetworks(Feature):
         return bool(with_egress) or any(use not in local for use in backends)
 
     async def _write(self, sources: Sequence[overlaps.Sources]) -> None:
-        commands = overlaps.table(self._kernel.bridge.name, self._kernel.bridge.mac, sources, self._moving)
-        if commands != self._written:
-            await asyncio.to_thread(self._table.write, commands)
-            self._written = commands
-
-    async def differences(self, complete: bool) -> list[Difference]:
-        return await self._table.differences(complete, self._restore)
-
-    async def _restore(self) -> None:
-        self._written = None
-        await self._check.catch_up()
+        bridge = self._kernel.bridge
+        await self._table.want(overlaps.table(bridge.name, bridge.mac, sources, self._moving))
 
     def problems(self) -> list[Problem]:
         found = (

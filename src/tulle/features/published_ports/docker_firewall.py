@@ -14,8 +14,7 @@ from tulle.host.firewall import forwarding
 from tulle.host.firewall.foreign import docker_user
 from tulle.host.firewall.foreign.docker_user import AddressRule, Choice, PortAddresses
 from tulle.host.firewall.foreign.foreign_rules import ForeignTable
-from tulle.host.nftables import nft
-from tulle.host.nftables.owned_table import OwnedTable
+from tulle.host.firewall.tables import DOCKER_PORTS
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change
 from tulle.problems import Code, Problem
@@ -28,9 +27,8 @@ class DockerFirewall(Feature):
     def __init__(self, core: Core) -> None:
         # ``_gwbridge`` has each container's address on docker_gwbridge, by host-side veth.
         self._core, self._firewall, self._gwbridge = core, core.kernel.firewall, core.containers.gwbridge
-        self._table = OwnedTable(docker_user.TABLE, "ip")
+        self._table = core.kernel.tables.own(DOCKER_PORTS[4])
         self._check = Check("the addresses for rules in DOCKER-USER", self._reconcile)
-        self._in_kernel: list[nft.Command] | None = None  # the table as last written; None: unknown
         self._read_tables: list[ForeignTable] = []
         """The other firewalls' tables from which ``_rules`` were read."""
         self._rules: list[AddressRule] = []
@@ -65,16 +63,10 @@ class DockerFirewall(Feature):
         return [Problem(Code.SETTING_UNAPPLIED, facts, remedy)]
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """What another process has changed in the table. Also requests an update if the administrator's rules
-        may have changed.
-        """
+        """Only requests an update if the administrator's rules may have changed."""
         if self._gwbridge.by_veth and self._firewall.foreign.tables is not self._read_tables:
             self._check.request()
-        return await self._table.differences(complete, self._restore)
-
-    async def _restore(self) -> None:
-        self._in_kernel = None
-        await self._check.catch_up()
+        return []
 
     async def _reconcile(self) -> None:
         if (tables := self._firewall.foreign.tables) is not self._read_tables:
@@ -90,13 +82,10 @@ class DockerFirewall(Feature):
             elif choice.ignored_rule:
                 self._ignored.append(_ignored(choice, container))
         commands = docker_user.commands(wanted, (self._firewall.config.bridge, *self._firewall.uplinks))
-        if commands == self._in_kernel:
-            return
         if wanted:  # the accept rule comes first, so that Docker's chains drop no packet meanwhile
             await self._firewall.set_docker_ports(True)
-        await asyncio.to_thread(self._table.write, commands)
+        await self._table.want(commands)
         await self._firewall.set_docker_ports(bool(wanted))
-        self._in_kernel = commands
 
 
 def _ignored(choice: Choice, container: PortAddresses) -> Unapplied:

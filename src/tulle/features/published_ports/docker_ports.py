@@ -16,7 +16,7 @@ from tulle.core.feature import Feature
 from tulle.core.requests import Published
 from tulle.host.concurrency.checks import Check
 from tulle.host.firewall.published_ports import move_udp_clients, table
-from tulle.host.nftables.owned_table import OwnedTable
+from tulle.host.firewall.tables import DOCKER_PORTS
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.ranking import ranked
@@ -24,7 +24,6 @@ from tulle.resources.policy import OUTSIDE, NoPolicy, Rules, admits_outside
 from tulle.resources.published_ports import Backend, Port
 from tulle.resources.unapplied import Unapplied
 
-_TABLE = port_mappings.TABLE + port_mappings.OF_DOCKER
 _PRIORITY = -98
 """After Docker's own DNAT, which takes precedence if the container is also on a bridge with IPv6."""
 _POLICY_INTERVAL = 2.0
@@ -42,7 +41,7 @@ class DockerIpv6Ports(Feature):
 
     def __init__(self, core: Core, rules_at: Callable[[Endpoint], Rules | NoPolicy]) -> None:
         self._core, self._rules_at = core, rules_at
-        self._table = OwnedTable(_TABLE, "ip6")
+        self._table = core.kernel.tables.own(DOCKER_PORTS[6])
         self._check = Check("the list of Docker's IPv6 ports", self._reconcile)
         self._in_kernel: Mappings | None = None  # None: unknown, so the next check writes the table
         self._has_ports = False
@@ -94,7 +93,7 @@ class DockerIpv6Ports(Feature):
             for port in ports
             for forward in port_mappings.forwards_of(port, address, 6)  # IPv6
         ]
-        commands = table(forwards, _TABLE, "ip6", _PRIORITY) if forwards else []
+        commands = table(forwards, DOCKER_PORTS[6], _PRIORITY) if forwards else []
         await asyncio.to_thread(self._table.write, commands)
         before, self._in_kernel = self._in_kernel or {}, wanted
         # UDP clients keep their conntrack entry, so move them off the former backends.

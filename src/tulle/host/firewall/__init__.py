@@ -4,7 +4,7 @@
   ``other_clients``, ``missing_routes``, ``lost_marks``, ``mss_clamping``, ``wireguard_rules`` and ``pods``.
 - A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``host_access``, ``resolver_port``,
   ``forwarding``, ``gwbridge_isolation``, ``overlaps`` and ``vpn``.
-- For all of them: the packet ``marks``, and the ``other_bridges`` of the host.
+- For all of them: their declarations in ``tables``, the packet ``marks``, and the ``other_bridges``.
 
 ``foreign`` adapts to the host's other firewalls, and ``kubernetes`` enforces network policies on a node. Of
 the modules here, only ``table`` imports them.

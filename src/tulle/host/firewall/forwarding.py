@@ -11,13 +11,14 @@ also the record of these links.
 
 import asyncio
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import IPv4Address, IPv6Network
 from typing import ClassVar
 
 from tulle.host.firewall.other_bridges import local_bridges
+from tulle.host.firewall.tables import NO_ROUTER, OwnTables
 from tulle.host.netlink import interfaces, ipv6_forwarding, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import is_container_veth
@@ -25,13 +26,11 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import DROP, match, meta
 from tulle.host.nftables.nfnetlink import key_of, text_of
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 
-TABLE, _LINKS = "tulle-no-router", "links"
+_LINKS = "links"
 _GLOBAL = "ipv4/ip_forward"
 _INTERNET_ADDRESS = IPv4Address("192.0.2.1")  # any outside address, to find the default route
-_FAMILIES = "ip", "ip6"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +56,8 @@ class Forwarding:
         if not is_router():  # otherwise another process owns the settings of the other links
             links = [link for link in os.listdir("/proc/sys/net/ipv4/conf") if link != "all"]
             others = list(filter(self._is_foreign, links))  # the table blocks them before they forward
-            _add_to_table("ip", [link for link in others if sysctl.read(_sysctl_of(link)) == "0"])
-            _add_to_table("ip6", others if lacks_ipv6 else ())
+            _add_to_table(4, [link for link in others if sysctl.read(_sysctl_of(link)) == "0"])
+            _add_to_table(6, others if lacks_ipv6 else ())
         sysctl.write({setting: "1" for setting in map(_sysctl_of, links) if sysctl.read(setting) == "0"})
         if lacks_ipv6:
             ipv6_forwarding.turn_on()
@@ -79,38 +78,40 @@ class NoRouter:
     this host a router. It is a ``reconciler.Part``.
     """
 
-    def __init__(self) -> None:
-        self._tables = {family: OwnedTable(TABLE, family) for family in _FAMILIES}
-        self._known: dict[str, set[str]] = {family: set() for family in _FAMILIES}
-        """The links that were seen in the table of each family."""
+    def __init__(self, own_tables: OwnTables) -> None:
+        self._tables = {version: own_tables.own(table) for version, table in NO_ROUTER.items()}
+        self._known: dict[int, set[str]] = {version: set() for version in NO_ROUTER}
+        """The links that were seen in the table of each IP version."""
 
     async def differences(self, complete: bool) -> list[Difference]:
         found = []
-        for family, table in self._tables.items() if complete else ():
-            if wrong := await asyncio.to_thread(self._difference, family):
-                restore = partial(asyncio.to_thread, _add_to_table, family, self._known[family], table)
+        for version, table in self._tables.items() if complete else ():
+            if wrong := await asyncio.to_thread(self._difference, version):
+                restore = partial(
+                    asyncio.to_thread, _add_to_table, version, self._known[version], table.write
+                )
                 found.append(Difference("firewall", str(table), wrong, restore))
         return found
 
-    def _difference(self, family: str) -> str:
-        table, known = self._tables[family], self._known[family]
+    def _difference(self, version: int) -> str:
+        table, known = self._tables[version], self._known[version]
         if is_router():
             table.remove()
             known.clear()
-        elif added := _links_in_table(family) - known:  # by ``Forwarding``, possibly in a previous daemon
+        elif added := _links_in_table(version) - known:  # by ``Forwarding``, possibly in a previous daemon
             known |= added
-            table.expect(_commands(family, known))  # the table should have these links now
+            table.expect(_commands(version, known))  # the table should have these links now
         return table.difference()
 
 
 def turn_off() -> None:
     """Undo ``Forwarding``, unless others forward by now. Blocking. Raises OSError and UserError."""
-    for family in _FAMILIES:
-        if links := _links_in_table(family):
-            settings = map(_sysctl_of, [*links, "default"]) if family == "ip" else [ipv6_forwarding.SETTING]
+    for version, table in NO_ROUTER.items():
+        if links := _links_in_table(version):
+            settings = map(_sysctl_of, [*links, "default"]) if version == 4 else [ipv6_forwarding.SETTING]
             if not is_router():
                 sysctl.write(dict.fromkeys(settings, "0"))
-            OwnedTable(TABLE, family).remove()
+            table.remove()
     if ipv6_forwarding.is_only_ours() and not _has_ipv6_bridge():
         sysctl.write({ipv6_forwarding.SETTING: "0"})
 
@@ -130,19 +131,21 @@ def _sysctl_of(link: str) -> str:
     return f"ipv4/conf/{link}/forwarding"
 
 
-def _links_in_table(family: str) -> set[str]:
-    return {text_of(key_of(member)) for member in OwnedTable(TABLE, family).members(_LINKS)}
+def _links_in_table(version: int) -> set[str]:
+    return {text_of(key_of(member)) for member in NO_ROUTER[version].members(_LINKS)}
 
 
-def _add_to_table(family: str, more: Iterable[str], table: OwnedTable | None = None) -> None:
-    if links := _links_in_table(family).union(more):
-        (table or OwnedTable(TABLE, family)).write(_commands(family, links))
+def _add_to_table(
+    version: int, more: Iterable[str], write: Callable[[list[nft.Command]], None] = nft.apply_here
+) -> None:
+    if links := _links_in_table(version).union(more):
+        write(_commands(version, links))
 
 
-def _commands(family: str, links: Collection[str]) -> list[nft.Command]:
+def _commands(version: int, links: Collection[str]) -> list[nft.Command]:
     """Frames within a bridge can pass the table, too, with that bridge as both links."""
     chain, out, rules = nft.Chain("forward", "forward"), meta("oifname"), []
     for link in sorted(links):
         between = [match(meta("iifname"), link), match(out, link, "!="), match(out, f"@{_LINKS}"), DROP]
         rules.append((chain.name, "until net.ipv4.ip_forward is 1", between))
-    return nft.whole_table(TABLE, [chain], rules, [nft.Set(_LINKS, "ifname", sorted(links))], family)
+    return NO_ROUTER[version].commands([chain], rules, [nft.Set(_LINKS, "ifname", sorted(links))])

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network
 
 from tulle.events import Save
+from tulle.host.firewall import tables
+from tulle.host.firewall.tables import OwnTables
 from tulle.host.netlink.interfaces import index_of
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import (
@@ -26,12 +28,12 @@ from tulle.host.nftables.expressions import (
     meta,
     prefix,
 )
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.state.store import Record
 from tulle.networks.docker_subnets import GWBRIDGE
 
-TABLE, KIND = "tulle-gwbridge", "docker-gwbridge"
+KIND = "docker-gwbridge"
+_BRIDGED, _ROUTED = tables.GWBRIDGE["bridge"], tables.GWBRIDGE["ip"]
 _FORWARD = nft.Chain("forward", "forward", "filter", -5)
 _POSTROUTING = nft.Chain("postrouting", "postrouting", "nat", 200)
 _ON_BRIDGE = match(meta("ibrname"), GWBRIDGE)
@@ -41,7 +43,8 @@ class GwbridgeIsolation:
     """Owns one table for bridged frames, and one for routed packets. It is a ``reconciler.Part``."""
 
     def __init__(self, records: Iterable[Record] = (), keep: Callable[[Save], None] = lambda _: None) -> None:
-        self._bridged, self._routed = OwnedTable(TABLE, "bridge"), OwnedTable(TABLE, "ip")
+        self._tables = OwnTables()  # not the daemon's, because these tables outlast it
+        self._bridged, self._routed = self._tables.own(_BRIDGED), self._tables.own(_ROUTED)
         self._subnet = next((IPv4Network(value.decode()) for kind, _, value in records if kind == KIND), None)
         self._keep, self._lock = keep, asyncio.Lock()
 
@@ -58,14 +61,13 @@ class GwbridgeIsolation:
             await self._write()
 
     async def differences(self, complete: bool) -> list[Difference]:
-        tables = self._bridged, self._routed
-        return [found for table in tables for found in await table.differences(complete, self._write)]
+        return await self._tables.changed(complete)
 
     async def _write(self) -> None:
         async with self._lock:
             for table, commands in (self._bridged, _bridged_table), (self._routed, _routed_table):
                 wanted = await asyncio.to_thread(commands, self._subnet) if self._subnet else []
-                await asyncio.to_thread(table.write, wanted)
+                await table.want(wanted)
 
 
 def is_supported() -> bool:
@@ -75,7 +77,7 @@ def is_supported() -> bool:
 
 def removal_warning() -> str:
     """What a user must know who stops tulle while the bridge stays; otherwise empty. Blocking."""
-    if index_of(GWBRIDGE) is None or not nft.exists(TABLE, "ip"):
+    if index_of(GWBRIDGE) is None or not _ROUTED.exists():
         return ""
     return (
         f"Docker's network {GWBRIDGE} stays. After a boot without tulle, swarm overlays can reach each other"
@@ -95,7 +97,7 @@ def _bridged_table(subnet: IPv4Network) -> list[nft.Command]:
     # Spare frames that were sent to the host: if br_netfilter is on anyway, it bridges them after DNAT.
     direct = match(meta("pkttype"), "host", "!=")
     rules = [(_FORWARD.name, "between containers", [*selector, direct, DROP]) for selector in selectors]
-    return nft.whole_table(TABLE, [_FORWARD], rules, family="bridge")
+    return _BRIDGED.commands([_FORWARD], rules)
 
 
 def _routed_table(subnet: IPv4Network) -> list[nft.Command]:
@@ -106,4 +108,4 @@ def _routed_table(subnet: IPv4Network) -> list[nft.Command]:
         (_FORWARD.name, "between containers", [from_bridge, to_bridge, NOT_TRANSLATED, DROP]),
         (_POSTROUTING.name, "hairpin to published ports", hairpin),
     ]
-    return nft.whole_table(TABLE, [_FORWARD, _POSTROUTING], rules, family="ip")
+    return _ROUTED.commands([_FORWARD, _POSTROUTING], rules)

@@ -39,6 +39,7 @@ from tulle.host.firewall import marks
 from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway, neighbour_rule
 from tulle.host.firewall.resolver_port import PRIVATE_PORTS
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
+from tulle.host.firewall.tables import HOST_ACCESS, OwnTables
 from tulle.host.netlink.own_interfaces import RESOLVER_6, bridge_index
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.netlink.reserved_subnets import change_routes, set_routes
@@ -65,13 +66,11 @@ from tulle.host.nftables.expressions import (
     tracked_destination,
 )
 from tulle.host.nftables.nfnetlink import key_of
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.networks.ipv6 import link_local_address, with_prefix
 
-TABLE = "tulle-host"
 _SETS = {4: "containers", 6: "containers6"}
 _ADMITTED, _MACHINES = "admitted", "machines"
 _MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
@@ -95,10 +94,10 @@ _LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), 32768, first
 class HostAccessTable:
     """A ``reconciler.Part``. Its table works while no daemon runs."""
 
-    def __init__(self, gateway: Gateway, port: int) -> None:
+    def __init__(self, own_tables: OwnTables, gateway: Gateway, port: int) -> None:
         """``port``: the mesh port. Connections to it are for other hosts, whatever address these have."""
         self._gateway, self._port = gateway, port
-        self._table = OwnedTable(TABLE, dynamic_sets=[_MACHINES])
+        self._table = own_tables.own(HOST_ACCESS)
         self._lock = asyncio.Lock()
         self.addresses: set[int] = set()
         """The IPv4 addresses of the containers that this host reaches."""
@@ -116,7 +115,7 @@ class HostAccessTable:
         return sorted(map(IPv4Address, machines & self.addresses))
 
     def _members(self, set_name: str) -> set[int]:
-        return {int.from_bytes(key_of(member), "big") for member in self._table.members(set_name)}
+        return {int.from_bytes(key_of(member), "big") for member in HOST_ACCESS.members(set_name)}
 
     async def change(self, reached: Set[int], gone: Set[int]) -> None:
         """Add and remove reachable container addresses. Raises OSError."""
@@ -163,7 +162,7 @@ class HostAccessTable:
         sets.append(nft.Set(_ADMITTED, "ipv4_addr", [str(IPv4Address(number)) for number in self.admitted]))
         machines = [str(IPv4Address(address)) for address in self._members(_MACHINES)]
         sets.append(nft.Set(_MACHINES, "ipv4_addr", machines, _MACHINE_OPTIONS))
-        self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._gateway, self._port), sets))
+        self._table.write(HOST_ACCESS.commands(_CHAINS, _rules(self._gateway, self._port), sets))
 
     def describe(self) -> list[KernelObject]:
         """What this host needs besides the table."""
@@ -174,9 +173,8 @@ class HostAccessTable:
         return await self._table.differences(complete, self._load)
 
 
-def remove() -> None:
-    """Remove the table and the routing rule, if they exist. Blocking. Raises OSError."""
-    OwnedTable(TABLE).remove()
+def remove_routing_rule() -> None:
+    """Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         _LAST_RESORT.remove(rtnl)
 

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from typing import NamedTuple
 
+from tulle.host.firewall import tables
 from tulle.host.firewall.vpn import sent_on
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import forget_addresses
@@ -34,7 +35,6 @@ from tulle.host.nftables.expressions import (
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import network_of
 
-TABLE = "tulle-overlaps"
 _CHAINS = (
     nft.Chain("sources"),
     nft.Chain("arriving", "prerouting", "filter", -306),
@@ -70,7 +70,7 @@ def table(
     for direction in (IS_REQUEST, IS_REPLY):
         leaving = [match(meta("oifname"), bridge), direction]
         rules += [("moving", "", [*leaving, matches, DROP]) for matches in _any_address("daddr", moving)]
-    return nft.whole_table(TABLE, _CHAINS, rules) if rules else []
+    return tables.OVERLAPS.commands(_CHAINS, rules)
 
 
 def _source_rules(sources: Sources) -> Iterator[nft.Rule]:

@@ -38,6 +38,7 @@ from tulle.host.firewall import marks, retry
 from tulle.host.firewall.forwarding import Forwarding
 from tulle.host.firewall.source_routing import SourceRouting
 from tulle.host.firewall.table import Firewall
+from tulle.host.firewall.tables import PUBLISHED
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import ConntrackEntry, Place, forget_udp
@@ -59,7 +60,7 @@ from tulle.host.nftables.expressions import (
     meta,
     prefix,
 )
-from tulle.host.nftables.owned_table import OwnedTable
+from tulle.host.nftables.owned_table import Table
 from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
@@ -71,7 +72,6 @@ log = logging.getLogger(__name__)
 
 K = TypeVar("K")
 
-TABLE = "tulle-published"
 MIN_GROUP = 16
 _GROUP_COMMENT = "ports from "
 _PRIORITY = -99
@@ -113,8 +113,8 @@ class PublishedPortsTable:
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall = firewall
         self._bridge = bridge
-        self._table = OwnedTable(TABLE, dynamic_sets=[retry.REFUSED])
-        self._source_routing = SourceRouting(bridge)
+        self._table = firewall.tables.own(PUBLISHED)
+        self._source_routing = SourceRouting(firewall.tables, bridge)
         self._lock = asyncio.Lock()
         self.addresses: Sequence[IPv4Network | IPv6Network] = ()
         """Ports open only at the host's addresses in these subnets, and at loopback; without any, at all
@@ -149,7 +149,7 @@ class PublishedPortsTable:
         """Continue with the table of a previous daemon. Raises OSError."""
         comments = await asyncio.to_thread(self._table.comments)
         self._adopted_comments = {comment.partition(_DIGEST)[0] for comment in comments}
-        self.adopted = await asyncio.to_thread(nft.exists, TABLE)
+        self.adopted = await asyncio.to_thread(PUBLISHED.exists)
         await self._firewall.set_publishes(self.adopted)
 
     def has_adopted(self, port: Port) -> bool:
@@ -432,16 +432,11 @@ def _set_neighbours(
             rtnl.send([netlink.forget_neighbour(index, ip) for ip in addresses(address)])
 
 
-async def remove() -> None:
-    """Remove the table, if there is one. Raises OSError."""
-    await asyncio.to_thread(OwnedTable(TABLE).remove)
-
-
-def table(forwards: Sequence[Forward], name: str, family: str, priority: int) -> list[nft.Command]:
+def table(forwards: Sequence[Forward], own_table: Table, priority: int) -> list[nft.Command]:
     """The commands that replace a table with the ports of one container."""
     rules = [rule for forward in forwards for rule in _rules(forward, is_inet=False)]
     chains = [chain._replace(priority=priority) for chain in _CHAINS]
-    return nft.whole_table(name, chains, [*rules, *_hook_rules(family)], family=family)
+    return own_table.commands(chains, [*rules, *_hook_rules(own_table.family)])
 
 
 def cluster_table(
@@ -449,7 +444,7 @@ def cluster_table(
 ) -> list[nft.Command]:
     """The commands that replace the table of all hosts' ports. For the options, see ``_hook_rules``."""
     all_rules = [*rules, *_common_rules(addresses, spares_listeners)]
-    return nft.whole_table(TABLE, [*_CHAINS, *retry.CHAINS], all_rules, [retry.SET])
+    return PUBLISHED.commands([*_CHAINS, *retry.CHAINS], all_rules, [retry.SET])
 
 
 def _common_rules(addresses: Sequence[IPv4Network | IPv6Network], spares_listeners: bool) -> list[nft.Rule]:

@@ -12,9 +12,9 @@ know containers' names. So the first refusal begins a grace period in which NXDO
 these clients ask again. Names that exist are not delayed.
 """
 
-import asyncio
 from collections.abc import Iterator
 
+from tulle.host.firewall.tables import RESOLVER, OwnTables
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import (
@@ -30,10 +30,7 @@ from tulle.host.nftables.expressions import (
     put,
     transport,
 )
-from tulle.host.nftables.owned_table import OwnedTable
-from tulle.host.reconcile.reconciler import Difference
 
-TABLE = "tulle-resolver"
 FOR_HOST = "127.0.53.53"
 """The address for the host's resolv.conf. Container engines copy that file without loopback addresses."""
 PRIVATE_PORTS = range(6753, 6763)
@@ -65,10 +62,10 @@ _OTHER_TRAFFIC: tuple[nft.Rule, ...] = (
 
 
 class ResolverPort:
-    """A ``reconciler.Part``. All methods raise OSError."""
+    """All methods raise OSError."""
 
-    def __init__(self) -> None:
-        self._table = OwnedTable(TABLE, dynamic_sets=(_GRACE.name, _REFUSING.name))
+    def __init__(self, own_tables: OwnTables) -> None:
+        self._table = own_tables.own(RESOLVER)
         self._checks_socket = True
         self._private_ports: dict[str, int] = {}  # by address
 
@@ -87,10 +84,7 @@ class ResolverPort:
     async def remove(self) -> None:
         """Remove the table, also one of a previous daemon."""
         self._private_ports.clear()
-        await asyncio.to_thread(self._table.remove)
-
-    async def differences(self, complete: bool) -> list[Difference]:
-        return await self._table.differences(complete, self._load)
+        await self._table.want([])
 
     async def _load(self) -> None:
         try:
@@ -105,8 +99,8 @@ class ResolverPort:
             for rule in _rules(address, private_port, checks_socket)
         ]
         sets = _GRACE, _REFUSING
-        commands = nft.whole_table(TABLE, _CHAINS, [*_OTHER_TRAFFIC, *rules, *_begin_grace_period()], sets)
-        await asyncio.to_thread(self._table.write, commands if rules else [])
+        commands = RESOLVER.commands(_CHAINS, [*_OTHER_TRAFFIC, *rules, *_begin_grace_period()], sets)
+        await self._table.want(commands)
         self._checks_socket = checks_socket
 
 

@@ -13,17 +13,16 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Any, NamedTuple
 
 from tulle.host.firewall.marks import PACKET
+from tulle.host.firewall.tables import UPLINKS, OwnTables
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import IS_REPLY, TRANSLATED, bits, match, meta, put, tracked_destination
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, OWN_TABLES, TO_TABLE
 
-TABLE = "tulle-uplinks"
 MAX_ADDRESSES = 127
 _SHIFT = 24
 _MASK = MAX_ADDRESSES << _SHIFT
@@ -77,9 +76,9 @@ class _Copy(NamedTuple):
 class SourceRouting:
     """A ``reconciler.Part``. The table and the copies exist while ports are published."""
 
-    def __init__(self, bridge: str) -> None:
+    def __init__(self, own_tables: OwnTables, bridge: str) -> None:
         self._bridge = bridge
-        self._table = OwnedTable(TABLE)
+        self._table = own_tables.own(UPLINKS)
         self._marks: dict[Address, int] | None = None
         """What the table has; None until this daemon has written or removed it."""
         self._is_wanted = False
@@ -117,14 +116,13 @@ class SourceRouting:
             rtnl.send(
                 [copy.request(netlink.NEWRULE, flags, self._bridge) for copy in sorted(wanted - actual)]
             )
-            self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._bridge, marks)) if marks else [])
+            self._table.write(UPLINKS.commands(_CHAINS, _rules(self._bridge, marks) if marks else ()))
             rtnl.send([copy.request(netlink.DELRULE, 0) for copy in actual - wanted])
         self._marks = marks
 
 
-def remove() -> None:
-    """Remove the table and the copies. Blocking. Raises OSError."""
-    OwnedTable(TABLE).remove()
+def remove_routing_rules() -> None:
+    """Blocking. Raises OSError."""
     _, _, actual = _read()
     with Rtnl() as rtnl:
         rtnl.send([copy.request(netlink.DELRULE, 0) for copy in actual])

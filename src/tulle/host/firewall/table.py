@@ -18,11 +18,10 @@ from ipaddress import IPv4Network, collapse_addresses, ip_address
 from typing import Any
 
 from tulle.errors import UserError
-from tulle.host.firewall import mss_clamping, vpn
+from tulle.host.firewall import mss_clamping, tables
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall.default_gateway import EGRESS_SETS, NO_EGRESS_SETS, Routed
 from tulle.host.firewall.foreign import (
-    docker_user,
     firewalld,
     firewalld_api,
     legacy_iptables,
@@ -46,22 +45,14 @@ from tulle.host.firewall.other_bridges import (
     machine_bridges,
     route_to_other_bridges,
 )
-from tulle.host.firewall.ruleset import (
-    ATTACHED,
-    OWN_TABLE,
-    PEERS,
-    Exposed,
-    FirewallConfig,
-    OtherHosts,
-    Wanted,
-)
+from tulle.host.firewall.ruleset import ATTACHED, PEERS, Exposed, FirewallConfig, OtherHosts, Wanted
+from tulle.host.firewall.tables import OwnTables
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
 from tulle.host.netlink.route_conflicts import host_routes
 from tulle.host.nftables import nft
 from tulle.host.nftables.nfnetlink import FAMILIES, key_of
 from tulle.host.nftables.nft import parse_networks
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
 from tulle.problems import Problem
 
@@ -78,6 +69,7 @@ class Firewall:
 
     def __init__(self, config: FirewallConfig) -> None:
         self.config = config
+        self.tables = OwnTables()
         self._lock = asyncio.Lock()
         # The daemon replaces these three callbacks.
         self.others: Callable[[], OtherHosts] = OtherHosts  # the hosts whose ports containers must not reach
@@ -86,7 +78,7 @@ class Firewall:
         self.has_ipv6_containers: Callable[[], bool] = lambda: True
 
         # tulle's own table
-        self._table = OwnedTable(OWN_TABLE)
+        self._table = self.tables.own(tables.MAIN)
         self._wanted = Wanted()
         self._peers: frozenset[str] = frozenset()  # the addresses from which tunnelled packets are accepted
         self._attached: frozenset[str] = frozenset()  # containers that reach only DNS and ping on this host
@@ -106,7 +98,7 @@ class Firewall:
         that object, so while it is the same, nothing needs to be compared. None forces a comparison."""
 
         # What only an administrator can permit
-        self.check = FirewallCheck()
+        self.check = FirewallCheck(self.tables)
         self.strict_forward_ports: list[range] | None = None
         """With StrictForwardPorts=yes, the only ports whose DNAT firewalld accepts; otherwise None."""
         self.blocked_by: Sequence[str] = ()
@@ -117,9 +109,8 @@ class Firewall:
         self._blocked_traffic: list[Problem] = []  # the other obstacles
         self._allowlists: list[Problem] = []  # an administrator's allowlists that tulle's rules defeat
 
-    async def start(self, exposed: Sequence[Exposed] = (), publishes: bool = False) -> None:
-        """Load the table. Addresses and networks in a previous daemon's sets are kept. ``publishes``: see
-        ``set_publishes``.
+    async def start(self, exposed: Sequence[Exposed] = ()) -> None:
+        """Load the table. Addresses and networks in a previous daemon's sets are kept.
 
         Raises UserError if the kernel has no nftables or rejects it.
         """
@@ -134,13 +125,12 @@ class Firewall:
                 can_reject = await asyncio.to_thread(nft.can_reject)
                 can_clamp = await asyncio.to_thread(mss_clamping.is_supported)
                 can_count = await asyncio.to_thread(nft.can_count)
-            self._docker_ports = await asyncio.to_thread(nft.exists, docker_user.TABLE, "ip")
-            has_clients = await asyncio.to_thread(nft.exists, vpn.TABLE)
+            self._docker_ports = await asyncio.to_thread(tables.DOCKER_PORTS[4].exists)
             self._wanted = Wanted(
                 tuple(exposed),
                 routed,
-                publishes=publishes,
-                has_clients=has_clients,
+                publishes=await asyncio.to_thread(tables.PUBLISHED.exists),
+                has_clients=await asyncio.to_thread(tables.CLIENTS.exists),
                 can_reject=can_reject,
                 can_clamp=can_clamp,
             )
@@ -445,7 +435,7 @@ class Firewall:
 
     def _read_sets(self) -> tuple[frozenset[str], frozenset[str], Routed]:
         """The peers, attached containers and networks in the kernel."""
-        members = self._table.members
+        members = tables.MAIN.members
         peers, attached = (
             frozenset(str(ip_address(key_of(member))) for name in names.values() for member in members(name))
             for names in (PEERS, ATTACHED)

@@ -22,6 +22,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import NamedTuple
 
 from tulle.host.firewall import marks
+from tulle.host.firewall.tables import CLIENTS
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import (
     NOTRACK,
@@ -39,7 +40,6 @@ from tulle.host.nftables.expressions import (
 from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import PREFIX
 
-TABLE = "tulle-clients"
 _CHAINS = (
     nft.Chain("passing"),
     nft.Chain("arriving", "prerouting", "filter", -301),  # before connection tracking
@@ -79,7 +79,7 @@ def table(
         ("forward", "lost marks", [match(meta(key), device), *is_lost, jump("passing")])
         for key in ("iifname", "oifname")
     ]
-    return nft.whole_table(TABLE, _CHAINS, [*rules, *hooks]) if rules else []
+    return CLIENTS.commands(_CHAINS, [*rules, *hooks]) if rules else []
 
 
 def _rules(

@@ -2,5 +2,5 @@
 
 Rules are data (``expressions``), which ``encoder`` translates for the kernel. ``nft`` applies commands in one
 transaction of ``nfnetlink``, and ``early_exit`` rearranges base chains for speed. ``owned_table`` keeps a
-table as tulle wrote it, and ``stale_tables`` removes tables that a saved ruleset has brought back.
+table as tulle wrote it.
 """

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
-from weakref import WeakSet
 
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.netlink.notifications import attributes
@@ -27,23 +26,38 @@ from tulle.host.reconcile.reconciler import Difference
 
 Addresses = Collection[IPv4Address | IPv6Address]
 _RULE_PLACE = nfnetlink.TABLE, nfnetlink.RULE_CHAIN, nfnetlink.RULE_HANDLE  # they identify a rule
-_owners: WeakSet["OwnedTable"] = WeakSet()
-_owners_lock = threading.Lock()
+_SET_FLAGS, _NOT_COMPARED = 3, 0x1 | 0x10
+"""An attribute of a set, and its flags "anonymous" and "timeout": nobody can change the first kind of set,
+and the second changes by itself."""
 
 
-class TableName(NamedTuple):
+class Table(NamedTuple):
+    """The name of a table. The methods that use the kernel block, and raise OSError."""
+
     family: str
     name: str
 
     def __str__(self) -> str:
         return f"the nftables table {self.family} {self.name}"
 
+    def commands(
+        self, chains: Iterable[nft.Chain], rules: Iterable[nft.Rule], sets: Iterable[nft.Set] = ()
+    ) -> list[nft.Command]:
+        """The commands that create or replace the table; none if it has no rules."""
+        rules = list(rules)
+        return nft.whole_table(self.name, chains, rules, sets, self.family) if rules else []
 
-def tables_in_use() -> set[TableName]:
-    """The tables that this process maintains. Blocks while a table is written."""
-    with _owners_lock:
-        owners = list(_owners)
-    return {owner.full_name for owner in owners if owner.is_in_use()}
+    def exists(self) -> bool:
+        return nft.exists(self.name, self.family)
+
+    def remove(self) -> None:
+        if self.exists():
+            nft.apply_here(nft.removal(self.name, self.family))
+
+    def members(self, name: str) -> list[bytes]:
+        """What a set has in the kernel."""
+        with NftSocket() as kernel:
+            return kernel.members(nfnetlink.FAMILIES[self.family], self.name, name)
 
 
 class _Listing:
@@ -82,7 +96,7 @@ class _Listing:
 
 
 class OwnedTable:
-    """One table, and what it should contain. All methods but ``differences`` block, and raise OSError.
+    """One table, and what it should contain. All methods raise OSError, and all but coroutines block.
 
     The kernel lists rules in a different form than it received them. So ``write`` notes only their number and
     the members of sets. The first listing with that number of rules becomes the ``_reference`` for later
@@ -90,11 +104,12 @@ class OwnedTable:
     kernel's *generation*, which counts the transactions on all tables, has not changed.
     """
 
-    def __init__(self, name: str, family: str = "inet", dynamic_sets: Collection[str] = ()) -> None:
-        """The members of ``dynamic_sets`` are not compared, because the table's own rules add them."""
-        self._dynamic_sets = dynamic_sets
-        self._name, self._family, self._family_id = name, family, nfnetlink.FAMILIES[family]
-        self._lock = threading.Lock()
+    def __init__(self, table: Table) -> None:
+        self.table, self._name, self._family_id = table, table.name, nfnetlink.FAMILIES[table.family]
+        self.wanted: Sequence[nft.Command] = ()  # see ``want``
+        self.was_written = False  # or removed, by this object
+        self._is_as_wanted = False
+        self._lock = threading.RLock()
         self._rule_count = 0
         """The number of rules that the table should have. With 0, it is not compared."""
         self._members: dict[str, set[tuple[int, bool]]] = {}
@@ -103,19 +118,31 @@ class OwnedTable:
         self._reference: _Listing | None = None
         self._intact_at = b""
         """The generation of the kernel's tables at the last comparison without a difference; b"": unknown."""
-        self.full_name = TableName(family, name)
-        with _owners_lock:
-            _owners.add(self)
 
     def __str__(self) -> str:
-        return str(self.full_name)
+        return str(self.table)
 
     def is_in_use(self) -> bool:
         with self._lock:
             return self._rule_count > 0
 
+    async def want(self, commands: Sequence[nft.Command]) -> None:
+        """Like ``write``, unless nothing changes. ``restore`` then repeats it."""
+        await asyncio.to_thread(self._want, commands)
+
+    def _want(self, commands: Sequence[nft.Command]) -> None:
+        with self._lock:
+            if commands != self.wanted or not self._is_as_wanted:
+                self.wanted, self._is_as_wanted = commands, False
+                self.restore()
+
+    def restore(self) -> None:
+        with self._lock:
+            self.write(self.wanted)
+            self._is_as_wanted = True
+
     def write(self, commands: Sequence[nft.Command]) -> None:
-        """Replace the table (``nft.whole_table``) in one transaction. Without commands, remove it."""
+        """Replace the table (``Table.commands``) in one transaction. Without commands, remove it."""
         if not commands:
             self.remove()
             return
@@ -132,16 +159,11 @@ class OwnedTable:
         with self._lock:
             self._expect(nft.encode(commands))
 
-    def remove(self) -> None:
+    def remove(self, if_unused: bool = False) -> None:
         with self._lock:
-            if nft.exists(self._name, self._family):
-                nft.apply_here(nft.removal(self._name, self._family))
-            self._expect(())
-
-    def members(self, name: str) -> list[bytes]:
-        """What a set has in the kernel."""
-        with NftSocket() as kernel:
-            return kernel.members(self._family_id, self._name, name)
+            if not (if_unused and self._rule_count):
+                self.table.remove()
+                self._expect(())
 
     def counters(self) -> dict[str, int]:
         """The packets that each named counter has seen since the table was written."""
@@ -188,7 +210,7 @@ class OwnedTable:
             removals = [Message(DELRULE, self._family_id, place, 0) for place in places]
             additions = [
                 message._replace(flags=message.flags | ECHO) if message.kind == NEWRULE else message
-                for message in nft.encode(nft.contents(self._name, (), rules, family=self._family))
+                for message in nft.encode(nft.contents(self._name, (), rules, family=self.table.family))
             ]
             if not removals and not additions:
                 return True
@@ -220,7 +242,7 @@ class OwnedTable:
 
     def _expect(self, messages: Sequence[Message]) -> None:
         self._rule_count = sum(message.kind == NEWRULE for message in messages)
-        self._reference, self._members = None, {}
+        self._reference, self._members, self.was_written = None, {}, True
         self._expect_members(messages)
 
     def _expect_members(self, messages: Iterable[Message]) -> None:
@@ -228,11 +250,12 @@ class OwnedTable:
         for message in messages:
             if message.kind not in (NEWSET, NEWSETELEM, DELSETELEM):
                 continue
-            name = nfnetlink.text_of(dict(attributes(message.body))[nfnetlink.SET_NAME])
-            if name == nft.NO_NAME or name in self._dynamic_sets:  # nobody can change unnamed sets
-                continue
-            members = self._members.setdefault(name, set())
-            if message.kind != NEWSET:
+            found = dict(attributes(message.body))
+            name = nfnetlink.text_of(found[nfnetlink.SET_NAME])
+            if message.kind == NEWSET:
+                if not int.from_bytes(found[_SET_FLAGS]) & _NOT_COMPARED:
+                    self._members[name] = set()
+            elif (members := self._members.get(name)) is not None:
                 change = members.difference_update if message.kind == DELSETELEM else members.update
                 change(map(nft.limit_of, nfnetlink.members_in(message)))
 

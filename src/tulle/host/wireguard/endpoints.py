@@ -20,16 +20,15 @@ from msgspec import structs
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import CorrectEndpoint
 from tulle.host.concurrency.checks import Check
+from tulle.host.firewall.tables import ROAMING, OwnTables
 from tulle.host.firewall.wireguard_rules import rewriting
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import ACCEPT, DROP, field, match, put
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.wireguard.device import Wireguard
 from tulle.mesh.peer_addresses import is_ipv6
 
 log = logging.getLogger(__name__)
 
-TABLE = "tulle-roaming"
 HOLD = 2
 """Seconds for which the rules apply: longer than a round trip."""
 BUSY_INTERVAL, IDLE_INTERVAL = 4.0, 60.0
@@ -45,9 +44,11 @@ _CHAIN = nft.Chain("arriving", "input", "filter", 312)
 class EndpointReconciler:
     """Carries out corrections (*orders*), and gives ``report`` the kernel's endpoints, by public key."""
 
-    def __init__(self, device: Wireguard, report: Callable[[Mapping[bytes, UdpAddress]], None]) -> None:
+    def __init__(
+        self, own_tables: OwnTables, device: Wireguard, report: Callable[[Mapping[bytes, UdpAddress]], None]
+    ) -> None:
         self._device, self._report = device, report
-        self._table = OwnedTable(TABLE)
+        self._table = own_tables.own(ROAMING)
         self._pending: dict[bytes, CorrectEndpoint] = {}
         self._next_reading = -math.inf
         self.check = Check("the endpoints of WireGuard", self._reconcile, IDLE_INTERVAL, debounce=_DEBOUNCE)
@@ -69,7 +70,7 @@ class EndpointReconciler:
             rules = [rule for order in orders for rule in _rules(order)]
             # All rules match WireGuard's port through this set, so they end when its element expires.
             ports = nft.Set("held", "inet_service", [port], {"flags": ["timeout"], "timeout": HOLD})
-            await asyncio.to_thread(self._table.write, nft.whole_table(TABLE, [_CHAIN], rules, [ports]))
+            await asyncio.to_thread(self._table.write, ROAMING.commands([_CHAIN], rules, [ports]))
             self._device.restore_endpoints([order.key for order in orders])
             await asyncio.sleep(HOLD)
         await asyncio.to_thread(self._table.remove)

@@ -35,21 +35,19 @@ import msgspec
 
 from tulle.datapath.relay_tables import ALIAS_PORTS, FORWARDED, RelayClient, RelayedPath, RelayTables
 from tulle.datapath.wireguard import PORT_OFFSET
+from tulle.host.firewall.tables import RELAY, OwnTables
 from tulle.host.firewall.wireguard_rules import datagram_bytes, message_forms, rewriting
 from tulle.host.netlink import interfaces
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import ACCEPT, DROP, Expression, field, jump, match, put
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Difference
-from tulle.host.wireguard import endpoints, fair_queue
+from tulle.host.wireguard import fair_queue
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
-TABLE = "tulle-relay"
-_FAMILIES = "ip", "ip6"
-"""The family inet has no ``dup``."""
+TABLE = RELAY[4].name
 _CHAINS = (
     nft.Chain("receivers"),
     nft.Chain("senders"),
@@ -75,10 +73,10 @@ class RelayRules:
     first.
     """
 
-    def __init__(self, mesh_port: int, set_gro: Callable[[bool], None]) -> None:
+    def __init__(self, own_tables: OwnTables, mesh_port: int, set_gro: Callable[[bool], None]) -> None:
         """Takes over the tables of an earlier daemon. Blocking. Raises OSError."""
         self._port, self._set_gro = mesh_port, set_gro
-        self._owned = {family: OwnedTable(TABLE, family) for family in _FAMILIES}
+        self._owned = {table.family: own_tables.own(table) for table in RELAY.values()}
         self._lock = threading.Lock()
         self._is_written = False
         self._rejection, self._rejected_at = "", 0.0
@@ -150,18 +148,9 @@ class RelayRules:
     def _write(self) -> None:
         with self._lock:
             self._is_written = False
-            for family, table in self._owned.items():
-                rules = _rules(self.tables, family, self._port)
-                table.write(nft.whole_table(TABLE, _CHAINS, rules, family=family) if rules else [])
+            for family, owned in self._owned.items():
+                owned.write(owned.table.commands(_CHAINS, _rules(self.tables, family, self._port)))
             self._is_written = True
-
-
-def remove_tables() -> None:
-    """Also removes the programs for ``fq``, and the table of ``endpoints``. Blocking. Raises OSError."""
-    fair_queue.remove_programs()
-    OwnedTable(endpoints.TABLE).remove()
-    for family in _FAMILIES:
-        OwnedTable(TABLE, family).remove()
 
 
 def _rules(tables: RelayTables, family: str, mesh_port: int) -> list[nft.Rule]:

@@ -14,13 +14,13 @@ from tulle.host.containers.bridge import RESOLVER_TABLE
 from tulle.host.firewall import vpn as rules
 from tulle.host.firewall.forwarding import Forwarding
 from tulle.host.firewall.table import Firewall
+from tulle.host.firewall.tables import CLIENTS
 from tulle.host.firewall.vpn import Segment
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import device_name
 from tulle.host.netlink.requests import MAIN_TABLE, Request, Rtnl
 from tulle.host.netlink.reserved_subnets import METRIC
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import KernelObject, differences, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.wireguard.netlink import Peer, WireguardSocket
@@ -47,7 +47,7 @@ class ClientTunnels:
         self._bridge, self._device = bridge, device_name(bridge)
         self._tunnels: Sequence[Tunnel] | None = None
         """None until the first ``use``: the kernel still has the previous daemon's tunnels."""
-        self._table = OwnedTable(rules.TABLE)
+        self._table = firewall.tables.own(CLIENTS)
         self._lock = asyncio.Lock()
 
     async def use(self, tunnels: Sequence[Tunnel]) -> None:
@@ -72,7 +72,7 @@ class ClientTunnels:
                 return []
             if await asyncio.to_thread(lambda: differences(self._describe(tunnels))):
                 return [Difference("route", "the routes to VPN clients", "were changed", self._restore)]
-            return await self._table.differences(complete, self._restore)
+            return []
 
     async def _restore(self) -> None:
         async with self._lock:
@@ -82,7 +82,7 @@ class ClientTunnels:
         clients: dict[Segment, list[IPv4Address]] = {}
         for tunnel in tunnels:
             clients.setdefault(tunnel.segment, []).append(tunnel.address)
-        await asyncio.to_thread(self._table.write, rules.table(clients, self._device, self._bridge, self.dns))
+        await self._table.want(rules.table(clients, self._device, self._bridge, self.dns))
         await self._firewall.set_has_clients(bool(tunnels))
         await asyncio.to_thread(restore, self._describe(tunnels))
 
@@ -162,8 +162,3 @@ class _Routes:
         index = interfaces.index_of(self.device) or 0
         route = netlink.on_link_route(index, ip_network(address), table=self.table)
         return Request(route.kind, route.flags, route.fields, [*route.attributes, ("RTA_PRIORITY", METRIC)])
-
-
-async def remove_client_rules() -> None:
-    """Remove the table, if there is one. Peers and routes are removed with the device. Raises OSError."""
-    await asyncio.to_thread(OwnedTable(rules.TABLE).remove)

@@ -21,7 +21,7 @@ from enum import StrEnum, auto
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses
 from typing import NamedTuple
 
-from tulle.host.firewall import marks
+from tulle.host.firewall import marks, tables
 from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway, Routed
 from tulle.host.maps.egress import GATEWAY_MAC
 from tulle.host.netlink.own_interfaces import RESOLVER_6
@@ -49,7 +49,6 @@ from tulle.host.nftables.expressions import (
 from tulle.host.nftables.nft import Chain, Rule
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
 
-TABLE = "tulle-check"
 FAMILIES = {4: "ip", 6: "ip6"}
 """Each IP version has a table, because a firewall can block one and not the other."""
 
@@ -160,7 +159,7 @@ def table(
         for name, members in subnets.items()
     ]
     rules = _Rules(version, gateway, exposed if version == 4 else ())
-    return nft.whole_table(TABLE, CHAINS, rules.all(), sets, FAMILIES[version])
+    return tables.CHECK[version].commands(CHAINS, rules.all(), sets)
 
 
 class _Rules:

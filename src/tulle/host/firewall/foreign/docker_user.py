@@ -14,6 +14,7 @@ from typing import NamedTuple
 from tulle.host.firewall import marks
 from tulle.host.firewall.foreign.default_deny import USER_CHAIN
 from tulle.host.firewall.foreign.foreign_rules import Condition, Field, ForeignRule, ForeignTable, single
+from tulle.host.firewall.tables import DOCKER_PORTS
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import (
     ACCEPT,
@@ -28,7 +29,6 @@ from tulle.host.nftables.expressions import (
 )
 from tulle.networks.docker_subnets import GWBRIDGE
 
-TABLE = "tulle-ports-docker"
 _CHAINS = nft.Chain("before", "forward", "filter", -1), nft.Chain("after", "forward", "filter", 1)
 
 
@@ -107,8 +107,7 @@ def commands(containers: list[PortAddresses], client_bridges: Sequence[str] = ()
     ``client_bridges``: the bridges whose packets are treated like those of external clients. Packets from
     other bridges stay with Docker's rules, which isolate its networks.
     """
-    rules = list(_rules(containers, client_bridges))
-    return nft.whole_table(TABLE, _CHAINS, rules, family="ip") if containers else []
+    return DOCKER_PORTS[4].commands(_CHAINS, _rules(containers, client_bridges) if containers else ())
 
 
 def gwbridge_addresses(comments: Iterable[str]) -> dict[str, IPv4Address]:

@@ -4,8 +4,8 @@ import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tulle.host.firewall.foreign.nft_rules import DROP, chain_name, number_of, parse_rule
-from tulle.host.firewall.ruleset import OWN_TABLE
+from tulle.host.firewall import tables
+from tulle.host.firewall.foreign.nft_rules import DROP, FAMILY_NAMES, chain_name, number_of, parse_rule
 from tulle.host.netlink.notifications import attributes
 from tulle.host.nftables.nfnetlink import (
     CHAIN_COUNTERS,
@@ -21,6 +21,7 @@ from tulle.host.nftables.nfnetlink import (
     NftSocket,
     text_of,
 )
+from tulle.host.nftables.owned_table import Table
 
 
 class _Dropping(NamedTuple):
@@ -61,8 +62,12 @@ def _drops() -> Iterator[tuple[_Dropping, int]]:
 def _of_others(messages: list[Message]) -> Iterator[tuple[Message, dict[int, bytes]]]:
     for message in messages:
         found = dict(attributes(message.body))
-        if message.family in FAMILIES.values() and not text_of(found[TABLE]).startswith(OWN_TABLE):
+        if message.family in FAMILIES.values() and not _is_own(message.family, text_of(found[TABLE])):
             yield message, found
+
+
+def _is_own(family: int, name: str) -> bool:
+    return tables.lifetime_of(Table(FAMILY_NAMES[family], name)) is not None
 
 
 def _packets(counter: bytes) -> int:

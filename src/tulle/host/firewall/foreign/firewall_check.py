@@ -12,9 +12,11 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
+from tulle.host.firewall import tables
 from tulle.host.firewall.default_gateway import Gateway, Routed
 from tulle.host.firewall.foreign import checkpoints
 from tulle.host.firewall.foreign.outcome import Counts, Outcome
+from tulle.host.firewall.tables import OwnTables
 from tulle.host.nftables.owned_table import OwnedTable
 
 log = logging.getLogger(__name__)
@@ -28,15 +30,12 @@ _Networks = tuple[Routed, Sequence[IPv4Network]]
 class FirewallCheck:
     """Reconciles the counting tables, and feeds ``outcome``. It does nothing until ``start``."""
 
-    def __init__(self) -> None:
-        self.outcome = Outcome()
-        self._tables = {
-            version: OwnedTable(checkpoints.TABLE, family) for version, family in checkpoints.FAMILIES.items()
-        }
+    def __init__(self, own_tables: OwnTables) -> None:
+        self.outcome, self._own_tables = Outcome(), own_tables
+        self._written: list[OwnedTable] = []
         self._lock = asyncio.Lock()
         self._gateway: Gateway | None = None
         self._networks: _Networks | None = None  # for which the tables were last written
-        self._is_written = False
 
     def start(self, gateway: Gateway) -> None:
         self._gateway = gateway
@@ -69,26 +68,24 @@ class FirewallCheck:
             try:
                 await asyncio.to_thread(self._remove)
             except OSError as error:
-                log.warning("the table %s stays until the next start: %s", checkpoints.TABLE, error)
+                log.warning("the tables of the firewall check stay until the next start: %s", error)
 
     def _read(self) -> Counts:
         """Empty if the check has paused, or another process has changed or removed a table."""
-        tables = self._tables.values()
-        if not self._is_written or any(table.difference() for table in tables):
+        if any(table.difference() for table in self._written):
             return {}
-        return {name: packets for table in tables for name, packets in table.counters().items()}
+        return {name: packets for table in self._written for name, packets in table.counters().items()}
 
     def _write(self, gateway: Gateway, networks: _Networks) -> None:
-        self._is_written = True
-        for version, table in self._tables.items():
+        self._written = [self._own_tables.own(table) for table in tables.CHECK.values()]
+        for version, table in zip(tables.CHECK, self._written, strict=True):
             table.write(checkpoints.table(version, gateway, *networks))
         self._networks = networks
 
     def _remove(self) -> None:
-        if self._is_written:
-            for table in self._tables.values():
-                table.remove()
-            self._is_written = False
+        for table in self._written:
+            table.remove()
+        self._written = []
 
 
 def _all_packets() -> int:

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from tulle.host.firewall import forwarding, gwbridge_isolation, marks
-from tulle.host.firewall.foreign import chain_policy, checkpoints
+from tulle.host.firewall import marks
+from tulle.host.firewall.foreign import chain_policy
 from tulle.host.firewall.foreign.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.foreign.chain_policy import ChainPlan
 from tulle.host.firewall.foreign.foreign_rules import (
@@ -27,8 +27,7 @@ from tulle.host.firewall.foreign.foreign_rules import (
 from tulle.host.firewall.foreign.legacy_iptables import SYSTEM_PATH
 from tulle.host.firewall.foreign.nft_conditions import Decoder
 from tulle.host.firewall.foreign.nft_rules import DROP, FAMILY_NAMES, number_of, parse_rule, part_of
-from tulle.host.firewall.pods import POLICY_TABLE
-from tulle.host.firewall.ruleset import OWN_TABLE
+from tulle.host.firewall.tables import lifetime_of
 from tulle.host.netlink.netlink_socket import attribute, name_bytes
 from tulle.host.netlink.notifications import attributes
 from tulle.host.nftables import nft
@@ -52,14 +51,12 @@ from tulle.host.nftables.nfnetlink import (
     NftSocket,
     text_of,
 )
-from tulle.host.nftables.owned_table import tables_in_use
+from tulle.host.nftables.owned_table import Table
 
 _FAMILIES = "ip", "ip6", "inet", "bridge"
 _HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output", 4: "postrouting"}
 _HOOK_NUMBER, _CHAIN_TYPE = 1, 7
-_OWN_TABLES = OWN_TABLE, POLICY_TABLE, checkpoints.TABLE, forwarding.TABLE, gwbridge_isolation.TABLE
-"""They can exist while ``tables_in_use`` does not list them."""
-_SKIPPED_TABLES = *_OWN_TABLES, "kube-proxy"
+_SKIPPED_TABLE = "kube-proxy"
 """kube-proxy's table has no default deny, and grows with the cluster."""
 _IPTABLES_TABLES = "filter", "raw", "mangle", "security"
 _MAX_RETRIES = 5
@@ -151,13 +148,12 @@ def _with_comment(rule: ForeignRule, bridge: str) -> ForeignRule:
 def read_tables(bridge: str, former: Sequence[NftTable] = ()) -> list[NftTable]:
     """The tables with which other processes filter packets. Blocking. Raises OSError."""
     known = {(FAMILIES[table.family], table.name): table.cache for table in former}
-    own_tables = tables_in_use()
     base_chains: dict[tuple[int, str], list[BaseChain]] = {}
     with NftSocket() as kernel:
         for message in kernel.dump(GETCHAIN):
             found = dict(attributes(message.body))
             family, table = FAMILY_NAMES.get(message.family), text_of(found.get(TABLE, b""))
-            if family not in _FAMILIES or table in _SKIPPED_TABLES or (family, table) in own_tables:
+            if family not in _FAMILIES or table == _SKIPPED_TABLE or lifetime_of(Table(family, table)):
                 continue
             if (chain := _filter_chain(family, found)) is not None:
                 base_chains.setdefault((message.family, table), []).append(chain)

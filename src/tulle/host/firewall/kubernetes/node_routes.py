@@ -23,6 +23,7 @@ from typing import ClassVar, NamedTuple
 import msgspec
 
 from tulle.host.firewall import marks
+from tulle.host.firewall.tables import NODES
 from tulle.host.netlink import conntrack, interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
@@ -40,11 +41,9 @@ from tulle.host.nftables.expressions import (
     match,
     meta,
 )
-from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.objects import KernelObject, Sysctl
 from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, RoutingRules, Rule
 
-TABLE = "tulle-nodes"
 _ROUTING_TABLE, _REPLY_TABLE = 6787, 6788
 # The mark ``OF_HOST`` selects the route through the pod network.
 _RULES = RoutingRules((Rule(_ROUTING_TABLE, marks.OF_HOST, marks.MASK),), _ROUTING_TABLE)
@@ -127,7 +126,7 @@ class Selection(NamedTuple):
     def table(self) -> list[nft.Command]:
         members = {"routed": self.next_hops.keys(), "public": self.public, "nodes": self.nodes}
         sets = [nft.Set(name, "ipv4_addr", list(map(str, sorted(members[name])))) for name in members]
-        return nft.whole_table(TABLE, _CHAINS, self._rules(), sets, family="ip")
+        return NODES.commands(_CHAINS, self._rules(), sets)
 
     def forget_misrouted_flows(self) -> None:
         """Delete the UDP conntrack entries with an outdated path, which they keep while the client sends."""
@@ -212,9 +211,9 @@ def link_of_neighbour(address: IPv4Address) -> str:
 
 def remove(bridge: str) -> None:
     """Remove all of this, if it exists."""
-    if nft.exists(TABLE, "ip") and sysctl.read(_source_check(bridge)) is not None:
+    if NODES.exists() and sysctl.read(_source_check(bridge)) is not None:
         sysctl.write({_source_check(bridge): "0"})
-    OwnedTable(TABLE, "ip").remove()
+    NODES.remove()
     with Rtnl() as rtnl:
         for rules, table in ((_RULES, _ROUTING_TABLE), (_REPLY_RULES, _REPLY_TABLE)):
             rules.remove(rtnl)

@@ -23,7 +23,8 @@ from typing import Any, NamedTuple
 
 from tulle.host.firewall.kubernetes import pods_denied
 from tulle.host.firewall.kubernetes.pods_denied import PROTOCOLS, SUBJECT
-from tulle.host.firewall.pods import POLICY_FAMILIES, POLICY_TABLE, remove_policy_tables
+from tulle.host.firewall.pods import POLICY_TABLE, remove_policy_tables
+from tulle.host.firewall.tables import PODS
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.nftables import nfnetlink, nft
 from tulle.host.nftables.encoder import IPV4, IPV6, LINK_NAME, PORT, number, text
@@ -173,7 +174,7 @@ class PolicyTables:
 
     def __init__(self, bridge: str, support: KernelSupport) -> None:
         self._support, self._skeleton = support, _skeleton(bridge, support)
-        self._families = POLICY_FAMILIES if support.bridge else ("inet",)
+        self._families = tuple(PODS) if support.bridge else ("inet",)
         # It stays open: closing waits until the kernel has freed what the last transaction removed.
         self._kernel = NftSocket()
         # What the kernel has.
