@@ -148,7 +148,10 @@ class Client:
             elsewhere = single_instance.find()
             if elsewhere is not None and elsewhere.socket not in (None, self.path):
                 return NotRunning(f"nothing answers on {self.path}, but {elsewhere}; give its --socket")
-            advice = "start it with `tulle up`; a new host needs `tulle init` or `tulle join`"
+            advice = (
+                "start it with `tulle up`, or without systemd with `tulle daemon run`; a new host needs"
+                " `tulle init` or `tulle join`"
+            )
             if self._command != "tulle":
                 advice = f"start it with `{self._command} launch`, or `systemctl start tulle` for a service"
             if in_daemon_pod():

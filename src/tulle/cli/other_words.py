@@ -129,6 +129,8 @@ def _option_hint(ctx: click.Context, option: str) -> str:
             return "`tulle join --invitation TOKEN ADDRESS` uses a join token"
         if option != "--password" and any(option == flag.spelling for flag in FLAGS):
             return f"`tulle set {option}` changes that option, before or after this command"
+    if option == "--token" and ctx.info_name == "run":
+        return "--invitation takes a join token"
     if option == "--closed" and ctx.info_name == "create":
         return "use --default-deny"
     has_json = any("--json" in param.opts for param in ctx.command.params)

@@ -1,5 +1,6 @@
-"""Prints why a command waits."""
+"""Prints what a command waits for, and why."""
 
+import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
@@ -9,6 +10,12 @@ from tulle.cli.session import note
 from tulle.errors import UserError
 
 TIMEOUT = 2.0
+
+
+def show_step(text: str) -> None:
+    """Tell a user at a terminal what a slow command does next. Logs of scripts get only the result."""
+    if sys.stderr is not None and sys.stderr.isatty():
+        note(f"{text}...")
 
 
 @contextmanager

@@ -81,6 +81,10 @@ def test_a_refused_join_changes_nothing_and_can_be_repeated(lab: Lab) -> None:
         said = second.refuses("join", "--password-file", file, first.address).stderr
         assert "no host has admitted this host, so nothing has changed: " in said
         assert "another password" in said
+        assert not second.state.exists(), "no daemon was started for that"
+        token = first.json("host", "invite")
+        first.tulle("token", "rm", token["id"])
+        assert "was cancelled" in second.refuses("join", "--token", token["invitation"], first.address).stderr
         assert "the daemon is not running" in second.refuses("status").stderr
         assert "tulle" not in second.run("ip", "link").stdout
         assert {file.name for file in second.state.iterdir()} <= {"lock", "wait", "tulle.log"}

@@ -75,6 +75,8 @@ def test_namespaces_are_completed_without_a_daemon(monkeypatch: pytest.MonkeyPat
         ("help port ", "ls add rm"),
         ("help status ", ""),
         ("set --unset metr", "metrics-addr"),
+        ("set --log-level d", "debug"),
+        ("init --container-ipv6 ", "always on-request"),
     ],
 )
 def test_values_are_completed(daemon: FakeDaemon, line: str, words: str) -> None:

@@ -142,9 +142,7 @@ def _leave(session: Session, force: bool) -> bool:
         response = client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
     except NotRunning:
         modified = remove_leftovers(session)
-        inform(
-            "no daemon was running: everything was removed from this machine, but other hosts do not know it"
-        )
+        inform("no daemon was running, so the other hosts do not know that this host has left")
         _note_all(instructions(cut_off.read()))
         return modified
     # Before the wait, because in tulle's own container this command exits with the daemon.

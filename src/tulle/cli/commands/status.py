@@ -10,6 +10,7 @@ import click
 from tulle import __version__
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.cli.commands.health_check import health_check
+from tulle.cli.commands.host_names import names_by_label
 from tulle.cli.completion import complete_containers
 from tulle.cli.plain_status import may_have_pending_options
 from tulle.cli.program_name import WEAVE
@@ -182,11 +183,12 @@ def ps(session: Session, containers: tuple[str, ...], as_json: bool) -> None:
 @pass_session
 def version(session: Session, as_json: bool) -> None:
     """Print the versions of this program, the running daemon and all other hosts."""
-    daemon, others, problem = None, [], "not running"
+    daemon, others, names, problem = None, [], {}, "not running"
     try:
         report = session.client.get_json("report")
         daemon, own = report["Version"], report["Router"]["Name"]
         others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != own]
+        names = names_by_label(report)
     except NotRunning:
         pass
     except UserError as error:
@@ -200,4 +202,5 @@ def version(session: Session, as_json: bool) -> None:
     from tulle.report.schema import label
 
     for peer in others:
-        say(f"{label(peer['Name'], peer['NickName'])} {peer.get('TulleVersion') or 'unknown'}")
+        host = label(peer["Name"], peer["NickName"])
+        say(f"{names.get(host, host)} {peer.get('TulleVersion') or 'unknown'}")

@@ -4,7 +4,9 @@ import time
 from pathlib import Path
 from typing import Any
 
+from tulle.cli.progress import show_step
 from tulle.cli.session import Session
+from tulle.errors import UserError
 
 TIMEOUT = 30.0
 """Seconds in which a new host must have a connection."""
@@ -29,6 +31,8 @@ def wait_for_admission(session: Session) -> str:
     """
     password = Path(session.state_dir, "password")
     started = last_not_refused = time.monotonic()
+    show_step("waiting for a host of the cluster to admit this host")
+    shown = False
     while True:
         report = session.client.get_json("report")
         router = report["Router"]
@@ -41,7 +45,14 @@ def wait_for_admission(session: Session) -> str:
             last_not_refused = now
         if now - started > TIMEOUT or now - last_not_refused > REFUSAL_TIMEOUT:
             return "" if is_connected else _reasons(connections, router["Port"])
+        if not (shown or is_connected) and any(connection.get("Reason") for connection in connections):
+            show_step(f"{_reasons(connections, router['Port'])}; retrying")
+            shown = True
         time.sleep(_PAUSE)
+
+
+def not_admitted(reason: str) -> UserError:
+    return UserError(f"no host has admitted this host, so nothing has changed: {reason}")
 
 
 def _has_lease(report: Any) -> bool:

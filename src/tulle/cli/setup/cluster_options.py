@@ -18,9 +18,10 @@ from typing import NamedTuple
 import click
 import msgspec
 
+from tulle.cli.progress import show_step
 from tulle.cli.service.service_options import current_options
 from tulle.cli.session import note
-from tulle.cli.setup.admission import TIMEOUT, check_reachability
+from tulle.cli.setup.admission import TIMEOUT, check_reachability, not_admitted
 from tulle.config.options import DEFAULT_RANGE, LaunchOptions, is_same, parse_options
 from tulle.config.shared_options import LEARNED
 from tulle.errors import BadMessage, UserError
@@ -52,7 +53,8 @@ def completed(
 ) -> dict[str, str | None]:
     """The options of the command line, and the cluster's value for each that is missing.
 
-    Raises UserError if no peer can be reached, because this host must not join later without the options.
+    Raises UserError if the peers refuse the password, or if none can be reached: this host must not join
+    later without the options.
     """
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=True)
     return {**shared, **without_defaults(learned), **_given(shared)}
@@ -90,24 +92,31 @@ def _port(shared: Mapping[str, str | None], credentials: Credentials, settings: 
 def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool) -> dict[str, str]:
     """The cluster's options by field. Empty if its hosts refuse; the daemon later reports that refusal.
 
-    ``insist``: retry for a while if no peer can be reached, and then raise UserError.
+    ``insist``: retry for a while if no peer can be reached, and then raise UserError. Also raise it
+    immediately if all peers refuse, unless that is for a join token, which they may not have heard of yet.
     """
-    deadline = time.monotonic() + TIMEOUT
+    deadline, shown = time.monotonic() + TIMEOUT, False
+    show_step(f"connecting to {', '.join(peers)}")
     while True:
-        failures = []
+        failures, refusals = [], []
         for peer in peers:
             target = parse_target(peer)
             try:
                 return _options_in(_features_of((target.host, target.port or port), credentials), peer)
-            except BadMessage:
-                continue
+            except BadMessage as error:
+                refusals.append(f"{peer}: {error}")
             except OSError as error:
                 failures.append(f"{peer}: {(error.strerror or str(error)).lower()}")
-        if len(failures) < len(peers) or not insist:  # a peer without a failure has refused
+        if insist and not (failures or credentials.invitation):
+            raise not_admitted("; ".join(refusals))
+        if refusals or not insist:
             return {}
+        reasons = "; ".join([*failures, check_reachability(port)])
         if time.monotonic() > deadline:
-            reasons = "; ".join([*failures, check_reachability(port)])
-            raise UserError(f"no host has admitted this host, so nothing has changed: {reasons}")
+            raise not_admitted(reasons)
+        if not shown:
+            show_step(f"{reasons}; retrying for up to {TIMEOUT:.0f} seconds")
+            shown = True
         time.sleep(_PAUSE)
 
 

@@ -1,5 +1,5 @@
-"""Finds the cluster's password for ``daemon run`` (released as ``launch``). No host runs unencrypted if a
-user tried to set a password.
+"""Finds the cluster's password for ``daemon run``. No host runs unencrypted if a user tried to set a
+password.
 """
 
 import os

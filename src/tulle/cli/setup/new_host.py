@@ -15,12 +15,13 @@ from pathlib import Path
 import click
 
 from tulle.cli.interruptions import interruptible
+from tulle.cli.progress import show_step
 from tulle.cli.service import service, service_settings
 from tulle.cli.service.service_options import configured_path
 from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
 from tulle.cli.setup import not_set_up
-from tulle.cli.setup.admission import UNAUTHENTICATED, wait_for_admission
+from tulle.cli.setup.admission import UNAUTHENTICATED, not_admitted, wait_for_admission
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.host.state.atomic_files import write_private
@@ -50,7 +51,9 @@ def start(
         _check_state_dir(session)
         service.check_options(peers, invitation, shared)
     _require_room(Path(session.state_dir))
+    show_step("checking the kernel")
     _note_missing_features()
+    show_step("starting the service" if uses_service else "starting the daemon")
     with interruptible(), not_set_up.discarded(session), _undone_on_failure(session):
         if password is not None:
             _write_password(Path(session.state_dir, "password"), password)
@@ -129,18 +132,18 @@ def _remove_stored_credentials() -> None:
 
 def _launch(root: click.Context, words: list[str]) -> None:
     """Start the daemon in the background. Hide its success message, as no host has admitted it yet."""
-    assert isinstance(root.command, click.Group)
-    launch = root.command.get_command(root, "launch")
-    assert launch is not None
-    with launch.make_context("launch", words, parent=root) as ctx, contextlib.redirect_stdout(io.StringIO()):
-        launch.invoke(ctx)
+    from tulle.cli.setup.launch import launch
+
+    command = launch(root.obj.personality)
+    with command.make_context("daemon run", words, root) as ctx, contextlib.redirect_stdout(io.StringIO()):
+        command.invoke(ctx)
 
 
 def _require_admission(session: Session) -> None:
     """Stop the daemon and remove its interfaces, unless a host admits it."""
     try:
         if reason := wait_for_admission(session):
-            raise UserError(f"no host has admitted this host, so nothing has changed: {reason}")
+            raise not_admitted(reason)
     except BaseException:
         service.shut_down(session)
         raise

@@ -98,12 +98,13 @@ def with_current_names(words: Iterable[str]) -> list[str]:
     return translated
 
 
-def unsupported_options() -> Iterator[click.Option]:
-    """The hidden options for ignored and rejected flags."""
-    for spelling, flag in IGNORED.items():
-        yield _option(spelling, flag, _ignore)
-    for spelling, flag in REJECTED.items():
-        yield _option(spelling, flag, _reject)
+def ignored_options() -> Iterator[click.Option]:
+    """Hidden options. ``tulle daemon run`` takes them too, because a stored TULLE_OPTIONS may have them."""
+    return (_option(spelling, flag, _ignore) for spelling, flag in IGNORED.items())
+
+
+def rejected_options() -> Iterator[click.Option]:
+    return (_option(spelling, flag, _reject) for spelling, flag in REJECTED.items())
 
 
 def note_unused_variables() -> None:

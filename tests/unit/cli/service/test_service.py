@@ -682,11 +682,16 @@ def test_an_installation_that_the_service_cannot_see_is_refused(
     assert not list(machine.iterdir())
 
 
-def test_the_help_of_set_is_short_and_lists_every_option(tulle: Run) -> None:
+def test_the_help_of_set_is_short_and_lists_the_ordinary_options(tulle: Run) -> None:
     text = tulle("set", "--help").out
     assert text.count("\n") < 60
     assert text.partition("Most used options:")[2].split()[0] == "--published-addresses"
-    assert {flag.spelling for flag in FLAGS} - set(text.split()) == {"--password", "--invitation"}
+    special = "--name --resume --no-pm-qos --plugin-v2 --bridge --interface --ipalloc-init"
+    assert {flag.spelling for flag in FLAGS} - set(text.split()) == {
+        "--password",
+        "--invitation",
+        *special.split(),
+    }
 
 
 @pytest.mark.parametrize(
