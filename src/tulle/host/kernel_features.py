@@ -61,14 +61,23 @@ class MissingFeature(msgspec.Struct, frozen=True):
         return f"{self.name} {state}: {self.remedy}"
 
 
-async def missing() -> list[MissingFeature]:
-    """What the daemon or the kernel data path needs, and this machine lacks."""
-    return await run_in_new_thread(_missing)
+async def missing(is_first_start: bool = False) -> list[MissingFeature]:
+    """What the daemon or the kernel data path needs, and this machine lacks.
+
+    Without libbpf, a host would have no isolation and no policy for lack of one package. So a first start
+    needs it, unless the kernel refuses eBPF anyway. A host that has state always starts.
+    """
+    found = await run_in_new_thread(_missing)
+    if is_first_start and all(feature.name != _EBPF.name for feature in found):
+        return [
+            msgspec.structs.replace(each, cost="") if each.name == _LIBBPF.name else each for each in found
+        ]
+    return found
 
 
-async def require() -> list[MissingFeature]:
+async def require(is_first_start: bool = False) -> list[MissingFeature]:
     """Raise UserError if a needed feature is missing. Returns the other missing ones."""
-    found = await missing()
+    found = await missing(is_first_start)
     needed = [str(missing_feature) for missing_feature in found if missing_feature.needed]
     if needed:
         raise UserError(f"this machine cannot run the daemon: {'; '.join(needed)}", 503)
@@ -78,9 +87,9 @@ async def require() -> list[MissingFeature]:
 async def notes() -> list[str]:
     """One line for each missing feature without which the daemon still runs: the remedy, and the cost.
 
-    Empty if the daemon cannot run at all, which ``require`` explains.
+    Empty if a new host's daemon cannot run at all, which ``require`` explains.
     """
-    found = await missing()
+    found = await missing(is_first_start=True)
     if any(feature.needed for feature in found):
         return []
     found = found or await run_in_new_thread(_refused_programs)
@@ -249,6 +258,7 @@ _WIREGUARD = MissingFeature(
     "the daemon encrypts, which is slower and stops with the daemon, and this host cannot be a VPN endpoint",
 )
 
+_LIBBPF = MissingFeature("libbpf.so.1", "install the package libbpf1 (RPM: libbpf)", _USERSPACE_COST)
 _BASIC = (
     _Probe(MissingFeature("the bridge driver", "load the kernel module bridge"), _link("bridge")),
     _Probe(MissingFeature("the veth driver", "load the kernel module veth"), _link("veth")),
@@ -264,7 +274,7 @@ _BASIC = (
     _Probe(
         MissingFeature("the clsact scheduler", "load the kernel module sch_ingress", _USERSPACE_COST), _clsact
     ),
-    _Probe(MissingFeature("libbpf.so.1", "install the package libbpf1", _USERSPACE_COST), _libbpf),
+    _Probe(_LIBBPF, _libbpf),
 )
 _NFT_MODULES = (
     _Probe(

@@ -2,6 +2,8 @@
 
 import sys
 
+import pytest
+
 from e2e.user_space_hosts import WITHOUT_BPF
 from lab import Lab, wait_until
 
@@ -9,13 +11,24 @@ HIDDEN = 'mount --bind /dev/null "$(ldconfig -p | sed -n "s/.*libbpf.so.1 .*=> /
 WITHOUT_LIBBPF = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", f'{HIDDEN} && exec "$@"', "sh"]
 
 
+def test_a_first_start_without_libbpf_is_refused(lab: Lab) -> None:
+    host = lab.host()
+    host.daemon_wrapper = WITHOUT_LIBBPF
+    with pytest.raises(RuntimeError, match="is missing: install the package libbpf1"):
+        host.launch()
+    assert not (host.state / "tulle.db").exists()
+
+
 def test_containers_reach_each_other_through_user_space(lab: Lab) -> None:
     """The one without permission relays between the one without the library and an ordinary host."""
     one, two, three = hosts = lab.make_hosts(3)
     lab.cut(one, three)
-    one.daemon_wrapper, two.daemon_wrapper = WITHOUT_LIBBPF, WITHOUT_BPF
+    two.daemon_wrapper = WITHOUT_BPF
     two.launch()
     one.launch(two)
+    one.stop()
+    one.daemon_wrapper = WITHOUT_LIBBPF  # a host that has state starts without the library
+    one.relaunch()
     three.launch(two)
     assert "DataPath: user space (slower): libbpf.so.1 is missing: install the package libbpf1" in one.view(
         "status"

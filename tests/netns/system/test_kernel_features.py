@@ -66,6 +66,8 @@ def test_a_missing_optional_feature_is_reported_but_not_refused(
     real = ctypes.CDLL
     monkeypatch.setattr(ctypes, "CDLL", refuse)
     assert "libbpf.so.1" in lacking(run(kernel_features.require()))
+    with pytest.raises(UserError, match="install the package libbpf1"):
+        run(kernel_features.require(is_first_start=True))
 
 
 def test_a_user_other_than_root_gets_a_clear_error() -> None:
