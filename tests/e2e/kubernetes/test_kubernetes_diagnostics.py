@@ -148,3 +148,16 @@ def test_other_input_chains(
     load(rules)
     wait_until(lambda: ("kube-api-blocked" in problem_codes(node)) == is_blocked)
     wait_until(lambda: is_open(web, node.address, API_PORT) != is_blocked)
+
+
+def test_a_public_address_reads_no_metrics(lab: Lab, cleanup: contextlib.ExitStack) -> None:
+    (node,) = start_nodes(lab, cleanup.enter_context(ApiServer(lab)), 1, "--metrics-addr=0.0.0.0:6781")
+    client, public = lab.host(), "203.0.113.9"
+    client.ip(f"address add {public}/32 dev lo")
+    node.ip(f"route add {public}/32 via {client.address}")
+
+    def status_for(source: object) -> str:
+        url, options = f"http://{node.address}:6781/metrics", ("--noproxy", "*", "-so", "/dev/null")
+        return client.run("curl", *options, "-w", "%{http_code}", "--interface", source, url).stdout
+
+    assert (status_for(client.address), status_for(public)) == ("200", "403")

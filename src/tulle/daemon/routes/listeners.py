@@ -5,8 +5,10 @@ socket of ``--status-group`` have only the routes that read, ``--metrics-addr`` 
 """
 
 from functools import partial
+from typing import cast
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from tulle.api.listen import UnixAddress
 from tulle.api.server import ApiServer
@@ -20,6 +22,7 @@ from tulle.daemon.routes.networks import NetworkRoutes
 from tulle.daemon.routes.peers import PeerRoutes
 from tulle.daemon.routes.status import StatusRoutes
 from tulle.errors import UserError
+from tulle.mesh.peer_addresses import parse_ip_address
 
 
 def api_server(daemon: Daemon, options: LaunchOptions) -> ApiServer:
@@ -86,4 +89,12 @@ def _reading_routes(daemon: Daemon, with_secrets: bool) -> list[web.RouteDef]:
 
 
 def metrics_routes(daemon: Daemon) -> list[web.RouteDef]:
-    return StatusRoutes(daemon).metrics_routes()
+    async def admit(handler: Handler, request: web.Request) -> web.StreamResponse:
+        client = parse_ip_address(request.remote or "")  # none at a unix socket
+        for feature in daemon.features:
+            if client is not None and (reason := feature.refuses_metrics(client)):
+                raise UserError(reason, 403)
+        return await handler(request)
+
+    routes = StatusRoutes(daemon).metrics_routes()
+    return [web.get(route.path, partial(admit, cast(Handler, route.handler))) for route in routes]

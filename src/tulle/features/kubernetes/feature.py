@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
 
 import msgspec
@@ -17,6 +17,7 @@ from tulle.errors import UserError
 from tulle.features.kubernetes import behind_nat
 from tulle.features.kubernetes.api_endpoints import ApiEndpoints
 from tulle.features.kubernetes.client import Client, Watch
+from tulle.features.kubernetes.metrics_clients import is_inside_cluster
 from tulle.features.kubernetes.migration import Migration
 from tulle.features.kubernetes.node_routes import NodeRouting
 from tulle.features.kubernetes.nodes import Nodes
@@ -112,6 +113,11 @@ class Kubernetes(Feature):
 
     def status_routes(self, with_secrets: bool) -> Routes:
         return [web.get("/ready", self._ready)]
+
+    def refuses_metrics(self, client: IPv4Address | IPv6Address) -> str:
+        if is_inside_cluster(client, self._core.options.ipalloc_range, self._nodes.all):
+            return ""
+        return "a node serves its metrics only to pods, nodes and private addresses"
 
     def refusals(self) -> Mapping[str, str]:
         return _NOT_FOR_PODS

@@ -1,0 +1,20 @@
+"""Decides who may read a node's metrics. They have the names of pods, and the node may be public."""
+
+from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
+
+from tulle.host.firewall.ruleset import PRIVATE_SUBNETS
+from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.resources.kubernetes import Node
+
+
+def is_inside_cluster(
+    client: IPv4Address | IPv6Address, pods: IPv4Network | None, nodes: Iterable[Node]
+) -> bool:
+    """Whether an address is private, or belongs to a pod or a node."""
+    if isinstance(client, IPv6Address):
+        client = client.ipv4_mapped or client
+    if client.is_loopback or any(client in subnet for subnet in (*PRIVATE_SUBNETS, *filter(None, [pods]))):
+        return True
+    addresses = (address for node in nodes for address in (*node.internal_ips, *node.external_ips))
+    return client in map(parse_ip_address, addresses)
