@@ -15,12 +15,13 @@ import msgspec
 from tulle.resources.policy import LABEL as ALLOW
 from tulle.resources.published_ports import LABEL as PUBLISH
 from tulle.resources.traefik import PREFIX as TRAEFIK
+from tulle.resources.traefik_constraints import LABEL as CONSTRAINTS
 
 REPLICATED = "tulle.replicated"
 """Says that a service with ``container_name`` or a writable volume is meant to run on several hosts."""
 SINGLE_ADDRESS = "tulle.single-address"
 """Says that the container gets one random address per DNS answer, because it would sort several."""
-KNOWN = (ALLOW, PUBLISH, REPLICATED, SINGLE_ADDRESS)
+KNOWN = (ALLOW, PUBLISH, REPLICATED, SINGLE_ADDRESS, CONSTRAINTS)
 
 _COMPOSE, _SWARM = "com.docker.compose.", "com.docker.swarm."
 PROJECT, SERVICE = f"{_COMPOSE}project", f"{_COMPOSE}service"

@@ -44,19 +44,24 @@ _REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
 }
 """For each kind of object: its options that name other objects, with the kind of these objects."""
 
+_SECRETS = {"basicauth", "digestauth", "forwardauth", "customrequestheaders", "plugin"}
+"""The middlewares and options that have password hashes, keys or tokens."""
+
 Options = dict[str, Any]
 
 
 class Labelled(msgspec.Struct, frozen=True):
     """A container with such labels. ``name``: the name that all its replicas share.
     ``project``: its Compose project. ``port``: its lowest exposed
-    port, for services without a port label; 0 if it is not known."""
+    port, for services without a port label; 0 if it is not known. ``other_labels``: all further labels, for
+    ``traefik_constraints``; None if they are not known, as from a host with version 0.15."""
 
     name: str
     address: str
     labels: dict[str, str]
     project: str = ""
     port: int = 0
+    other_labels: dict[str, str] | None = None
 
 
 class _Key(NamedTuple):
@@ -240,6 +245,19 @@ def _without_provider(kinds: Options, kind: str, name: str) -> str:
     """
     plain, _, provider = name.rpartition("@")
     return plain if provider in ("docker", "swarm") and plain in kinds.get(kind, ()) else name
+
+
+def has_secrets(options: object) -> bool:
+    """Whether a configuration has a part that local users must not read."""
+    return isinstance(options, dict) and any(
+        str(key).lower() in _SECRETS or has_secrets(inner) for key, inner in options.items()
+    )
+
+
+def labels_for_constraints(labels: Mapping[str, str]) -> dict[str, str] | None:
+    """All labels of a container that has some for Traefik; otherwise None, as for too long ones."""
+    fits = sum(len(key) + len(value) for key, value in labels.items()) <= MAX_LABELS_LENGTH
+    return dict(labels) if fits and any(key.startswith(PREFIX) for key in labels) else None
 
 
 def is_enabled(labels: Mapping[str, str]) -> bool:

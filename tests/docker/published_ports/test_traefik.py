@@ -11,6 +11,9 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import pytest
+import yaml
+
 from lab import Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from testlib.health import assert_healthy
@@ -110,3 +113,45 @@ def test_sites_follow_their_containers() -> None:
         one.docker("rm", "-f", "web")
         wait_until(lambda: configuration(host) == {})
         assert_healthy(host, two.host)
+
+
+@pytest.mark.slow
+def test_constraints_select_sites_and_only_root_reads_passwords(lab: Lab) -> None:
+    one, two = joined_engines(lab, 2, "--status-addr", "127.0.0.1:6780")
+    host, url = one.host, "http://127.0.0.1:6780/proxy/traefik"
+    for site, zone in (("shop", "public"), ("admin", "internal")):
+        beside(
+            two,
+            site,
+            "traefik.enable=true",
+            f"traefik.http.routers.{site}.rule=Path(`/{site}`)",
+            f"zone={zone}",
+        )
+    traefiks = {
+        "label": (["--label", "tulle.constraints=!Label(`zone`, `internal`)"], [], {"shop"}),
+        "flag": ([], ["--providers.docker.constraints=Label(`zone`,`internal`)"], {"admin"}),
+        "plain": ([], [], {"shop", "admin"}),
+        "typo": (["--label", "tulle.constraints=zone=public"], [], set()),
+    }
+    for name, (options, flags, _) in traefiks.items():
+        mount = "--network", "tulle", "--volume", f"{host.state}/traefik-{name}:/tulle:ro"
+        one.run(name, "sh", "-c", "exec sleep 1000", "sh", *flags, options=[*mount, *options])
+
+    def routers(name: str) -> set[str]:
+        written = yaml.safe_load((host.state / f"traefik-{name}/tulle.yml").read_text())
+        return set(written.get("http", {}).get("routers", ()))
+
+    for name, (_, _, sites) in traefiks.items():
+        wait_until(lambda name=name, sites=sites: routers(name) == sites, what=f"{name} has {sites}")
+    assert "Traefik in typo gets no routes" in host.view("status")
+    selected = curl(host, "--get", "--data-urlencode", "constraints=Label(`zone`,`public`)", url)
+    assert json.loads(selected)["http"]["routers"].keys() == {"shop"}
+
+    def as_nobody() -> str:
+        return host.run("setpriv", "--reuid=65534", "curl", "-s", "--noproxy", "*", url).stdout
+
+    assert "/admin" in as_nobody()
+    beside(two, "login", "traefik.http.middlewares.auth.basicauth.users=admin:$apr1$salt$hash")
+    wait_until(lambda: "$apr1$" in curl(host, url))
+    assert "the labels contain passwords" in as_nobody()
+    assert "it polls as an ordinary user" in host.view("status")

@@ -25,7 +25,9 @@ def labelled_at(container: ContainerInfo, address: str, port: int = 0) -> Labell
     """A container's labels with the address for Traefik. ``port``: for services without a port label."""
     labels = container.labels
     service = "-".join(filter(None, (labels.service, labels.project)))
-    return Labelled(service or container.shown, address, own_labels(container), labels.project, port)
+    own, known = own_labels(container), container.all_labels
+    others = known and {key: value for key, value in known.items() if key not in own}
+    return Labelled(service or container.shown, address, own, labels.project, port, others)
 
 
 def inherited_labels(container: ContainerInfo) -> Unapplied | None:

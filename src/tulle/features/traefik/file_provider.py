@@ -1,6 +1,7 @@
 """Reconciles the directories that Traefik containers mount with the containers of all hosts.
 
-The mount is the only setting: a container that has it is a Traefik, and gets the backends on its networks.
+The mount is the only setting: a container that has it is a Traefik, and gets the backends on its networks
+that match its constraints.
 A host's ``Offer`` lists its Traefiks (``proxies``) and its backends, the containers with Traefik labels.
 ``Addresses`` maps the ID of each network of a container to its address there.
 
@@ -17,6 +18,7 @@ from msgspec import structs
 
 from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.core.core import Core
+from tulle.errors import UserError
 from tulle.features.traefik.backend_labels import own_labels
 from tulle.features.traefik.exchange import PACE, Exchange
 from tulle.features.traefik.file_backends import addresses_of, desired_backend, docker_name
@@ -30,7 +32,9 @@ from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import SHARED
 from tulle.node.node_events import HostsChanged
 from tulle.resources.traefik import Labelled
-from tulle.resources.unapplied import Unapplied
+from tulle.resources.traefik_constraints import LABEL as CONSTRAINTS
+from tulle.resources.traefik_constraints import check, selects
+from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 REPAIR_INTERVAL = 60.0
 STARTUP_INTERVAL = 1.0
@@ -49,6 +53,7 @@ class FileProvider:
     def __init__(self, core: Core) -> None:
         self._runner, self._node = core.runner, core.runner.node
         self._inventory, self._networks = core.inventory, core.networks
+        self._pre_upgrade = core.pre_upgrade
         self._files = Files(core.options.state_dir)
         self._offer_check = Check("the list of containers for Traefik", self._publish, pace=PACE)
         self._file_check = Check("Traefik's configuration", self._write, pace=PACE)
@@ -57,6 +62,8 @@ class FileProvider:
         """The IDs of this host's Traefiks and containers with Traefik labels."""
         self._directories: dict[Path, set[str]] = {}
         """The IDs of the networks of each directory's Traefiks."""
+        self._constraints: dict[Path, set[str]] = {}
+        """The constraints of each directory's Traefiks. A backend must match all of them."""
         self._encoded: dict[Path, _Encoded] = {}
 
     async def load(self) -> None:
@@ -115,15 +122,43 @@ class FileProvider:
             if is_running and self._mounted(container) and not self.endpoints_of(container):
                 reason = f"gets no routes, because {container.shown} is on no tulle network"
                 yield Unapplied("Traefik", reason, "create its network with `-d tulle`")
+            if is_running:
+                yield from self._unapplied_constraints(container)
         for peer, error in self._exchange.errors().items() if own.proxies else ():
             host = self._node.hosts[peer].display_name
             remedy = f"see `tulle status` on {host}"
             yield Unapplied("Traefik", f"gets no new labels from {host} ({error})", remedy)
 
+    def _unapplied_constraints(self, container: ContainerInfo) -> Iterator[Unapplied]:
+        subject, directories = f"Traefik in {container.shown}", self._mounted(container)
+        applied = self._constraints_of(container)
+        if not directories:
+            if CONSTRAINTS in container.labels.own:
+                reason = "has no effect, because it does not mount tulle's directory for Traefik"
+                yield Unapplied(label_of(CONSTRAINTS, container.shown), reason, "give the label to Traefik")
+        elif applied != set(container.constraints):
+            reason = (
+                "also serves the sites that its constraints exclude, because it is from before version 0.16"
+            )
+            yield Unapplied(subject, reason, RECREATE)
+        elif any(self._constraints.get(directory, applied) != applied for directory in directories):
+            reason = "is limited by the constraints of another Traefik with the same directory"
+            yield Unapplied(subject, reason, f"let one of them mount {directories[0]}-NAME instead")
+        for expression in applied if directories else ():
+            try:
+                check(expression)
+            except UserError as error:
+                yield Unapplied(subject, f"gets no routes: {error}", f"correct that, and {RECREATE}")
+
     # -- this host's containers
 
     def _is_relevant(self, container: ContainerInfo) -> bool:
-        return bool(own_labels(container) or self._mounted(container))
+        return bool(own_labels(container) or self._mounted(container) or container.constraints)
+
+    def _constraints_of(self, container: ContainerInfo) -> set[str]:
+        """Before 0.16, the flags of Traefik's Docker provider did not limit its sites from tulle."""
+        is_left_alone = container.id in self._pre_upgrade and CONSTRAINTS not in container.labels.own
+        return set() if is_left_alone else set(container.constraints)
 
     def _mounted(self, container: ContainerInfo) -> list[Path]:
         return list(filter(self._files.is_for_traefik, map(Path, container.bind_mounts)))
@@ -135,12 +170,13 @@ class FileProvider:
         if self._inventory.is_incomplete:
             return STARTUP_INTERVAL
         directories: dict[Path, set[str]] = {}
-        proxies, backends = [], []
+        proxies, backends, self._constraints = [], [], {}
         for container in self._containers():
             for directory in self._mounted(container):
                 addresses = self._proxy(container)
                 proxies.append(addresses)
                 directories.setdefault(directory, set()).update(addresses.keys())
+                self._constraints.setdefault(directory, set()).update(self._constraints_of(container))
             if backend := desired_backend(container, self.endpoints_of(container)):
                 backends.append(backend)
         # Also for the first offer, because the previous daemon's files may be obsolete.
@@ -189,7 +225,13 @@ class FileProvider:
     def _encode(self, directory: Path, names: Nameserver) -> _Encoded:
         """A directory's configuration. Cached: most changes of DNS names do not concern Traefik."""
         networks, catalog = self._directories[directory], names.catalog
-        by_host = {host: list(_reachable(offer.backends, networks)) for host, offer in self._offers().items()}
+        constraints = self._constraints[directory]
+        by_host = {
+            host: [
+                backend for backend in _reachable(offer.backends, networks) if selects(constraints, backend)
+            ]
+            for host, offer in self._offers().items()
+        }
         records = [
             records_at(backend.address, host, catalog) for host in by_host for backend in by_host[host]
         ]

@@ -106,6 +106,7 @@ class Config(msgspec.Struct, frozen=True, rename="pascal"):
     labels: dict[str, str] | None = None
     env: list[str] | None = None
     entrypoint: list[str] | None = None
+    cmd: list[str] | None = None
     image: str = ""
     stop_signal: str = ""
     stop_timeout: int | None = None

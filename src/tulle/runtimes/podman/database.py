@@ -54,10 +54,16 @@ class PortMapping(msgspec.Struct, frozen=True):
     container_port: int = 0
 
 
+class Process(msgspec.Struct, frozen=True):
+    args: list[str] | None = None
+    env: list[str] | None = None
+
+
 class Spec(msgspec.Struct, frozen=True):
     """The OCI runtime specification. Its mounts include Podman's own."""
 
     mounts: list[Mount] | None = None
+    process: Process = Process()
     hostname: str = ""
 
 

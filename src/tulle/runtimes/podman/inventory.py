@@ -30,6 +30,8 @@ from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
 from tulle.problems import Code, Problem
 from tulle.resources.labels import PROJECT, Labels, is_declaration
+from tulle.resources.traefik import labels_for_constraints
+from tulle.resources.traefik_constraints import constraints_of
 from tulle.runtimes.podman import readiness, storage
 from tulle.runtimes.podman.database import READ_ERRORS, Config, Database, Networks, State
 from tulle.runtimes.podman.failed_restarts import FailedRestarts, Stopped, awaiting_restart
@@ -341,6 +343,10 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
         hostname=config.spec.hostname,
         bind_mounts=tuple(sorted(mount.source for mount in binds)),
         lowest_port=min(ports, default=0),
+        all_labels=labels_for_constraints(config.labels or {}),
+        constraints=constraints_of(
+            config.labels or {}, config.spec.process.args or (), config.spec.process.env or ()
+        ),
     )
     if not container.labels.project:
         return container
