@@ -43,7 +43,14 @@ class Project(msgspec.Struct, frozen=True):
 
     def includes(self, hostnames: Iterable[str]) -> bool:
         """Whether these are the records of a container of the project."""
-        return any(_REPLICA.sub("", _plain(name).partition(".")[0]) in self.members for name in hostnames)
+        return any(
+            without_replica_number(_plain(name).partition(".")[0]) in self.members for name in hostnames
+        )
+
+
+def without_replica_number(name: str) -> str:
+    """``shop-web`` for ``shop-web-1``, and for a one-off container of that service."""
+    return _REPLICA.sub("", name)
 
 
 def _plain(hostname: str) -> str:
@@ -54,7 +61,7 @@ def words_for(
     project: str, service: str, aliases: Iterable[str], name: str, container_id: str
 ) -> frozenset[str]:
     """The words for one container. Replicas share them, unless their names are custom or no DNS labels."""
-    stem = _REPLICA.sub("", name)
+    stem = without_replica_number(name)
     is_replica = stem in (f"{project}-{service}", f"{project}_{service}")
     # ``includes`` reads the first label of each record, and a name above 63 characters has no record.
     member = stem if is_replica and is_label(name) else truncated_id(container_id)

@@ -80,9 +80,12 @@ class NetworksChanged(msgspec.Struct, frozen=True):
 
 
 class ContainersChanged(msgspec.Struct, frozen=True):
-    """The records of any host's containers have changed. ``claims``: so have the claims."""
+    """The records of containers or the claims have changed, on any host."""
 
     claims: bool
+    """Whether claims have changed."""
+    projects: frozenset[str] = frozenset()
+    """The projects whose containers have changed."""
 
 
 class ProjectsChanged(msgspec.Struct, frozen=True):

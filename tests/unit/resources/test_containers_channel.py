@@ -91,6 +91,7 @@ def test_a_claim_outlasts_its_container() -> None:
     owner.remove(DB.id)
     deliver(owner, reader)
     assert (reader.all(), reader.claims(ClaimKind.DATA)) == ([], [DATA])
+    assert (reader.of_project("shop"), reader.changed_projects()) == ([], {"shop"})
     assert reader.claims(ClaimKind.DATA, "blog") == reader.claims(ClaimKind.PORT) == []
     owner.release(DATA)
     deliver(owner, reader)

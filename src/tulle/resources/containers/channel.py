@@ -39,7 +39,9 @@ class ContainersChannel(Replica):
         self._ephemeral: Set[PeerName] = frozenset()
         self._claims: dict[tuple[PeerName, str], Claim] = {}
         self._decoded: dict[PeerName, dict[str, ContainerRecord | None]] = {}
-        """The containers that were read since their last change. Most hosts never read most records."""
+        """The containers that were read since their last change. Keeping all would take much memory."""
+        self._by_project: dict[str, set[tuple[PeerName, str]]] = {}  # the hosts and keys of its containers
+        self._changed_projects: set[str] = set()
         self._restore(stored)
         self._write(_HOST, _encode(own))
 
@@ -74,7 +76,9 @@ class ContainersChannel(Replica):
         return [record for host in sorted(self._hosts) for record in self.of_host(host)]
 
     def of_project(self, project: str) -> list[ContainerRecord]:
-        return [record for record in self.all() if record.project == project]
+        """The containers of a Compose project or Nomad job, in the order of ``all``."""
+        records = (self._container(host, key) for host, key in sorted(self._by_project.get(project, ())))
+        return list(filter(None, records))
 
     def with_address(self, address: object) -> list[ContainerRecord]:
         """The containers that have this IPv4 address, and then the stopped ones that had it."""
@@ -109,6 +113,11 @@ class ContainersChannel(Replica):
 
     # -- calls of the node -----------------------------------------------------------------------------------
 
+    def changed_projects(self) -> frozenset[str]:
+        """The projects whose containers have changed since the last call."""
+        changed, self._changed_projects = frozenset(self._changed_projects), set()
+        return changed
+
     def set_ephemeral(self, hosts: Set[PeerName]) -> None:
         """Ignore the claims of these hosts: they may vanish at any time, and must not block other hosts."""
         changed, self._ephemeral = hosts ^ self._ephemeral, hosts
@@ -131,7 +140,9 @@ class ContainersChannel(Replica):
             decoded[key] = record if record is not None and key == _CONTAINER + record.id else None
         return decoded[key]
 
-    def _entry_changed(self, host: PeerName, key: str, body: bytes) -> None:
+    def _entry_changed(self, host: PeerName, key: str, old_body: bytes, body: bytes) -> None:
+        if key.startswith(_CONTAINER):
+            self._index(host, key, old_body, body)
         if (decoded := self._decoded.get(host)) is not None:
             decoded.pop(key, None)
             if not decoded:
@@ -143,6 +154,17 @@ class ContainersChannel(Replica):
             if claim != before:
                 self.claims_generation += 1
                 self.save_now()
+
+    def _index(self, host: PeerName, key: str, old_body: bytes, body: bytes) -> None:
+        before, after = (_decode(host, each, ContainerRecord) for each in (old_body, body))
+        if before is not None and before.project:
+            self._changed_projects.add(before.project)
+            self._by_project[before.project].remove((host, key))
+            if not self._by_project[before.project]:
+                del self._by_project[before.project]
+        if after is not None and after.project:
+            self._changed_projects.add(after.project)
+            self._by_project.setdefault(after.project, set()).add((host, key))
 
     def _write(self, key: str, body: bytes) -> None:
         own = self._entries_of(self._me)
@@ -199,6 +221,8 @@ def _encode(value: Value) -> bytes:
 
 def _decode(host: PeerName, body: bytes, kind: type[Value]) -> Value | None:
     """None for a tombstone, and for what this version cannot read."""
+    if not body:
+        return None
     try:
         return structs.replace(msgspec.msgpack.decode(body, type=kind), host=host)
     except (msgspec.MsgspecError, ValueError, RecursionError):

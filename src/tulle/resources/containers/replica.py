@@ -85,8 +85,8 @@ class Replica(ABC):
         self._save_at = math.inf
 
     @abstractmethod
-    def _entry_changed(self, host: PeerName, key: str, body: bytes) -> None:
-        """An entry has a new body; empty if it was removed."""
+    def _entry_changed(self, host: PeerName, key: str, old_body: bytes, body: bytes) -> None:
+        """An entry has changed. A body is empty if the entry did not exist, or was removed."""
 
     @abstractmethod
     def _correct(self, theirs: Update) -> None:
@@ -222,6 +222,7 @@ class Replica(ABC):
         if update.floor != known.floor:
             self._unsaved[str(host)] = Entry(update.floor, b"")
         self._size += known.growth(update)
+        old_bodies = {key: known.entries[key].body for key in update.entries if key in known.entries}
         known.apply(update)
         if known.entries:
             self._erased.drop(host)
@@ -233,6 +234,6 @@ class Replica(ABC):
                 self._unsaved[str(forgotten)] = None
         for key, entry in update.entries.items():
             self._unsaved[f"{host} {key}"] = entry
-            self._entry_changed(host, key, entry.body if entry is not None else b"")
+            self._entry_changed(host, key, old_bodies.get(key, b""), entry.body if entry is not None else b"")
         self._digest = b""
         self.generation += 1

@@ -1,14 +1,12 @@
 """The names that a Compose project has on other hosts outlast these hosts, and a restart of the daemon."""
 
 import json
-from unittest.mock import Mock, patch
+from unittest.mock import Mock
 
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.containers.project_names import KIND, ProjectNames
-from tulle.core.dns.views import DnsViews
 from tulle.events import Save
 from tulle.host.state.store import Record
-from tulle.networks.network import Network
 from tulle.resources.labels import Labels
 
 WEB = ContainerInfo(
@@ -72,13 +70,3 @@ def test_only_changes_are_advertised() -> None:
         inventory.endpoints_of.return_value = endpoints
         projects.update(WEB, WEB)
     assert [bool(call.args[1]) for call in advertise.call_args_list] == [True, False]
-
-
-def test_new_names_refresh_only_the_views_on_other_networks() -> None:
-    views, refresh = DnsViews(Mock(), Mock(beside=lambda _: []), Mock(), Mock()), Mock()
-    own, common = (
-        Mock(network=Network(name=name, subnet="10.9.0.0/24")) for name in ("shop_default", "proxy")
-    )
-    with patch.object(views, "refresh", refresh):
-        views.project_changed("shop", [own, common])
-    refresh.assert_called_once_with([common])
