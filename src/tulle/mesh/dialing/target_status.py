@@ -1,12 +1,11 @@
-"""Reports the dial targets for ``tulle status``, and infers from their failures whether a host is up or its
-daemon hangs.
+"""Reports the dial targets for ``tulle status``.
 
 A *seed* is a configured target that only served to find the cluster.
 """
 
 from tulle.mesh.dialing.address_book import AddressBook
 from tulle.mesh.dialing.configured_targets import ConfiguredTarget, ConfiguredTargets
-from tulle.mesh.dialing.link_plan import LinkPlan, Need
+from tulle.mesh.dialing.link_plan import Need
 from tulle.mesh.dialing.seen_preferences import SeenPreferences
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.dialing.target_table import TargetTable
@@ -24,7 +23,6 @@ class TargetStatus:
         table: TargetTable,
         configured: ConfiguredTargets,
         book: AddressBook,
-        plan: LinkPlan,
         topology: Topology,
         links: LinkTable,
         seen: SeenPreferences,
@@ -32,7 +30,6 @@ class TargetStatus:
         self._table = table
         self._configured = configured
         self._book = book
-        self._plan = plan
         self._topology = topology
         self._links = links
         self._seen = seen
@@ -55,37 +52,13 @@ class TargetStatus:
             if not addresses:
                 views.append(self._unresolved(configured))
         for address, target in self._table.by_address.items():
-            if address not in shown and self._table.link_at(address) is None and self._is_reported(target):
+            if (
+                address not in shown
+                and self._table.link_at(address) is None
+                and self._table.is_expected(target)
+            ):
                 views.append(self._view(target, None))
         return views
-
-    def host_responds(self, peer: PeerName) -> bool:
-        """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
-        alive = (DialFailure.CLOSED, DialFailure.REJECTED, DialFailure.HUNG)  # CLOSED: no daemon listens
-        return any(
-            dial_target.peer == peer and dial_target.failure in alive and self._is_reported(dial_target)
-            for dial_target in self._table.by_address.values()
-        )
-
-    def hung_daemons(self) -> set[PeerName]:
-        hung = (target for target in self._table.by_address.values() if target.failure is DialFailure.HUNG)
-        return {target.peer for target in hung if target.peer is not None and self._is_reported(target)}
-
-    def _is_reported(self, target: DialTarget) -> bool:
-        """Whether ``status`` shows this target. All known addresses of a lost host are dialled for ever, so
-        besides the direct path's, only a host's main address is shown, and only while that host is expected.
-        """
-        peer = target.expected_peer
-        if peer is None or self._table.is_configured(target.address):  # any peer is accepted there
-            return True
-        if target.address == self._book.direct_paths.get(peer):  # container frames reach the host there
-            return True
-        if target.address != self._book.address_of(peer):  # not its main address
-            return False
-        # ``restoring``: the previous daemon's neighbours, which are expected during the startup.
-        if peer in self._topology.peers or peer in self._plan.restoring:
-            return True
-        return self._plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
 
     def _view(self, target: DialTarget, configured: ConfiguredTarget | None) -> TargetView:
         link = self._table.link_at(target.address)

@@ -1,4 +1,4 @@
-"""Decides which of the known addresses of other hosts are worth dialling now.
+"""Decides which of the known addresses of other hosts are worth dialling now, and what their failures show.
 
 A target is skipped if its host already has a working link, unless the operator prefers this address to the
 link's address. It is also skipped if it is out of reach, or if ``link_plan`` needs no link to its host.
@@ -32,6 +32,7 @@ from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import Topology
 from tulle.mesh.views import DialFailure
 
 
@@ -44,6 +45,7 @@ class TargetTable:
         configured: ConfiguredTargets,
         book: AddressBook,
         plan: LinkPlan,
+        topology: Topology,
         links: LinkTable,
         load: Load,
     ) -> None:
@@ -51,6 +53,7 @@ class TargetTable:
         self._configured = configured
         self._book = book  # the addresses that hosts have announced or used
         self._plan = plan
+        self._topology = topology
         self._links = links
         self._load = load
         self.by_address: dict[Address, DialTarget] = {}
@@ -105,6 +108,35 @@ class TargetTable:
             return False
         # An operator may know a route to another site's private address, so a configured one gets an attempt.
         return target.failure is DialFailure.SILENT or not self.is_configured(target.address)
+
+    def host_responds(self, peer: PeerName) -> bool:
+        """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
+        alive = (DialFailure.CLOSED, DialFailure.REJECTED, DialFailure.HUNG)  # CLOSED: no daemon listens
+        return any(
+            target.peer == peer and target.failure in alive and self.is_expected(target)
+            for target in self.by_address.values()
+        )
+
+    def hung_daemons(self) -> set[PeerName]:
+        hung = (target for target in self.by_address.values() if target.failure is DialFailure.HUNG)
+        return {target.peer for target in hung if target.peer is not None and self.is_expected(target)}
+
+    def is_expected(self, target: DialTarget) -> bool:
+        """Whether a daemon should be at this target, so that its failures are evidence, and are reported.
+
+        All known addresses of a lost host are dialled for ever, but most of them are only guesses.
+        """
+        peer = target.expected_peer
+        if peer is None or self.is_configured(target.address):  # any peer is accepted there
+            return True
+        if target.address == self._book.direct_paths.get(peer):  # container frames reach the host there
+            return True
+        if target.address != self._book.address_of(peer):  # not its main address
+            return False
+        # ``restoring``: the previous daemon's neighbours, which are expected during the startup.
+        if peer in self._topology.peers or peer in self._plan.restoring:
+            return True
+        return self._plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
 
     def spare_addresses(self) -> set[Address]:
         """Unused addresses of connected peers."""
