@@ -9,7 +9,7 @@ flannel, and reports the ``leftovers`` of other pod networks. ``node_routes`` re
 - The node's runtime: ``runtime``, ``cni_files``, ``containerd_config``, ``namespace_mount``, ``bandwidth``.
 - Other nodes: ``underlay``, ``unreached``. ``feature`` connects all parts, and ``installation`` words their
   advice.
-- Policies: ``policy_peers``, ``denials``, ``stale_connections``.
+- Policies: ``pod_announcer``, ``peer_addresses``, ``denials``, ``stale_connections``.
 
 The feature writes the Secret and the ConfigMap ``tulle``, its records in the state file (``stored``), the
 nftables tables ``tulle-pods``, and missing CNI plugins. It removes Weave Net's CNI network, and the state of

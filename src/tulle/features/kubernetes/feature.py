@@ -22,10 +22,11 @@ from tulle.features.kubernetes.migration import Migration
 from tulle.features.kubernetes.node_routes import NodeRouting
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.password import PasswordSecret
+from tulle.features.kubernetes.peer_addresses import peer_addresses
+from tulle.features.kubernetes.pod_announcer import PodAnnouncer
 from tulle.features.kubernetes.pod_range import PodRange
 from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
-from tulle.features.kubernetes.policy_peers import PolicyPeers
 from tulle.features.kubernetes.runtime import Runtime
 from tulle.features.kubernetes.unreached import UnreachedNodes
 from tulle.features.policy.schema import (
@@ -47,6 +48,7 @@ from tulle.problems import Code, Problem
 from tulle.report.problem_list import problem_report
 from tulle.report.schema import DeniedPackets, Report
 from tulle.resources.channel import Gateway
+from tulle.resources.kubernetes import KeyValues
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
 _LEAVING = f"a Kubernetes node leaves the cluster with {DELETE_NODE}"
@@ -80,7 +82,11 @@ class Kubernetes(Feature):
         self._secret = PasswordSecret(core, self._client, restart)
         self._api_server = ApiEndpoints(self._client, core.kernel.firewall)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch, self._api_server.watch]
-        self._policies = self._policy_peers = None  # stay None with --no-network-policy
+        assert core.runner.node.starting_pods is not None
+        self._starting_pods = core.runner.node.starting_pods
+        self._policies = None  # stays None with --no-network-policy
+        self._peers_check = Check("the addresses of other nodes and their pods", self._read_peers, pace=0.05)
+        self._nodes.listeners.append(self._peers_check.request)
         if not options.no_network_policy:
             gateway = core.kernel.firewall.config.gateway
             assert gateway is not None
@@ -88,7 +94,7 @@ class Kubernetes(Feature):
             self._policies = Policies(
                 self._client, options.nickname, sandboxes, options.bridge, probe_kernel(), reserved
             )
-            self._policy_peers = PolicyPeers(core, self._nodes, self._policies)
+            self._announcer = PodAnnouncer(core.runner, self._starting_pods, self._policies)
             self._watches += self._policies.watches
         self._routing = None  # routes to other nodes through the overlay; only with --nodes-behind-nat
         if options.nodes_behind_nat:
@@ -148,10 +154,10 @@ class Kubernetes(Feature):
         # Remove what an earlier daemon with other options has left.
         if self._routing is None:
             await asyncio.to_thread(node_routes.remove, self._core.options.bridge)
-        if self._policies is None or self._policy_peers is None:
+        if self._policies is None:
             await asyncio.to_thread(remove_policy_tables)
         else:
-            for part in (self._policies, self._policy_peers.announcing, self._policy_peers.learning):
+            for part in (self._policies, self._announcer.check, self._peers_check):
                 spawn(part.run())
             self._core.kernel.reconciler.add(self._policies)
 
@@ -180,8 +186,13 @@ class Kubernetes(Feature):
         self._migration.host_routes_read(routes)
 
     def shared_state_changed(self) -> None:
-        if self._policy_peers is not None:
-            self._policy_peers.learning.request()
+        self._peers_check.request()
+
+    def _read_peers(self) -> None:
+        nodes, name = self._nodes, self._core.options.nickname
+        if self._policies is not None and nodes.is_listed:
+            config_map, gossiped = nodes.registry.only or KeyValues(), self._starting_pods.of_others()
+            self._policies.set_peers(peer_addresses(name, config_map, nodes.internal_addresses(), gossiped))
 
     def problems(self) -> list[Problem]:
         parts = self._nodes, self._unreached, self._range, self._secret, self._migration, self._pods

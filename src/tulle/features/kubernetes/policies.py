@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.features.kubernetes.denials import Denials
+from tulle.features.kubernetes.peer_addresses import PeerAddresses
 from tulle.features.kubernetes.stale_connections import StaleConnections
 from tulle.features.policy.schema import MAX_DENIED, DeniedConnection, DeniedQuery
 from tulle.host.concurrency.checks import Check
@@ -36,7 +37,7 @@ from tulle.node.starting_pods import StartingPod
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Direction, NetworkPolicy, Object, Pod, PodIp
 from tulle.resources.network_policy.compiler import PolicyCompiler
-from tulle.resources.network_policy.known_nodes import NodeAddresses, Subnet
+from tulle.resources.network_policy.known_nodes import Subnet
 from tulle.resources.network_policy.pod_index import Sandbox
 from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
 
@@ -71,16 +72,13 @@ class Policies:
         self._support, self._tables = support, PolicyTables(bridge, support)
         self._denials, self._stale_flows = Denials(node, self._name_at), StaleConnections()
         self._flannel_subnets: Sequence[IPv4Network] = ()
-        self.node_names: Mapping[Address, str] = {}  # by each address of a node, for ``policy ls``
 
         # The input of the next compilation.
         self._changed_keys: defaultdict[Setter, set[str]] = defaultdict(set)
         """The objects that have changed since the last compilation, by kind."""
         self._being_connected: dict[int, Sandbox] = {}  # the pods inside ``protecting``, by address
-        self._starting_pods: Mapping[tuple[str, str], StartingPod] = {}  # see ``set_peers``
-        self._node_addresses: NodeAddresses = {}
-        self._own_ips: tuple[Address, ...] = ()
-        self.awaits_peers = False  # if set, nothing is written until the first ``set_peers``
+        self._peers: PeerAddresses | None = None
+        """Nothing is written until they are known, or what an ipBlock allows would change for a moment."""
 
         # The results of the last compilation.
         self.connected_pods: Mapping[StartingPod, bool] = {}
@@ -160,19 +158,12 @@ class Policies:
         """The error for which new pods wait, or "". A watch that only lags has not failed."""
         return self._write_error or next((watch.problem for watch in self.watches if watch.problem), "")
 
-    def set_peers(
-        self,
-        gossiped: Mapping[tuple[str, str], StartingPod],
-        nodes: NodeAddresses,
-        own_ips: tuple[Address, ...],
-    ) -> None:
-        """``gossiped``: the starting pods of other nodes, by the name of the node and the key of the pod.
-        ``own_ips``: the InternalIPs of this node."""
-        changed = {key for (_, key), _ in gossiped.items() ^ self._starting_pods.items()}  # pod keys
-        if changed or self.awaits_peers or (nodes, own_ips) != (self._node_addresses, self._own_ips):
-            self._starting_pods, self._node_addresses, self._own_ips = gossiped, nodes, own_ips
-            self.awaits_peers = False
-            self._changed_keys[self._compiler.set_pod] |= changed
+    def set_peers(self, peers: PeerAddresses) -> None:
+        before = self._peers or PeerAddresses()
+        peers = replace(peers, own_ips=peers.own_ips or before.own_ips)  # pods outlive a deleted Node
+        if peers != self._peers:
+            self._peers, changed = peers, peers.starting_pods.items() ^ before.starting_pods.items()
+            self._changed_keys[self._compiler.set_pod] |= {key for (_, key), _ in changed}
             self.check.request()
 
     def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> None:
@@ -197,7 +188,7 @@ class Policies:
 
     def _name_at(self, address: Address) -> str:
         pod = self._compiler.holder(pod_number(address))
-        return pod.key if pod is not None else self.node_names.get(address, "")
+        return pod.key if pod is not None else (self._peers or PeerAddresses()).node_names.get(address, "")
 
     def pod(self, key: str) -> Pod | None:
         return self._pods.objects.get(key)
@@ -261,17 +252,17 @@ class Policies:
     async def reconcile(self, from_scratch: bool = False) -> None:
         """Compile the pending changes, and write the result to the kernel. Raises OSError."""
         async with self._lock:
-            if self.awaits_peers or not all(watch.is_complete for watch in self.watches):
+            if (peers := self._peers) is None or not all(watch.is_complete for watch in self.watches):
                 return
             changes = {
-                setter: {key: self._with_gossiped_ip(self._watch_of[setter].objects.get(key)) for key in keys}
+                setter: {
+                    key: _with_gossiped_ip(self._watch_of[setter].objects.get(key), peers) for key in keys
+                }
                 for setter, keys in self._changed_keys.items()
             }
             self._changed_keys.clear()
             sandboxes = {**self._being_connected, **self._sandboxes()}
-            apply = partial(
-                self._apply, changes, sandboxes, self._node_addresses, self._own_ips, from_scratch
-            )
+            apply = partial(self._apply, changes, sandboxes, peers, from_scratch)
             try:
                 await uncancelled(asyncio.to_thread(apply))
             except OSError as error:
@@ -292,16 +283,6 @@ class Policies:
         remote = [address for address, pod in released.items() if pod.spec.node_name != self._node]
         self._stale_flows.update(remote, assigned, self._has_isolated_pods)
 
-    def _with_gossiped_ip(self, found: Object | None) -> Object | None:
-        """A starting pod gets the address that its node has gossiped. Other objects are unchanged."""
-        if not isinstance(found, Pod):
-            return found
-        starting = self._starting_pods.get((found.spec.node_name, found.key))
-        if starting is None or starting.uid != found.metadata.uid:
-            return found
-        status = replace(found.status, addresses=(PodIp(str(IPv4Address(starting.address))),))
-        return replace(found, status=status)
-
     def _note_connected_pods(self) -> None:
         connected = {
             StartingPod(pod.key, pod.metadata.uid, address): str(IPv4Address(address)) not in pod.addresses
@@ -316,11 +297,10 @@ class Policies:
         self,
         changes: Mapping[Setter, Mapping[str, Object | None]],
         sandboxes: Mapping[int, Sandbox],
-        nodes: NodeAddresses,
-        own_ips: tuple[Address, ...],
+        peers: PeerAddresses,
         from_scratch: bool,
     ) -> None:
-        self._compiler.set_nodes(nodes, own_ips)
+        self._compiler.set_nodes(peers.nodes, peers.own_ips)
         self._compiler.set_flannel_subnets(self._flannel_subnets)
         for setter, objects in changes.items():
             for key, value in objects.items():
@@ -339,3 +319,14 @@ class Policies:
             wrong = await uncancelled(asyncio.to_thread(self._tables.difference))
         restore = partial(self.reconcile, from_scratch=True)
         return [Difference("firewall", str(self._tables), wrong, restore)] if wrong else []
+
+
+def _with_gossiped_ip(found: Object | None, peers: PeerAddresses) -> Object | None:
+    """A starting pod gets the address that its node has gossiped. Other objects are unchanged."""
+    if not isinstance(found, Pod):
+        return found
+    starting = peers.starting_pods.get((found.spec.node_name, found.key))
+    if starting is None or starting.uid != found.metadata.uid:
+        return found
+    status = replace(found.status, addresses=(PodIp(str(IPv4Address(starting.address))),))
+    return replace(found, status=status)

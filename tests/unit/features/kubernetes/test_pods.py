@@ -13,6 +13,7 @@ from features.kubernetes.fake_api import FakeApi
 from tulle.core.requests import ConnectRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import policies as module
+from tulle.features.kubernetes.peer_addresses import PeerAddresses
 from tulle.features.kubernetes.pods import MAX_WAIT, Pods
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.firewall.kubernetes.pods_policy import KernelSupport
@@ -36,6 +37,7 @@ class Node:
         self.api: Any = FakeApi()
         self.api.put("/api/v1/namespaces", Object(metadata=Metadata(name="shop")))
         self._policies = Policies(self.api, "n1", dict, "tulle", KernelSupport(), ())
+        self._policies.set_peers(PeerAddresses())
         core = Mock(records=[])
         core.addresses.allocator.config.default_subnet = subnet = IPv4Network("10.32.0.0/24")
         core.addresses.allocator.first_free = lambda within: within.start

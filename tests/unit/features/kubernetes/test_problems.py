@@ -12,6 +12,7 @@ from virtual_clock import VirtualLoop
 from features.kubernetes.fake_api import FakeApi
 from testlib.problem_codes import provoked_alone
 from tulle.features.kubernetes import password, policies
+from tulle.features.kubernetes.peer_addresses import PeerAddresses
 from tulle.host.firewall.kubernetes.pods_policy import KernelSupport
 from tulle.problems import Code
 from tulle.resources.kubernetes import KeyValues, VersionedMetadata
@@ -41,6 +42,7 @@ async def test_policies_that_the_kernel_rejects(monkeypatch: pytest.MonkeyPatch)
     tables = Mock(**{"write.side_effect": OSError(errno.EOPNOTSUPP, "not supported")})
     monkeypatch.setattr(policies, "PolicyTables", lambda *_: tables)
     enforcer = policies.Policies(Mock(), "n1", dict, "tulle", KernelSupport(), ())
+    enforcer.set_peers(PeerAddresses())
     for watch in enforcer.watches:
         watch.is_complete = True
     with pytest.raises(OSError, match="not supported"):
