@@ -3,35 +3,29 @@
 Hosts publish signed statements (``statement``, ``statement_contents``), from which every host computes the
 same members (``members``). Peers that do not know this channel forward it unread.
 
-``MembersChannel`` is the top of three layers, each of which uses only the layers below: ``gatekeeper``
-decides who may connect, ``commands`` changes the members, and this module exchanges the statements.
+``MembersChannel`` is a ``Gatekeeper``, which decides who may connect, and also exchanges the statements. Its
+``commands`` change the members.
 """
 
-import math
 from collections.abc import Collection, Hashable, Iterable
 from random import Random
 
 from tulle.instant import Instant
 from tulle.membership.change_reporter import ChangeReporter
 from tulle.membership.commands import MemberCommands
-from tulle.membership.gatekeeper import ThisHost
+from tulle.membership.gatekeeper import Gatekeeper, ThisHost
 from tulle.membership.member_events import Event
 from tulle.membership.members import View
 from tulle.membership.password_requests import decode as decode_request
 from tulle.membership.seniority_exchange import SeniorityExchange
 from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, Place, decode
-from tulle.membership.statement_contents import MAX_TEXT, MAX_VALUE, MAX_VALUES, Host, write
 from tulle.mesh.channel import Keys, Merged, Outgoing
 from tulle.mesh.peername import PeerName
 
 __all__ = ["MembersChannel", "ThisHost"]
 
-MIN_INTERVAL, MAX_INTERVAL = 0.2, 60.0
-"""Minimum and maximum seconds between two descriptions of this host. The interval grows while another host
-uses the same key, because each replaces the other's description."""
 
-
-class MembersChannel(MemberCommands):
+class MembersChannel(Gatekeeper):
     """Gossips this host's replica of the statements, and publishes its description.
 
     ``records`` were saved by earlier runs.
@@ -44,9 +38,7 @@ class MembersChannel(MemberCommands):
         self.outbox: list[Outgoing] = self._store.outbox
         self._join_times = SeniorityExchange(self._store)
         self._changes = ChangeReporter(self, self._store, me.name)
-        self._values: dict[str, bytes] = {}  # see ``publish``
-        self._interval = MIN_INTERVAL
-        self._published_at = -math.inf
+        self.commands = MemberCommands(self, self._store, self._passwords, self._invitations, me.name)
         self._reported: View | None = None
         """The view of the members that ``collect`` last acted on."""
 
@@ -68,10 +60,7 @@ class MembersChannel(MemberCommands):
 
     def publish(self, purpose: str, value: bytes) -> None:
         """Publish a signed value of this host, such as a public key; b"" removes it."""
-        values = {key: data for key, data in {**self._values, purpose: value}.items() if data}
-        if len(values) > MAX_VALUES or len(value) > MAX_VALUE or len(purpose) > MAX_TEXT:
-            raise ValueError(f"a host publishes {MAX_VALUES} values of {MAX_VALUE} bytes at most")
-        self._values = values
+        self.description.set_value(purpose, value)
 
     def published(self, peer: PeerName, purpose: str) -> bytes | None:
         """The value that the member with this peer ID has published; None if there is none."""
@@ -79,28 +68,6 @@ class MembersChannel(MemberCommands):
         if (ephemeral := self.view.ephemeral.get(peer)) is not None and not ephemeral.lease.ended:
             host = ephemeral.description
         return None if host is None else host.values.get(purpose)
-
-    def leave(self) -> None:
-        """Publish that this host leaves the cluster."""
-        self._left = True
-        if not self.is_ephemeral:
-            self._publish_description()
-            self._remove(self.own.public)
-
-    def description(self) -> Host:
-        """The description of this host. An ephemeral host's description is published by its sponsor."""
-        if self.is_ephemeral:
-            return Host(int(self._me.name), self._me.nickname, gone=self._left, values=self._values)
-        values = dict(sorted({**self._values, **self._store.seniority.values()}.items()))
-        return Host(int(self._me.name), self._me.nickname, self.view.changes, self._left, values)
-
-    def _description_due(self) -> float:
-        """When to publish the description; never if the published description is current."""
-        is_current = self.is_ephemeral or self.view.descriptions.get(self.own.public) == self.description()
-        return math.inf if is_current else self._published_at + self._interval
-
-    def _publish_description(self) -> None:
-        self._store.make_statement(HOST, b"", write(self.description()))
 
     # -- calls of the node -----------------------------------------------------------------------------------
 
@@ -113,18 +80,14 @@ class MembersChannel(MemberCommands):
         self._store.now = now
         if self._store.seniority.begin(now):  # this host's join time was corrected
             self._store.changed(sets=True)
-        if now.mono >= self._description_due():
-            if now.mono > self._published_at + 2 * self._interval:
-                self._interval = MIN_INTERVAL
-            self._published_at = now.mono
-            self._publish_description()
+        self.description.tick(now.mono)
         self._passwords.tick(now)
         self._invitations.tick(now)
         self._join_times.tick(now, self._passwords.peers)
 
     def next_deadline(self) -> float:
-        others = (self._passwords, self._invitations, self._join_times)
-        return min(self._description_due(), *(part.next_deadline() for part in others))
+        parts = (self.description, self._passwords, self._invitations, self._join_times)
+        return min(part.next_deadline() for part in parts)
 
     def collect(self, now: Instant) -> list[Event]:
         """The events since the last call."""
@@ -163,9 +126,8 @@ class MembersChannel(MemberCommands):
             kinds = INVITATION, EPHEMERAL_INVITATION
             made = {statement.place for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
-        # A description with our key that we did not have: another host may use that key.
         if Place(HOST, self.own.public, b"") in fresh:
-            self._interval = min(2 * self._interval, MAX_INTERVAL)
+            self.description.replaced()
         return Merged(self._store.known(received), fresh)
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:

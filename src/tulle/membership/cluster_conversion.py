@@ -46,7 +46,7 @@ def convert(
     channel = _begin(me, list(hosts.values()), at, rng, now)
     for name, key in others.items():
         channel.admit(name, key)
-    channel.rotate(new_password(rng))
+    channel.commands.rotate(new_password(rng))
     statements = channel.encode_all("weave", now)
     return Conversion(at, [(int(name), key) for name, key in hosts.items()], statements), _saves(channel, now)
 
@@ -81,7 +81,7 @@ def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Inst
 def _begin(me: ThisHost, order: Sequence[bytes], at: int, rng: Random, now: Instant) -> MembersChannel:
     """A new channel in which the hosts joined in this ``order``, beginning at the time ``at``."""
     channel = MembersChannel(me, rng)
-    channel.set_founders(order, min(max(at, 0), LATEST - len(order)))
+    channel.commands.set_founders(order, min(max(at, 0), LATEST - len(order)))
     channel.tick(now)
     return channel
 

@@ -13,10 +13,12 @@ from tulle.membership.host_key import HostKey
 from tulle.membership.invitation import Invitation
 from tulle.membership.members import times_removed
 from tulle.membership.open_invitations import MAX_NUMBER as MAX_INVITATIONS
-from tulle.membership.open_invitations import OpenToken
+from tulle.membership.open_invitations import OpenInvitations, OpenToken
+from tulle.membership.password_manager import PasswordManager
 from tulle.membership.revoking import Revoking
 from tulle.membership.statement import HOST, REMOVAL
 from tulle.membership.statement_contents import MAX_REMOVALS, Removal, write
+from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName
 
 NOT_JOINED = (
@@ -26,8 +28,17 @@ NOT_JOINED = (
 NOT_PERMANENT = "this host is ephemeral and cannot change who is in the cluster; run this on a permanent host"
 
 
-class MemberCommands(Gatekeeper):
-    """A base class of ``MembersChannel``. ``_store``, ``_passwords`` and ``_invitations`` are inherited."""
+class MemberCommands:
+    def __init__(
+        self,
+        host: Gatekeeper,
+        store: StatementStore,
+        passwords: PasswordManager,
+        invitations: OpenInvitations,
+        name: PeerName,
+    ) -> None:
+        self._host, self._store, self._name = host, store, name
+        self._passwords, self._invitations = passwords, invitations
 
     def rotate(self, password: bytes) -> None:
         """Change the password of all hosts. Raises UserError if this host is not a member."""
@@ -49,7 +60,7 @@ class MemberCommands(Gatekeeper):
         revoking = self.revoking(key, since, owner)
         if not revoking.is_allowed:
             self._must_be_member()
-        if password == self.password:
+        if password == self._passwords.password:
             raise UserError("this password is the current one, which the revoked host knows: choose another")
         revoking.carry_out()
         for token in self.join_tokens(self._store.now):  # a repeated revocation does not void them
@@ -64,7 +75,7 @@ class MemberCommands(Gatekeeper):
     def set_owner(self, public: bytes) -> None:
         """Announce an owner key, which outranks all hosts. Raises UserError."""
         self._must_be_member()
-        seniority, view = self._store.seniority, self.view
+        seniority, view = self._store.seniority, self._store.view
         if seniority.owner:
             raise UserError("this cluster has an owner key already, which cannot be replaced", 409)
         first = seniority.first(view.descriptions)
@@ -74,7 +85,7 @@ class MemberCommands(Gatekeeper):
                 " longer a member; to have an owner key, start a new cluster",
                 409,
             )
-        if first != self.own.public:
+        if first != self._store.own.public:
             raise UserError(
                 f"run this on {self._store.label(first)}, which joined first: the others believe only that"
                 " host which key is the owner's",
@@ -86,9 +97,9 @@ class MemberCommands(Gatekeeper):
     def invite(self, seconds: int, now: Instant, reusable: bool = False, lease: int = 0) -> Invitation:
         """Create a join token; with a ``lease``, for ephemeral hosts. Raises UserError on a former member."""
         self._must_be_member()
-        if self.view.password is None:
-            self._passwords.change(self.password)  # publishes it, so that the new host can get it
-        return self._invitations.invite(self._me.name, seconds, now, reusable, lease)
+        if self._store.view.password is None:
+            self._passwords.change(self._passwords.password)  # publishes it, so that the new host can get it
+        return self._invitations.invite(self._name, seconds, now, reusable, lease)
 
     def join_tokens(self, now: Instant) -> list[OpenToken]:
         """The join tokens that would admit a new host."""
@@ -102,16 +113,16 @@ class MemberCommands(Gatekeeper):
         self._must_be_member()
         self._invitations.end(public)
         if revoke:
-            self.sponsor.revoke(public)
+            self._host.sponsor.revoke(public)
 
     def revoke_ephemeral(self, name: PeerName) -> None:
         """Expel an ephemeral host, and cancel its join token. Raises UserError on a former member.
 
         Its key is recorded, because a sponsor that was removed and returns still has its lease.
         """
-        lease = self.view.ephemeral[name].lease
+        lease = self._store.view.ephemeral[name].lease
         self.cancel_token(lease.token)
-        self.sponsor.revoke(lease.key)
+        self._host.sponsor.revoke(lease.key)
 
     def check_invitation_limit(self, now: Instant) -> None:
         """Raise UserError if ``invite`` would replace a join token that is still open."""
@@ -124,20 +135,27 @@ class MemberCommands(Gatekeeper):
 
     def remove(self, name: PeerName) -> None:
         """Remove a host that no longer exists or has lost its key, until a member admits it again."""
-        key = self.view.keys.get(name)
-        if key is not None and key != self.own.public:
+        key = self._store.view.keys.get(name)
+        if key is not None and key != self._store.own.public:
             self.remove_key(key)
-        elif name in self.view.ephemeral and self._store.is_member:
-            self.sponsor.end(name)
+        elif name in self._store.view.ephemeral and self._store.is_member:
+            self._host.sponsor.end(name)
 
     def remove_key(self, key: bytes) -> None:
         """Like ``remove``, for exactly this key, even if another key has the same peer ID."""
         if self._store.is_member:
             self._remove(key)
 
+    def leave(self) -> None:
+        """Publish that this host leaves the cluster."""
+        self._host.description.has_left = True
+        if not self._host.is_ephemeral:
+            self._host.description.publish()
+            self._remove(self._store.own.public)
+
     def require_permanent(self) -> None:
         """Raise UserError on an ephemeral host. The other hosts would ignore its statements anyway."""
-        if self.is_ephemeral:
+        if self._host.is_ephemeral:
             raise UserError(NOT_PERMANENT, 409)
 
     def origins(self) -> dict[bytes, Origin]:
@@ -147,12 +165,12 @@ class MemberCommands(Gatekeeper):
     def _remove(self, key: bytes) -> None:
         store = self._store
         versions = [statement.version for statement in store.of(HOST) if statement.signer == key]
-        number = times_removed(store.statements, self.view.sets.members, key) + 1
+        number = times_removed(store.statements, self._store.view.sets.members, key) + 1
         removal = Removal(max(versions, default=0), min(number, MAX_REMOVALS))
         store.make_statement(REMOVAL, key, write(removal))
 
     def _must_be_member(self) -> None:
         self.require_permanent()
-        problem = self.problem or ("" if self.has_joined else NOT_JOINED)
+        problem = self._host.problem or ("" if self._host.has_joined else NOT_JOINED)
         if problem:
             raise UserError(problem, 409)

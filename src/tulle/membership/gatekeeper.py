@@ -28,6 +28,7 @@ from tulle.membership.host_key import HostKey, fingerprint
 from tulle.membership.invitation import Invitation
 from tulle.membership.members import View, contents, times_removed
 from tulle.membership.open_invitations import OpenInvitations
+from tulle.membership.own_description import OwnDescription
 from tulle.membership.own_token import OwnToken
 from tulle.membership.password_manager import PasswordManager
 from tulle.membership.records import stored_revocations
@@ -93,7 +94,7 @@ class Gatekeeper:
         self._invitations = OpenInvitations(self._store, saved)
         self._damaged_revocations = set(stored_revocations(saved)) - self._store.statements.all.keys()
         """The places of stored revocations that cannot be read. They apply until gossip restores them."""
-        self._left = False  # this host has announced that it leaves the cluster
+        self.description = OwnDescription(self._store, me.name, me.nickname, self.is_ephemeral)
         self._token: OwnToken | None = None
         if (token := me.invitation) is not None:
             self._token = OwnToken(token, self._store, saved)
@@ -142,7 +143,7 @@ class Gatekeeper:
                 f"this host was revoked by {self._revoker(own)}: {_readmit(self._me)}. Until then other hosts"
                 f" refuse it{self._appeal}"
             )
-        if own in self.view.present or self._left or self.is_ephemeral:
+        if own in self.view.present or self.description.has_left or self.is_ephemeral:
             return ""
         return (
             "the other hosts refuse this one until it is admitted again: start it with the current"
@@ -221,7 +222,7 @@ class Gatekeeper:
         """
         invitation = self._me.invitation
         if self.is_ephemeral:
-            return None if self._left else invitation
+            return None if self.description.has_left else invitation
         if self.is_revoked(self.own.public):  # others would report the used token instead of the revocation
             return None
         if self._token is None or (self.changed_password and self._token.is_used):

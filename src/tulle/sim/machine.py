@@ -259,12 +259,12 @@ class Machine:
 
     def rotate(self, password: bytes) -> bool:
         """``tulle cluster rotate --force`` here; whether it was done."""
-        return self._change_members(lambda members: members.rotate(password))
+        return self._change_members(lambda members: members.commands.rotate(password))
 
     def revoke(self, victim: "Machine", password: bytes) -> bool:
         """``tulle host revoke --force`` here; whether it was done. Hosts that the victim admitted stay."""
         key = HostKey.from_seed(victim.host_key()).public
-        return self._change_members(lambda members: members.revoke(key, password, since=math.inf))
+        return self._change_members(lambda members: members.commands.revoke(key, password, since=math.inf))
 
     def rejoin_with_new_key(self) -> None:
         """Delete the state of a revoked host, but keep the last password that it knew."""

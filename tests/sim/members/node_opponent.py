@@ -73,7 +73,7 @@ class NodeDuel:
         self.run(1)
         if is_ephemeral:
             members = node(self.operator).members
-            self.opponent.invitation = members.invite(3600, self.world.clock.now, True, _LEASE)
+            self.opponent.invitation = members.commands.invite(3600, self.world.clock.now, True, _LEASE)
             self.operator.call(lambda: None)
         self._start_opponent()
         self.key = HostKey.from_seed(self.opponent.host_key()).public
@@ -224,11 +224,11 @@ class NodeDuel:
         """Revoke the opponent. Returns the violation of an invariant; "" if there is none."""
         members, self._is_deaf = node(self.operator).members, True
         if not self.is_ephemeral:
-            members.revoke(self.key, b"a new password", since=math.inf)
+            members.commands.revoke(self.key, b"a new password", since=math.inf)
         elif (name := name_of(OPPONENT)) in members.view.ephemeral:
-            members.revoke_ephemeral(name)
+            members.commands.revoke_ephemeral(name)
         else:  # it has left, and can join again
-            members.cancel_token(self.opponent.invitation.proof.public, revoke=True)
+            members.commands.cancel_token(self.opponent.invitation.proof.public, revoke=True)
         self.operator.call(lambda: None)
         self.run(2)
         if not self.is_ephemeral and not all(node(host).members.is_revoked(self.key) for host in self.honest):

@@ -109,7 +109,7 @@ class Duel:
         for number in range(1, hosts + 1):
             self.join(number)
         if self.owner is not None:
-            self.machines[1].members.set_owner(self.owner.public)
+            self.machines[1].members.commands.set_owner(self.owner.public)
         self.run(5)
         self.now = Instant(self.now.mono + 1000, self.now.wall + 1000)
         self.run(3)
@@ -358,7 +358,7 @@ class Duel:
     def _revoke(self, operator: Machine, stranger: Machine) -> None:
         try:
             password = self.rng.randbytes(12).hex().encode()
-            operator.members.revoke(stranger.key.public, password, self.theft, self.owner)
+            operator.members.commands.revoke(stranger.key.public, password, self.theft, self.owner)
         except UserError:
             return
 

@@ -266,7 +266,7 @@ def test_an_ephemeral_host_outlives_its_sponsor() -> None:
     sponsor = 1 if view.keys[name_of(1)] in view.ephemeral[name_of(3)].sponsors else 2
     other = 3 - sponsor
     fleet.world.crash(sponsor, power=True)
-    fleet.world.machines[other].call(lambda: node(fleet, other).members.remove(name_of(sponsor)))
+    fleet.world.machines[other].call(lambda: node(fleet, other).members.commands.remove(name_of(sponsor)))
     fleet.run(3 * LEASE)
     assert not fleet.is_fenced(3)
     fleet.shut_down(3)
@@ -440,9 +440,9 @@ def test_an_ephemeral_host_stays_revoked_when_its_removed_sponsor_returns() -> N
     sponsor = 1 if view.keys[name_of(1)] in view.ephemeral[name_of(3)].sponsors else 2
     other, members = fleet.world.machines[3 - sponsor], node(fleet, 3 - sponsor).members
     fleet.world.crash(sponsor, power=True)
-    other.call(lambda: members.remove(name_of(sponsor)))
+    other.call(lambda: members.commands.remove(name_of(sponsor)))
     fleet.run(10)
-    other.call(lambda: members.revoke_ephemeral(name_of(3)))
+    other.call(lambda: members.commands.revoke_ephemeral(name_of(3)))
     fleet.run(3 * LEASE)
     assert not fleet.known_by(other.number)
     fleet.world.start(sponsor)

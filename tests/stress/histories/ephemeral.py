@@ -37,7 +37,7 @@ class Fleet:
         daemon = world.machines[self.permanent[0]].daemon
         assert daemon is not None
         assert daemon.node.members is not None
-        token = daemon.node.members.invite(_YEAR, daemon.now, reusable=True, lease=LEASE)
+        token = daemon.node.members.commands.invite(_YEAR, daemon.now, reusable=True, lease=LEASE)
         daemon.pump()
         for number in ephemeral:
             world.machines[number].invitation = token

@@ -92,7 +92,7 @@ class _Past:
         if fate == "leaves":
             oldest.ipam.leave(next(self._tickets), self.now)
             if oldest.members is not None:
-                oldest.members.leave()
+                oldest.members.commands.leave()
             self.wait(0)
         self.hosts.remove(oldest)
         self._hosts_changed()
@@ -101,11 +101,13 @@ class _Past:
         operator.ipam.takeover(next(self._tickets), oldest.name, self.now, force=True)
         if operator.members is not None and oldest.members is not None:
             if fate == "revoked":
-                operator.members.revoke(oldest.members.own.public, self._rng.randbytes(16), since=math.inf)
+                operator.members.commands.revoke(
+                    oldest.members.own.public, self._rng.randbytes(16), since=math.inf
+                )
             else:
-                operator.members.remove(oldest.name)
+                operator.members.commands.remove(oldest.name)
             if fate == "rotation":
-                operator.members.rotate(self._rng.randbytes(16))
+                operator.members.commands.rotate(self._rng.randbytes(16))
             self.password = operator.members.password
         self.wait(0, 60)
 

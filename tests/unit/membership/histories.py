@@ -24,7 +24,7 @@ class History:
         self._readmitted: list[MembersChannel] = []
         self.members = [self._new_host()]
         self.owner = HostKey(self.rng.randbytes(32))
-        self.members[0].set_owner(self.owner.public)
+        self.members[0].commands.set_owner(self.owner.public)
         self.gossip(self.members)
         self.join()
         self.join()
@@ -48,13 +48,13 @@ class History:
     def remove(self) -> None:
         if len(self.members) > 3:
             remover, removed = self.rng.sample(self.members, 2)
-            remover.remove(self.name(removed))
+            remover.commands.remove(self.name(removed))
             self.spread(remover)
 
     def lease(self) -> None:
         """An ephemeral host joins."""
         sponsor, name = self.rng.choice(self.members), PeerName(self.rng.randrange(1000, 1 << 40))
-        token = sponsor.invite(3600, self.now, reusable=True, lease=30)
+        token = sponsor.commands.invite(3600, self.now, reusable=True, lease=30)
         sponsor.admit(name, self.rng.randbytes(32), token.proof.public)
         self.spread(sponsor)
 
@@ -71,7 +71,7 @@ class History:
         is_junior = self.name(revoker) > self.name(revoked)
         owner = self.owner if is_junior or revoker in self._readmitted else None
         since = self.now.wall + self.rng.choice((HOUR, HOUR, -1.5 * HOUR))
-        revoker.revoke(revoked.own.public, self.rng.randbytes(8).hex().encode(), since, owner)
+        revoker.commands.revoke(revoked.own.public, self.rng.randbytes(8).hex().encode(), since, owner)
 
     def spread(self, source: MembersChannel) -> None:
         """The hosts that remain members receive the statements of this host."""

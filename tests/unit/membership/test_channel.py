@@ -35,7 +35,7 @@ def test_a_new_password_reaches_all_and_hosts_that_were_off() -> None:
     lab = Lab(4)
     lab.introduce()
     lab.groups = [{1, 2, 3}]
-    lab.hosts[2].rotate(b"second")
+    lab.hosts[2].commands.rotate(b"second")
     lab.settle()
     assert lab.hosts[3].password == b"second"
     assert lab.hosts[1].view.outdated() == {lab.hosts[4].own.public}
@@ -53,13 +53,15 @@ def test_a_new_password_reaches_all_and_hosts_that_were_off() -> None:
 def test_an_invited_host_gets_the_password_from_a_member() -> None:
     lab = Lab(3)
     lab.introduce()
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     lab.settle()
     assert "was changed" in str(lab.events[3])
     lab.events[3].clear()
     lab.launch(3, None, new_key=True)
     lab.hosts[2].admit(PeerName(3), lab.hosts[3].own.public)  # it may not: the name has another key
-    lab.hosts[2].revoke(next(key for name, key in lab.hosts[2].view.keys.items() if name == 3), b"third")
+    lab.hosts[2].commands.revoke(
+        next(key for name, key in lab.hosts[2].view.keys.items() if name == 3), b"third"
+    )
     lab.settle(1)
     lab.hosts[2].admit(PeerName(3), lab.hosts[3].own.public)
     lab.hosts[3].admit(PeerName(2), lab.hosts[2].own.public)
@@ -73,7 +75,7 @@ def test_a_revoked_host_is_refused_whatever_secrets_it_has() -> None:
     lab = Lab(4)
     lab.introduce()
     old_key = lab.hosts[4].own.public
-    lab.hosts[1].revoke(old_key, b"second")
+    lab.hosts[1].commands.revoke(old_key, b"second")
     lab.settle()
     _agree(lab, {1, 2, 3})
     assert any(event == FormerMembers(frozenset({PeerName(4)})) for event in lab.events[3])
@@ -94,11 +96,11 @@ def test_a_revoked_host_cannot_use_the_other_side_of_a_partition() -> None:
         lab.meet(1, number)
     lab.settle()
     lab.groups = [{1, 2, 3}, {4, 5, 6, 7}]
-    lab.hosts[1].revoke(lab.hosts[6].own.public, b"second")
+    lab.hosts[1].commands.revoke(lab.hosts[6].own.public, b"second")
     assert lab.meet(4, 7)  # host 6 with a new key, and the password that is still in force on its side
     lab.settle()
     assert 7 in lab.members(5)
-    lab.hosts[7].rotate(b"known to the revoked host")
+    lab.hosts[7].commands.rotate(b"known to the revoked host")
     lab.settle()
     lab.groups = [{1, 2, 3, 4, 5, 6, 7}]
     lab.settle(20)
@@ -110,7 +112,7 @@ def test_a_revoked_host_must_not_know_the_new_password() -> None:
     lab = Lab(3)
     lab.introduce()
     with pytest.raises(UserError, match="is the current one"):
-        lab.hosts[1].revoke(lab.hosts[3].own.public, SECRET)
+        lab.hosts[1].commands.revoke(lab.hosts[3].own.public, SECRET)
 
 
 @pytest.mark.slow
@@ -140,10 +142,10 @@ def test_two_operators_on_two_sides(seed: int) -> None:
                 if rng.random() < 0.6 and len(out | victims) < 4 and operator is not lab.hosts[victim]:
                     victims.add(victim)
                     with suppress(UserError):  # somebody has revoked one of them already
-                        operator.revoke(lab.hosts[victim].own.public, password)
+                        operator.commands.revoke(lab.hosts[victim].own.public, password)
                         victims_of.setdefault(number, set()).add(victim)
                 elif not operator.problem:
-                    operator.rotate(password)
+                    operator.commands.rotate(password)
                 lab.settle(rng.choice((0.25, 1.0, 3.0)))
             if rng.random() < 0.5:
                 lab.launch(rng.choice(side))
@@ -166,8 +168,8 @@ def test_two_operators_on_two_sides(seed: int) -> None:
 def test_the_order_of_statements_does_not_matter() -> None:
     lab = Lab(5)
     lab.introduce()
-    lab.hosts[1].revoke(lab.hosts[5].own.public, b"second")
-    lab.hosts[2].rotate(b"third")
+    lab.hosts[1].commands.revoke(lab.hosts[5].own.public, b"second")
+    lab.hosts[2].commands.rotate(b"third")
     lab.settle()
     said = [one for payload in lab.hosts[1].encode_all("weave", lab.now) for one in decode(payload)]
     expected = lab.hosts[3].view.sets
@@ -185,7 +187,7 @@ def test_old_and_forged_statements_change_nothing() -> None:
     lab = Lab(3)
     lab.introduce()
     before = lab.hosts[1].encode_all("weave", lab.now)
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     lab.hosts[2].publish("wireguard", b"key")
     lab.settle()
     lab.hear(3, before, 1)
@@ -202,7 +204,7 @@ def test_old_and_forged_statements_change_nothing() -> None:
 def test_an_unauthenticated_host_can_present_only_admissions_by_members() -> None:
     lab = Lab(4)
     lab.introduce()
-    lab.hosts[1].revoke(lab.hosts[4].own.public, b"second")
+    lab.hosts[1].commands.revoke(lab.hosts[4].own.public, b"second")
     lab.settle()
     gone = lab.hosts[4]
     gone._store.make_statement(REVOCATION, lab.hosts[2].own.public, gone.view.descriptions and b"")
@@ -219,7 +221,7 @@ def test_a_host_that_was_away_is_shown_why_a_new_one_is_a_member() -> None:
     lab.meet(2, 3)
     lab.settle()
     lab.groups = [{1, 2}]
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     lab.settle()
     lab.launch(4, b"second")
     assert lab.meet(1, 4)
@@ -250,7 +252,7 @@ def test_a_peer_id_keeps_its_key() -> None:
     assert not lab.meet(1, 3)
     assert "belongs to a host with the key" in lab.hosts[1].refuses(PeerName(3), copy.own.public)
     assert lab.hosts[1].has_key(PeerName(3))
-    lab.hosts[2].remove(PeerName(3))
+    lab.hosts[2].commands.remove(PeerName(3))
     lab.settle()
     _agree(lab, {1, 2, 3})
 
@@ -261,7 +263,7 @@ def test_a_host_that_was_off_gets_its_peer_id_back() -> None:
     lab.introduce()
     seed, disk, key = lab.seeds[3], dict(lab.records[3]), lab.hosts[3].own.public
     lab.groups = [{1, 2}]
-    lab.hosts[2].remove(PeerName(3))
+    lab.hosts[2].commands.remove(PeerName(3))
     lab.settle()
     thief = lab.launch(3, new_key=True).own.public
     lab.groups = [{1, 2, 3}]
@@ -278,12 +280,12 @@ def test_a_host_that_lost_its_key_but_not_its_state_is_admitted_with_the_passwor
     """Its state still lists the members, its former self among them."""
     lab = Lab(3)
     lab.introduce()
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     lab.settle()
     lab.seeds[3] = b"new key".ljust(32)
     key = lab.launch(3).own.public
     assert "has lost its key, run `tulle host forget --key" in lab.hosts[1].refuses(PeerName(3), key)
-    lab.hosts[2].remove(PeerName(3))
+    lab.hosts[2].commands.remove(PeerName(3))
     lab.settle()
     _agree(lab, {1, 2})
     lab.launch(3, b"second")
@@ -299,7 +301,7 @@ def test_a_new_password_while_half_of_the_hosts_restart(seed: int) -> None:
     lab.introduce()
     restarting = set(lab.rng.sample(range(2, 9), 4))
     lab.groups = [set(lab.seeds) - restarting]
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     for number in restarting:
         lab.settle(lab.rng.choice((0, 0.25, 1)))
         lab.launch(number)
@@ -327,14 +329,14 @@ def test_a_removed_host_returns_with_the_current_password_alone() -> None:
     lab = Lab(3)
     lab.introduce()
     lab.groups = [{1, 2}]
-    lab.hosts[1].remove(PeerName(3))
+    lab.hosts[1].commands.remove(PeerName(3))
     lab.settle()
     lab.groups = [{1, 2, 3}]
     lab.settle()
     _agree(lab, {1, 2, 3})  # it knows the password
     lab.groups = [{1, 2}]
-    lab.hosts[1].remove(PeerName(3))
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.remove(PeerName(3))
+    lab.hosts[1].commands.rotate(b"second")
     lab.settle()
     assert not lab.hosts[1].view.outdated()
     lab.launch(3)
@@ -351,9 +353,9 @@ def test_a_host_that_has_left_does_not_return_with_an_old_disk() -> None:
     lab = Lab(3)
     lab.introduce()
     disk = dict(lab.records[3])
-    lab.hosts[3].leave()
+    lab.hosts[3].commands.leave()
     lab.settle()
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     lab.settle()
     lab.records[3] = disk
     lab.launch(3)
@@ -375,7 +377,7 @@ def test_of_thousands_of_removed_hosts_little_remains() -> None:
         ]
         one.admit(PeerName(number), guest.public)
         lab.hear(1, encode(said), 2)
-        one.remove(PeerName(number))
+        one.commands.remove(PeerName(number))
         lab.settle(0.5)
     lab.now = Instant(lab.now.mono + 2 * 86_400, lab.now.wall + 2 * 86_400)
     lab.settle(0.5)
@@ -386,7 +388,7 @@ def test_of_thousands_of_removed_hosts_little_remains() -> None:
 def test_a_host_that_leaves_frees_its_peer_id() -> None:
     lab = Lab(3)
     lab.introduce()
-    lab.hosts[3].leave()
+    lab.hosts[3].commands.leave()
     lab.settle()
     lab.launch(3, new_key=True)
     lab.settle()
@@ -419,7 +421,7 @@ def test_a_member_with_too_many_statements_displaces_no_other(monkeypatch: pytes
     for payload in encode(flood):
         lab.hear(2, [payload], 4)
     assert len(lab.hosts[2]._store.of(200)) < 100
-    lab.hosts[1].revoke(thief.public, b"second")
+    lab.hosts[1].commands.revoke(thief.public, b"second")
     lab.settle()
     _agree(lab, {1, 2, 3})
 

@@ -31,7 +31,7 @@ def lab() -> Lab:
 
 @pytest.fixture
 def token(lab: Lab) -> Invitation:
-    token = lab.hosts[1].invite(365 * 86_400, lab.now, reusable=True, lease=30)
+    token = lab.hosts[1].commands.invite(365 * 86_400, lab.now, reusable=True, lease=30)
     lab.settle(1)
     return parse_invitation(token.token())
 
@@ -66,7 +66,7 @@ def test_statements_of_an_ephemeral_host_are_ignored(lab: Lab, guest: MembersCha
     lab.hear(1, encode(statements), GUEST)
     assert lab.hosts[1].view == before
     with pytest.raises(UserError, match="is ephemeral"):
-        guest.invite(60, lab.now)
+        guest.commands.invite(60, lab.now)
 
 
 def test_an_ephemeral_host_admits_no_host(token: Invitation, guest: MembersChannel) -> None:
@@ -100,7 +100,7 @@ def test_a_token_ends_during_the_handshake(
     lab: Lab, token: Invitation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = lab.hosts[1]
-    before_the_last_step(monkeypatch, lambda: host.cancel_token(token.proof.public))
+    before_the_last_step(monkeypatch, lambda: host.commands.cancel_token(token.proof.public))
     with pytest.raises(BadMessage):
         shake_hands(guest_with(token), GUEST, host, 1)
     assert not host.has_key(GUEST)
@@ -118,14 +118,14 @@ def test_a_lease_ends_during_the_handshake(
 
 
 def test_a_cancelled_token_stops_only_new_hosts(lab: Lab, token: Invitation, guest: MembersChannel) -> None:
-    lab.hosts[1].cancel_token(token.proof.public)
+    lab.hosts[1].commands.cancel_token(token.proof.public)
     assert shake_hands(guest, GUEST, lab.hosts[1], 1)
     with pytest.raises(BadMessage, match="was cancelled"):
         shake_hands(guest_with(token, 10), 10, lab.hosts[1], 1)
 
 
 def test_revoking_a_token_expels_a_host_that_joined_behind_a_partition(lab: Lab, token: Invitation) -> None:
-    lab.hosts[1].cancel_token(token.proof.public, revoke=True)
+    lab.hosts[1].commands.cancel_token(token.proof.public, revoke=True)
     assert shake_hands(guest_with(token), GUEST, lab.hosts[2], 2)
     lab.settle(1)
     assert all(GUEST in host.view.former_members for host in lab.hosts.values())
@@ -136,33 +136,33 @@ def test_it_stays_revoked_when_its_revoker_is_revoked(by_token: bool) -> None:
     """Its sponsor h3 is off meanwhile, and so has not ended the lease."""
     lab = Lab(3)
     lab.introduce()
-    token = lab.hosts[1].invite(3600, lab.now, reusable=True, lease=30)
+    token = lab.hosts[1].commands.invite(3600, lab.now, reusable=True, lease=30)
     lab.settle(1)
     assert shake_hands(guest_with(token), GUEST, lab.hosts[3], 3)
     lab.settle(1)
     lab.groups = [{1, 2}]
     if by_token:
-        lab.hosts[2].cancel_token(token.proof.public, revoke=True)
+        lab.hosts[2].commands.cancel_token(token.proof.public, revoke=True)
     else:
-        lab.hosts[2].revoke_ephemeral(GUEST)
+        lab.hosts[2].commands.revoke_ephemeral(GUEST)
     lab.settle(1)
-    lab.hosts[1].revoke(lab.hosts[2].own.public, b"new")
+    lab.hosts[1].commands.revoke(lab.hosts[2].own.public, b"new")
     lab.groups = [{1, 3}]
     lab.settle(1)
     assert [lab.hosts[number].view.ephemeral[GUEST].is_active for number in (1, 3)] == [False, False]
 
 
 def test_an_ephemeral_host_is_expelled_with_its_only_sponsor(lab: Lab, guest: MembersChannel) -> None:
-    lab.hosts[1].revoke(lab.hosts[2].own.public, b"new")
+    lab.hosts[1].commands.revoke(lab.hosts[2].own.public, b"new")
     assert lab.hosts[1].refuses(GUEST, guest.own.public)
 
 
 def test_a_token_is_reported_a_week_before_it_expires(lab: Lab, token: Invitation) -> None:
     host = lab.hosts[2]
-    host.invite(3600, lab.now, reusable=True, lease=30)
+    host.commands.invite(3600, lab.now, reusable=True, lease=30)
     for days in (0, 357):
-        assert not expiring_tokens(host.join_tokens(lab.now.later(days * 86_400)))
-    problems = expiring_tokens(host.join_tokens(lab.now.later(359 * 86_400)))
+        assert not expiring_tokens(host.commands.join_tokens(lab.now.later(days * 86_400)))
+    problems = expiring_tokens(host.commands.join_tokens(lab.now.later(359 * 86_400)))
     assert token_id(token.proof.public) in provoked(Code.TOKEN_EXPIRING, problems)
 
 
@@ -181,9 +181,9 @@ def test_adoption_keeps_it_unless_its_sponsor_was_revoked(
 ) -> None:
     host = lab.hosts[1]
     if revoked:
-        host.revoke(lab.hosts[2].own.public, b"new")
+        host.commands.revoke(lab.hosts[2].own.public, b"new")
     else:
-        host.remove(PeerName(2))
+        host.commands.remove(PeerName(2))
     host.sponsor.adopt()
     assert host.view.ephemeral[GUEST].sponsors == {host.own.public}
     assert host.is_member(GUEST, guest.own.public) is not revoked

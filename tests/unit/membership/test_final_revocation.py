@@ -29,7 +29,7 @@ class RevokedSigner:
         self._new_keys = [HostKey(self._rng.randbytes(32)) for _ in range(2)]
         self._statements = statements_of(view_of)
         self._hosts = [key.public for key in (*(host.own for host in history.hosts), *self._new_keys)]
-        self._tokens = [token.public for token in view_of.join_tokens(history.now)]
+        self._tokens = [token.public for token in view_of.commands.join_tokens(history.now)]
         self._tokens += [host.lease.key for host in self._view.ephemeral.values()]
         self._version = int(history.now.wall)
 
@@ -80,7 +80,7 @@ def membership(history: History, host: MembersChannel) -> dict[str, object]:
         "peer IDs": view.keys,
         "ephemeral": {name for name, other in view.ephemeral.items() if other.is_active},
         "password": view.password,
-        "join tokens": {token.public for token in host.join_tokens(history.now)},
+        "join tokens": {token.public for token in host.commands.join_tokens(history.now)},
     }
 
 
@@ -96,7 +96,7 @@ def check_cluster(seed: str) -> None:
     candidates = [host for host in history.members if host is not revoked]
     revoker = rng.choice((candidates[0], candidates[0], rng.choice(candidates)))
     history.revoke(revoker, revoked)
-    revoker.invite(3600, history.now)
+    revoker.commands.invite(3600, history.now)
     # One host misses the revocation at first, as behind a partition, and passes on what it gets meanwhile.
     others = [host for host in history.members if host.own.public in revoker.view.present]
     late = rng.choice(others)

@@ -14,7 +14,7 @@ from tulle.mesh.peername import PeerName
 def _remove_and_wait(lab: Lab, by: int, gone: list[int]) -> None:
     lab.groups = [set(lab.hosts) - set(gone)]
     for number in gone:
-        lab.hosts[by].remove(PeerName(number))
+        lab.hosts[by].commands.remove(PeerName(number))
     lab.settle(1)
     lab.now = Instant(lab.now.mono + 2 * DAY, lab.now.wall + 2 * DAY)
     lab.settle(1)

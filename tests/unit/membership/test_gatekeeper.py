@@ -19,7 +19,7 @@ def test_revocations_by_unknown_keys_are_not_kept() -> None:
     (revocation,) = encode([sign(unknown, REVOCATION, host.own.public, 1, bytes(1000))])
     host.receive_refusal(revocation)
     assert not host._store._early
-    host.remove(PeerName(2))
+    host.commands.remove(PeerName(2))
     host.receive_evidence(revocation, lab.hosts[2].own.public)
     assert not host._store._early
 
@@ -49,7 +49,7 @@ def test_a_revoked_host_cannot_make_a_handshake_check_many_signatures(
     lab = Lab(2)
     lab.introduce()
     host, revoked = lab.hosts[1], lab.hosts[2].own
-    host.revoke(revoked.public, b"second")
+    host.commands.revoke(revoked.public, b"second")
     slots = [*[host.own.public] * 100, *(number.to_bytes(32) for number in range(100))]
     genuine = [sign(revoked, REVOCATION, slot, version, b"") for version, slot in enumerate(slots)]
     monkeypatch.setattr(statement, "verify", verify := Mock(wraps=statement.verify))

@@ -17,19 +17,19 @@ from tulle.mesh.peername import PeerName
 def join_and_forget(lab: Lab, admitter: int) -> ThisHost:
     """Host 9 joins with a reusable token of host 1, and later removes the host that admitted it."""
     lab.introduce()
-    token = lab.hosts[1].invite(3600, lab.now, reusable=True)
+    token = lab.hosts[1].commands.invite(3600, lab.now, reusable=True)
     lab.settle(1)
     me = ThisHost(HostKey.from_seed(b"9" * 32), PeerName(9), "h9", None, token, joins=True)
     lab.add(9, new := MembersChannel(me, lab.rng))
     assert shake_hands(new, 9, lab.hosts[admitter], admitter)
     lab.settle(1)
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     if admitter != 1:
         lab.hosts[1].admit(PeerName(9), me.key.public)
     lab.settle(1)
     lab.groups = [set(lab.hosts) - {admitter}]
-    new.remove(PeerName(admitter))
-    new.rotate(b"third")
+    new.commands.remove(PeerName(admitter))
+    new.commands.rotate(b"third")
     lab.settle(1)
     lab.now = lab.now.later(2 * DAY)
     lab.settle(1)
@@ -50,7 +50,7 @@ def test_the_forgotten_creator_of_a_token_stays_removed(has_record: bool) -> Non
     for host in (restarted(lab, me), lab.hosts[9]):
         assert not host.is_member(PeerName(1), lab.hosts[1].own.public)
         assert host.invitation is None
-        assert host.invite(3600, lab.now).key == me.key.public
+        assert host.commands.invite(3600, lab.now).key == me.key.public
 
 
 def test_a_token_stays_used_when_its_admission_is_forgotten() -> None:
@@ -62,13 +62,13 @@ def test_a_member_returns_after_a_chain_of_revocations() -> None:
     lab = Lab(6)
     lab.groups = [{1, 2, 3}]
     lab.settle(1)
-    lab.hosts[1].revoke(lab.hosts[3].own.public, b"second", since=math.inf)
+    lab.hosts[1].commands.revoke(lab.hosts[3].own.public, b"second", since=math.inf)
     lab.settle(1)
     for old, new in ((1, 4), (4, 5), (5, 6)):
         lab.launch(new, lab.hosts[old].password, joins=True)
         lab.groups = [{old, new}]
         lab.settle(1)
-        lab.hosts[new].revoke(lab.hosts[old].own.public, b"password %d" % new, since=math.inf)
+        lab.hosts[new].commands.revoke(lab.hosts[old].own.public, b"password %d" % new, since=math.inf)
     assert shake_hands(lab.hosts[2], 2, lab.hosts[6], 6)
     lab.groups = [{2, 6}]
     lab.settle(1)
@@ -78,7 +78,7 @@ def test_a_member_returns_after_a_chain_of_revocations() -> None:
 def test_a_removed_host_that_is_still_in_the_topology_does_not_block_a_rotation(tmp_path: Path) -> None:
     lab = Lab(2)
     lab.introduce()
-    lab.hosts[1].remove(PeerName(2))
+    lab.hosts[1].commands.remove(PeerName(2))
     mesh = Mock(self_name=1, peers=lambda: dict.fromkeys((1, 2)), label=str, neighbours_with_keys=set)
     members = Members(
         Mock(node=Mock(members=lab.hosts[1], mesh=mesh), spawn=lambda work: work.close()), Mock(), tmp_path

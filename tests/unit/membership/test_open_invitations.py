@@ -16,7 +16,7 @@ HOUR = 3600
 def lab_with_invitation(hosts: int = 3) -> tuple[Lab, Invitation]:
     lab = Lab(hosts)
     lab.introduce()
-    invitation = lab.hosts[1].invite(HOUR, lab.now)
+    invitation = lab.hosts[1].commands.invite(HOUR, lab.now)
     lab.settle()
     return lab, invitation
 
@@ -50,7 +50,7 @@ def test_a_join_token_expires_at_the_time_that_was_signed(wrong: int, valid: boo
     """Also for a host that receives it later. Clocks may differ by minutes."""
     lab = Lab(2)
     lab.introduce()
-    invitation = lab.hosts[1].invite(HOUR, lab.now)
+    invitation = lab.hosts[1].commands.invite(HOUR, lab.now)
     now = Instant(5.0, lab.now.wall + wrong)
     there = lab.hosts[2]
     for payload in lab.hosts[1].encode_all("weave", lab.now):
@@ -81,12 +81,12 @@ def test_a_host_that_had_its_own_cluster_joins_with_a_join_token() -> None:
     """The changed password of its own cluster is ignored, and it cannot change the other cluster's yet."""
     lab, invitation = lab_with_invitation()
     alone = Lab(1, seed=9)
-    alone.hosts[1].rotate(b"of its own network")
+    alone.hosts[1].commands.rotate(b"of its own network")
     alone.settle()
     saved = [(kind, key, value) for (kind, key), value in alone.records[1].items()]
     me = ThisHost(alone.hosts[1].own, PeerName(4), "h4", None, invitation)
     new = MembersChannel(me, lab.rng, saved)
-    for change in (lambda: new.rotate(b"too early"), lambda: new.invite(HOUR, lab.now)):
+    for change in (lambda: new.commands.rotate(b"too early"), lambda: new.commands.invite(HOUR, lab.now)):
         with pytest.raises(UserError, match="has not reached the cluster"):
             change()
     assert shake_hands(new, 4, lab.hosts[2], 2)
@@ -101,17 +101,17 @@ def test_a_host_that_had_its_own_cluster_joins_with_a_join_token() -> None:
 def test_a_join_token_ends_with_a_revocation() -> None:
     """The revoked host may have been given it."""
     lab, invitation = lab_with_invitation()
-    lab.hosts[2].revoke(lab.hosts[3].own.public, b"another password")
+    lab.hosts[2].commands.revoke(lab.hosts[3].own.public, b"another password")
     lab.settle()
     assert not accepts(lab, 1, invitation)
-    again = lab.hosts[1].invite(HOUR, lab.now)
+    again = lab.hosts[1].commands.invite(HOUR, lab.now)
     lab.settle()
     assert accepts(lab, 2, again)
 
 
 def test_many_join_tokens_are_open_at_a_time() -> None:
     lab = Lab(1)
-    made = [lab.hosts[1].invite(HOUR, lab.now) for _ in range(70)]
+    made = [lab.hosts[1].commands.invite(HOUR, lab.now) for _ in range(70)]
     lab.settle()
     assert sum(accepts(lab, 1, one) for one in made) == 64
     assert accepts(lab, 1, made[-1])
@@ -120,13 +120,13 @@ def test_many_join_tokens_are_open_at_a_time() -> None:
 def test_at_the_limit_only_unusable_join_tokens_are_replaced() -> None:
     lab = Lab(1)
     host = lab.hosts[1]
-    made = [host.invite(HOUR + number, lab.now) for number in range(64)]
+    made = [host.commands.invite(HOUR + number, lab.now) for number in range(64)]
     lab.settle()
     with pytest.raises(UserError, match="64 open invitations"):
-        host.check_invitation_limit(lab.now)
+        host.commands.check_invitation_limit(lab.now)
     host.admit(PeerName(77), bytes(range(32)), made.pop().proof.public)
-    host.check_invitation_limit(lab.now)
-    made.append(host.invite(HOUR, lab.now))
+    host.commands.check_invitation_limit(lab.now)
+    made.append(host.commands.invite(HOUR, lab.now))
     lab.settle()
     assert all(accepts(lab, 1, invitation) for invitation in made)
 
@@ -142,31 +142,31 @@ def join(lab: Lab, number: int, invitation: Invitation, through: int) -> None:
 def test_a_reusable_token_admits_hosts_until_any_member_cancels_it() -> None:
     lab = Lab(2)
     lab.introduce()
-    invitation = lab.hosts[1].invite(HOUR, lab.now, reusable=True)
+    invitation = lab.hosts[1].commands.invite(HOUR, lab.now, reusable=True)
     lab.settle(1)
     join(lab, 3, invitation, through=2)
     join(lab, 4, invitation, through=3)
-    (token,) = lab.hosts[2].join_tokens(lab.now)
+    (token,) = lab.hosts[2].commands.join_tokens(lab.now)
     assert token.users == {lab.hosts[3].own.public, lab.hosts[4].own.public}
 
     lab.groups = [{2, 3, 4}]  # its creator is down
-    lab.hosts[4].cancel_token(token.public)
+    lab.hosts[4].commands.cancel_token(token.public)
     lab.settle(1)
     assert [accepts(lab, number, invitation) for number in lab.hosts] == [True, False, False, False]
     lab.groups = [set(lab.hosts)]
     lab.settle(1)
-    assert not any(host.join_tokens(lab.now) for host in lab.hosts.values())
+    assert not any(host.commands.join_tokens(lab.now) for host in lab.hosts.values())
     assert lab.members(1) == {1, 2, 3, 4}
 
 
 @pytest.mark.parametrize("restored", [1, 2])
 def test_a_restored_database_brings_back_no_token(restored: int) -> None:
     lab, used = lab_with_invitation(2)
-    cancelled = lab.hosts[1].invite(HOUR, lab.now, reusable=True)
+    cancelled = lab.hosts[1].commands.invite(HOUR, lab.now, reusable=True)
     lab.settle(1)
     backup = dict(lab.records[restored])
     join(lab, 3, used, through=restored)
-    lab.hosts[restored].cancel_token(cancelled.proof.public)
+    lab.hosts[restored].commands.cancel_token(cancelled.proof.public)
     lab.settle(1)
 
     lab.records[restored] = backup
@@ -177,10 +177,10 @@ def test_a_restored_database_brings_back_no_token(restored: int) -> None:
 
 def test_a_token_stays_used_when_its_host_is_forgotten() -> None:
     lab = Lab(1)
-    invitation = lab.hosts[1].invite(72 * HOUR, lab.now)
+    invitation = lab.hosts[1].commands.invite(72 * HOUR, lab.now)
     join(lab, 2, invitation, through=1)
     lab.groups = [{1}]
-    lab.hosts[1].remove(PeerName(2))
+    lab.hosts[1].commands.remove(PeerName(2))
     lab.settle(1)
     wait(lab, 25 * HOUR)
     assert lab.hosts[2].own.public not in lab.hosts[1].view.hosts

@@ -29,7 +29,7 @@ def test_the_password_outlasts_a_host_that_is_lost_immediately(
 ) -> None:
     lab = Lab(3)
     for number in publishers:
-        lab.hosts[number].rotate(SECRET)  # as a daemon does with its password file
+        lab.hosts[number].commands.rotate(SECRET)  # as a daemon does with its password file
     meet_briefly(lab)
     assert lab.hosts[survivor].password == SECRET
     assert shake_hands(lab.hosts[3], 3, lab.launch(survivor, None), survivor)
@@ -37,11 +37,11 @@ def test_the_password_outlasts_a_host_that_is_lost_immediately(
 
 def test_a_rotation_that_a_host_cannot_read_still_ends_the_old_password() -> None:
     lab = Lab(3)
-    lab.hosts[1].rotate(SECRET)
+    lab.hosts[1].commands.rotate(SECRET)
     assert lab.meet(1, 3)
     lab.groups = [{1, 3}]
     lab.settle()
-    lab.hosts[3].rotate(b"second")
+    lab.hosts[3].commands.rotate(b"second")
     meet_briefly(lab)
     lab.hear(2, encode(lab.hosts[3]._store.of(PASSWORD)), 1)
     assert lab.hosts[2].password not in (SECRET, b"second")
@@ -54,7 +54,7 @@ def test_a_host_that_is_revoked_during_its_handshake_gets_no_password() -> None:
     lab = Lab(2)
     lab.introduce()
     host, revoked = lab.hosts[1], lab.hosts[2].own.public
-    host.revoke(revoked, b"second")
+    host.commands.revoke(revoked, b"second")
     host.admit(PeerName(2), revoked)
     admissions = contents(host._store.statements, ADMISSION, Admission)
     assert not any(admission.password_share for _, admission in admissions)
@@ -64,8 +64,8 @@ def test_a_removed_host_gets_no_later_password() -> None:
     lab = Lab(2)
     meet_briefly(lab)
     host, removed = lab.hosts[1], lab.hosts[2]
-    host.remove(PeerName(2))
-    host.rotate(b"a later password")
+    host.commands.remove(PeerName(2))
+    host.commands.rotate(b"a later password")
     host.outbox.clear()
     assert host.view.password is not None
     request = password_requests.PasswordRequest(host.view.password[1].ident, removed.own.public)
@@ -99,7 +99,7 @@ def test_a_member_that_missed_the_revocation_does_not_pass_on_the_password(askin
     for number in (1, 2, 4):
         lab.hear(number, lab.hosts[3].encode_all("weave", lab.now), 3)
     operator, _, revoked, second = lab.hosts.values()
-    operator.revoke(revoked.own.public, b"the new password", since=0)
+    operator.commands.revoke(revoked.own.public, b"the new password", since=0)
     assert (lab.members(1), lab.members(2)) == ({1, 2}, {1, 2, 3, 4})
     generation, content = operator.view.password
     statements = operator._store.of(PASSWORD)
@@ -121,6 +121,6 @@ def test_a_member_that_has_the_revocation_passes_on_the_password() -> None:
     lab = Lab(4)
     lab.groups = [{1, 2, 3}]
     lab.settle(1)
-    lab.hosts[1].revoke(lab.hosts[3].own.public, b"the new password", since=math.inf)
+    lab.hosts[1].commands.revoke(lab.hosts[3].own.public, b"the new password", since=math.inf)
     lab.settle(1)
     assert obtainable(lab, 4, 2) == {b"the new password"}

@@ -29,7 +29,7 @@ def _divided(hosts: int = 6, new: int = 0, seed: int = 1) -> Lab:
 
 
 def _revoke(lab: Lab, by: int, victim: int) -> None:
-    lab.hosts[by].revoke(lab.hosts[victim].own.public, lab.rng.randbytes(8))
+    lab.hosts[by].commands.revoke(lab.hosts[victim].own.public, lab.rng.randbytes(8))
 
 
 def _heal(lab: Lab) -> None:
@@ -127,9 +127,9 @@ def test_removing_the_first_host_does_not_yield_the_owner_key() -> None:
     """Any member can remove a host, so a compromised member could make itself the owner."""
     lab = Lab(2)
     lab.introduce()
-    lab.hosts[2].remove(PeerName(1))
+    lab.hosts[2].commands.remove(PeerName(1))
     with pytest.raises(UserError, match="is no longer a member"):
-        lab.hosts[2].set_owner(b"o" * 32)
+        lab.hosts[2].commands.set_owner(b"o" * 32)
 
 
 def test_the_owner_key_decides_about_the_first_host() -> None:
@@ -137,16 +137,16 @@ def test_the_owner_key_decides_about_the_first_host() -> None:
     lab.introduce()
     owner = parse_owner_key(owner_key_text(b"o" * 32))
     with pytest.raises(UserError, match="run this on h1"):
-        lab.hosts[2].set_owner(owner.public)
-    lab.hosts[1].set_owner(owner.public)
+        lab.hosts[2].commands.set_owner(owner.public)
+    lab.hosts[1].commands.set_owner(owner.public)
     lab.settle()
     theft = lab.now.wall
     for victim in (2, 3):
         _revoke(lab, 1, victim)
         lab.settle()
     with pytest.raises(UserError, match="not the owner key"):
-        lab.hosts[2].revoke(lab.hosts[1].own.public, b"x", theft, HostKey.from_seed(b"x" * 32))
-    lab.hosts[2].revoke(lab.hosts[1].own.public, b"x", theft, owner)
+        lab.hosts[2].commands.revoke(lab.hosts[1].own.public, b"x", theft, HostKey.from_seed(b"x" * 32))
+    lab.hosts[2].commands.revoke(lab.hosts[1].own.public, b"x", theft, owner)
     lab.settle()
     assert _agreed(lab) == {2, 3, 4}
 
@@ -201,7 +201,7 @@ def test_a_revoked_key_stays_revoked_after_later_revocations() -> None:
     lab.introduce()
     _revoke(lab, 2, 6)
     lab.settle()
-    lab.hosts[1].remove(PeerName(2))
+    lab.hosts[1].commands.remove(PeerName(2))
     lab.groups = [{1, 3, 4, 5}]
     lab.settle()
     for by, victim in ((1, 5), (3, 1)):
@@ -218,16 +218,16 @@ def test_a_revoked_key_stays_revoked_after_later_revocations() -> None:
 def test_hosts_that_a_compromised_host_has_removed_come_back_with_since() -> None:
     lab = Lab(6)
     lab.introduce()
-    lab.hosts[6].remove(PeerName(5))
+    lab.hosts[6].commands.remove(PeerName(5))
     lab.groups = [{1, 2, 3, 4, 6}]
     lab.settle()
     _pass_a_day(lab)
     for victim in (2, 3):
-        lab.hosts[6].remove(PeerName(victim))
+        lab.hosts[6].commands.remove(PeerName(victim))
     lab.groups = [{1, 4, 6}]
     lab.settle()
     assert lab.members(1) == {1, 4, 6}
-    lab.hosts[1].revoke(lab.hosts[6].own.public, b"new", since=lab.now.wall - 3600)
+    lab.hosts[1].commands.revoke(lab.hosts[6].own.public, b"new", since=lab.now.wall - 3600)
     lab.groups = [{1, 2, 3, 4, 6}]
     lab.settle(20)
     assert _agreed(lab) == {1, 2, 3, 4}, "host 5 was removed before, and does not return"
@@ -256,7 +256,7 @@ def test_a_host_with_a_new_key_keeps_its_peer_id_when_the_remover_is_revoked() -
     lab = Lab(4)
     lab.introduce()
     old = lab.hosts[2].own.public
-    lab.hosts[3].remove(PeerName(2))
+    lab.hosts[3].commands.remove(PeerName(2))
     lab.groups = [{1, 3, 4}]
     lab.settle(1)
     lab.launch(2, new_key=True)
@@ -274,9 +274,9 @@ def test_a_host_that_heard_only_the_compromised_host_returns_with_the_new_passwo
     lab.groups = [{1, 3}, {2, 4}]
     for victim in (1, 3):
         _revoke(lab, 4, victim)
-    lab.hosts[4].remove(PeerName(2))
+    lab.hosts[4].commands.remove(PeerName(2))
     lab.settle()
-    lab.hosts[1].remove(PeerName(2))
+    lab.hosts[1].commands.remove(PeerName(2))
     _revoke(lab, 1, 4)
     lab.settle()
     lab.launch(2, lab.hosts[1].password)
@@ -298,7 +298,7 @@ def test_new_keys_do_not_help_a_revoked_host(seed: int) -> None:
         attacker = lab.hosts[rng.choice((6, 7, 8))]
         victim = lab.hosts[rng.randrange(1, 9)]
         try:
-            attacker.revoke(victim.own.public, rng.randbytes(8))
+            attacker.commands.revoke(victim.own.public, rng.randbytes(8))
         except UserError:
             attacker.admit(PeerName(8), lab.hosts[8].own.public)
         lab.settle(rng.choice((0, 1)))

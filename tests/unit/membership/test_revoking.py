@@ -21,7 +21,7 @@ def come_back(lab: Lab, returning: int, remover: int, through: int) -> None:
     """A host is removed while it is off, and then admitted again by one host."""
     others = set(lab.hosts) - {returning}
     lab.groups = [others]
-    lab.hosts[remover].remove(PeerName(returning))
+    lab.hosts[remover].commands.remove(PeerName(returning))
     lab.settle(1)
     assert lab.meet(through, returning)
     lab.settle(1)
@@ -35,8 +35,8 @@ def test_a_host_that_came_back_through_the_revoked_host_is_listed() -> None:
     lab.introduce()
     come_back(lab, 2, remover=1, through=3)
     revoked = lab.hosts[3].own.public
-    assert numbers(lab, lab.hosts[1].revoking(revoked).excluded) == {2}
-    lab.hosts[1].revoke(revoked, b"new")
+    assert numbers(lab, lab.hosts[1].commands.revoking(revoked).excluded) == {2}
+    lab.hosts[1].commands.revoke(revoked, b"new")
     lab.settle(1)
     assert lab.members(1) == {1}
     assert lab.hosts[2].password != b"new"
@@ -46,7 +46,7 @@ def test_a_host_that_came_back_does_not_expel_itself() -> None:
     lab = Lab(3)
     lab.introduce()
     come_back(lab, 2, remover=1, through=3)
-    lab.hosts[2].revoke(lab.hosts[3].own.public, b"new")
+    lab.hosts[2].commands.revoke(lab.hosts[3].own.public, b"new")
     lab.settle(1)
     assert lab.members(1) == lab.members(2) == {1, 2}
 
@@ -55,13 +55,13 @@ def test_hosts_that_the_revoked_host_removed_come_back_only_on_request() -> None
     lab = Lab(3)
     lab.introduce()
     lab.groups = [{1, 2}]
-    lab.hosts[2].remove(PeerName(3))
+    lab.hosts[2].commands.remove(PeerName(3))
     lab.settle(1)
     revoked = lab.hosts[2].own.public
-    assert numbers(lab, lab.hosts[1].revoking(revoked).kept_out) == {3}
-    lab.hosts[1].revoke(revoked, b"new")
+    assert numbers(lab, lab.hosts[1].commands.revoking(revoked).kept_out) == {3}
+    lab.hosts[1].commands.revoke(revoked, b"new")
     assert lab.members(1) == {1}
-    lab.hosts[1].revoke(revoked, b"newer", since=0.0)
+    lab.hosts[1].commands.revoke(revoked, b"newer", since=0.0)
     assert lab.members(1) == {1, 3}
 
 
@@ -69,7 +69,7 @@ def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects(
     """h3 is revoked. h2 and h4 have used the password, and h5 a token. Only h4 vouches for h6."""
     lab = Lab(6)
     keys = {number: host.own.public for number, host in lab.hosts.items()}
-    tokens = [lab.hosts[1].invite(3600, lab.now).proof.public for _ in range(2)]
+    tokens = [lab.hosts[1].commands.invite(3600, lab.now).proof.public for _ in range(2)]
     for number in (2, 3, 4):
         assert lab.meet(1, number)
     lab.hosts[1].admit(PeerName(5), keys[5], tokens[0])
@@ -77,9 +77,9 @@ def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects(
     claimed = Admission(6, invitation=tokens[1], inviter=keys[1])
     lab.hear(1, encode([sign(lab.hosts[4].own, ADMISSION, keys[6], 1, write(claimed))]), 4)
     lab.settle(1)
-    assert numbers(lab, lab.hosts[1].revoking(keys[3]).suspects) == {2, 4, 6}
-    assert numbers(lab, lab.hosts[2].revoking(keys[3]).suspects) == {4, 6}
-    assert lab.hosts[1].revoking(keys[3], since=lab.now.wall + 1).suspects == set()
+    assert numbers(lab, lab.hosts[1].commands.revoking(keys[3]).suspects) == {2, 4, 6}
+    assert numbers(lab, lab.hosts[2].commands.revoking(keys[3]).suspects) == {4, 6}
+    assert lab.hosts[1].commands.revoking(keys[3], since=lab.now.wall + 1).suspects == set()
 
 
 def test_the_revoked_host_cannot_hide_a_suspect_by_claiming_to_have_joined_later() -> None:
@@ -87,7 +87,7 @@ def test_the_revoked_host_cannot_hide_a_suspect_by_claiming_to_have_joined_later
     lab.introduce()
     revoked = lab.hosts[2].own
     lab.hear(1, encode([sign(revoked, HOST, b"", 99, write(Host(2, "h2", values={"joined": b"9" * 13})))]), 2)
-    assert numbers(lab, lab.hosts[1].revoking(revoked.public).suspects) == {3}
+    assert numbers(lab, lab.hosts[1].commands.revoking(revoked.public).suspects) == {3}
 
 
 @pytest.mark.parametrize("trick", ["no description", "unreadable admission", "false token"])
@@ -106,10 +106,10 @@ def test_a_key_that_the_revoked_host_has_just_admitted_is_excluded(trick: str) -
         statements.append(sign(extra, HOST, b"", 1, write(Host(9, "h9", values={"joined": b"9" * 13}))))
     lab.hear(1, encode(statements), 2)
     assert revoker.view.present <= revoker.view.hosts.keys()
-    revoker.revoke(revoked.public, b"new")
+    revoker.commands.revoke(revoked.public, b"new")
     if trick == "false token":  # it looks like an honest host, so it is only listed at first
-        assert revoker.revoking(revoked.public).dependents == {extra.public}
-        revoker.revoke(revoked.public, b"newer", since=lab.now.wall - 3600)
+        assert revoker.commands.revoking(revoked.public).dependents == {extra.public}
+        revoker.commands.revoke(revoked.public, b"newer", since=lab.now.wall - 3600)
     assert revoker.view.present == {revoker.own.public}
 
 
@@ -118,7 +118,7 @@ def test_a_revocation_is_readable_with_any_unicode_tables() -> None:
     lab.introduce()
     revoked = lab.hosts[2].own
     lab.hear(1, encode([sign(revoked, HOST, b"", 99, write(Host(2, "h\N{SNOWMAN}")))]), 2)
-    lab.hosts[1].revoke(revoked.public, b"new")
+    lab.hosts[1].commands.revoke(revoked.public, b"new")
     (signed,) = (statement for statement in statements_of(lab.hosts[1]) if statement.kind == REVOCATION)
     assert read(signed, Revocation).nickname == ""
 
@@ -129,17 +129,17 @@ def test_a_host_that_the_revoker_has_admitted_again_can_still_be_excluded() -> N
     lab.groups = [{1, 2, 3}]
     lab.settle(1)
     revoker, keys = lab.hosts[1], {number: host.own.public for number, host in lab.hosts.items()}
-    revoker.revoke(keys[2], b"second", since=lab.now.wall + 1)
+    revoker.commands.revoke(keys[2], b"second", since=lab.now.wall + 1)
     lab.settle(1)
     lab.launch(4, b"second", new_key=True, joins=True)
     assert lab.meet(3, 4)
     for group in ({3, 4}, {1, 3}):
         lab.groups = [group]
         lab.settle(1)
-    revoker.revoke(keys[3], b"third", since=lab.now.wall + 1)
+    revoker.commands.revoke(keys[3], b"third", since=lab.now.wall + 1)
     lab.hear(1, encode([sign(lab.hosts[3].own, ADMISSION, lab.hosts[4].own.public, 1 << 40, b"")]), 3)
     assert lab.members(1) == {1, 4}
-    revoker.revoke(keys[3], b"fourth", since=0.0)
+    revoker.commands.revoke(keys[3], b"fourth", since=0.0)
     assert lab.members(1) == {1}
 
 
@@ -150,15 +150,15 @@ def test_a_repeated_revocation_ends_the_join_tokens_again() -> None:
         lab.groups = [group]
         lab.settle(1)
     revoker, revoked = lab.hosts[1], lab.hosts[2].own.public
-    revoker.revoke(revoked, b"second", since=lab.now.wall + 1)
-    used, _ = (revoker.invite(3600, lab.now) for _ in range(2))
+    revoker.commands.revoke(revoked, b"second", since=lab.now.wall + 1)
+    used, _ = (revoker.commands.invite(3600, lab.now) for _ in range(2))
     lab.settle(1)
     lab.hosts[3].admit(PeerName(4), bytes(32), used.proof.public)
     lab.settle(1)
-    assert len(revoker.join_tokens(lab.now)) == 1
-    revoker.revoke(revoked, b"third", since=0.0)
+    assert len(revoker.commands.join_tokens(lab.now)) == 1
+    revoker.commands.revoke(revoked, b"third", since=0.0)
     assert lab.members(1) == {1}
-    assert revoker.join_tokens(lab.now) == []
+    assert revoker.commands.join_tokens(lab.now) == []
 
 
 def test_a_host_that_joined_through_the_revoked_host_with_another_hosts_token_stays() -> None:
@@ -166,7 +166,7 @@ def test_a_host_that_joined_through_the_revoked_host_with_another_hosts_token_st
     lab = Lab(3)
     keys = {number: host.own.public for number, host in lab.hosts.items()}
     lab.groups = [{1, 2}]
-    token = lab.hosts[1].invite(3600, lab.now)
+    token = lab.hosts[1].commands.invite(3600, lab.now)
     lab.settle(1)
     lab.hosts[2].admit(PeerName(3), keys[3], token.proof.public)
     lab.hosts[3].admit(PeerName(2), keys[2])
@@ -174,7 +174,7 @@ def test_a_host_that_joined_through_the_revoked_host_with_another_hosts_token_st
         lab.groups = [group]
         lab.settle(1)
     for revoker, listed in ((1, {3}), (3, {1})):
-        revoking = lab.hosts[revoker].revoking(keys[2])
+        revoking = lab.hosts[revoker].commands.revoking(keys[2])
         assert (revoking.excluded, numbers(lab, revoking.dependents)) == (set(), listed)
 
 
@@ -185,13 +185,13 @@ def test_a_revocation_can_be_undone_by_a_senior_host_or_by_the_only_admitter() -
     for group in ({1, 3}, {1, 4}, {2, 4}, {1, 4}, {1, 3}):
         lab.groups = [group]
         lab.settle(1)
-    assert [lab.hosts[2].revoking(keys[number]).can_be_undone for number in (1, 3)] == [True, False]
-    lab.hosts[1].revoke(keys[4], b"second")
+    assert [lab.hosts[2].commands.revoking(keys[number]).can_be_undone for number in (1, 3)] == [True, False]
+    lab.hosts[1].commands.revoke(keys[4], b"second")
     lab.settle(1)
     assert lab.members(3) == {1, 3}
     lab.hosts[3].admit(PeerName(2), keys[2])
     lab.hear(2, lab.hosts[3].encode_all("weave", lab.now), 3)
-    assert lab.hosts[2].revoking(keys[3]).can_be_undone
+    assert lab.hosts[2].commands.revoking(keys[3]).can_be_undone
 
 
 @pytest.mark.slow
@@ -205,9 +205,9 @@ def test_the_listed_hosts_are_exactly_those_that_leave(seed: int) -> None:
         come_back(lab, *rng.sample(sorted(lab.hosts), 3))
     revoker, revoked = rng.sample(sorted(lab.hosts), 2)
     key, since = lab.hosts[revoked].own.public, rng.choice([None, 0.0, lab.now.wall + 1])
-    before, revoking = lab.members(revoker), lab.hosts[revoker].revoking(key, since)
+    before, revoking = lab.members(revoker), lab.hosts[revoker].commands.revoking(key, since)
 
-    lab.hosts[revoker].revoke(key, b"new", since)
+    lab.hosts[revoker].commands.revoke(key, b"new", since)
     stay = before - {revoked} - numbers(lab, revoking.excluded)
     lab.groups = [stay]
     lab.settle(1)

@@ -46,9 +46,9 @@ def test_a_host_that_joined_later_is_junior_whatever_its_clock_says(
 ) -> None:
     lab = joined(wrong, pause)
     assert [order(lab, number) for number in lab.hosts] == [[1, 2, 3]] * 3
-    lab.hosts[3].revoke(lab.hosts[1].own.public, b"of the thief")
+    lab.hosts[3].commands.revoke(lab.hosts[1].own.public, b"of the thief")
     lab.settle()
-    lab.hosts[1].revoke(lab.hosts[3].own.public, b"of the owner")
+    lab.hosts[1].commands.revoke(lab.hosts[3].own.public, b"of the owner")
     lab.settle(30)
     assert lab.members(1) == lab.members(2) == {1, 2}
 
@@ -56,7 +56,7 @@ def test_a_host_that_joined_later_is_junior_whatever_its_clock_says(
 def invited(lab: Lab, number: int) -> bool:
     """Whether a host accepts a join token that the first one makes now."""
     maker = lab.hosts[1]
-    invitation = maker.invite(3600, lab.clock(1))
+    invitation = maker.commands.invite(3600, lab.clock(1))
     there: MembersChannel = lab.hosts[number]
     for payload in maker.encode_all("weave", lab.clock(1)):
         there.merge("weave", payload, PeerName(1), True, lab.clock(number))
@@ -96,7 +96,7 @@ def test_the_join_time_of_a_revoked_host_does_not_move_later_hosts() -> None:
     lab.settle(1)
     revoked = lab.hosts[2].own
     lab.hear(1, encode([sign(revoked, HOST, b"", 99, write(Host(2, "h2", values={"joined": b"9" * 20})))]), 2)
-    lab.hosts[1].revoke(revoked.public, b"new")
+    lab.hosts[1].commands.revoke(revoked.public, b"new")
     for number in (3, 4):
         lab.now = lab.now.later(DAY)
         lab.launch(number, b"new", new_key=True, joins=True)
@@ -105,7 +105,7 @@ def test_the_join_time_of_a_revoked_host_does_not_move_later_hosts() -> None:
     assert [order(lab, number) for number in (1, 3, 4)] == [[1, 3, 4, 2]] * 3
     lab.now = lab.now.later(2 * DAY)
     lab.settle(1)
-    assert lab.hosts[1].revoking(lab.hosts[3].own.public).suspects == set()
+    assert lab.hosts[1].commands.revoking(lab.hosts[3].own.public).suspects == set()
 
 
 def test_a_host_can_be_revoked_again_to_bring_others_back() -> None:
@@ -113,14 +113,14 @@ def test_a_host_can_be_revoked_again_to_bring_others_back() -> None:
     lab = Lab(4)
     lab.introduce()
     begun = lab.now.wall
-    lab.hosts[3].revoke(lab.hosts[4].own.public, b"of the thief")
+    lab.hosts[3].commands.revoke(lab.hosts[4].own.public, b"of the thief")
     lab.settle()
     stolen = lab.hosts[3].own.public
-    assert lab.hosts[1].revoking(stolen).kept_out == {lab.hosts[4].own.public}
-    lab.hosts[1].revoke(stolen, b"new")
+    assert lab.hosts[1].commands.revoking(stolen).kept_out == {lab.hosts[4].own.public}
+    lab.hosts[1].commands.revoke(stolen, b"new")
     lab.settle()
     assert lab.members(2) == {1, 2}
-    lab.hosts[1].revoke(stolen, b"newer", since=begun)
+    lab.hosts[1].commands.revoke(stolen, b"newer", since=begun)
     lab.settle()
     assert lab.members(2) == {1, 2, 4}
     assert SECRET != lab.hosts[4].password == lab.hosts[1].password

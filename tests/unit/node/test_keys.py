@@ -192,7 +192,7 @@ def test_keys_for_relayed_traffic_of_members_do_not_depend_on_the_password() -> 
     lab.introduce()
     orders = [order_of(host) for host in hosts]
     before = shared(*orders)
-    lab.hosts[1].rotate(b"a new password")
+    lab.hosts[1].commands.rotate(b"a new password")
     lab.settle()
     assert [host.collect(at(0)) for host in hosts] == [[], []]
     assert before == shared(*orders)

@@ -18,11 +18,11 @@ def test_members_know_each_others_keys_until_one_is_revoked() -> None:
     assert [host.changed() for host in (one, two, three)] == [True] * 3
     assert not one.changed()
     assert (one.identify(PeerName(2)), two.identify(PeerName(1))) == (two.public, one.public)
-    lab.hosts[1].rotate(b"second")
+    lab.hosts[1].commands.rotate(b"second")
     lab.settle()
     assert one.changed()
     assert one.identify(PeerName(2)) == two.public
-    lab.hosts[1].revoke(lab.hosts[3].own.public, b"third")
+    lab.hosts[1].commands.revoke(lab.hosts[3].own.public, b"third")
     lab.settle()
     assert one.changed()
     assert "not announced" in str(one.identify(PeerName(3)))

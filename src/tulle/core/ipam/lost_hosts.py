@@ -45,7 +45,7 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
     unreachable hosts that stay, each with its ``reason``. Raises UserError.
     """
     if node.members is not None:
-        node.members.require_permanent()
+        node.members.commands.require_permanent()
 
     async def examine(peer: PeerName, unreachable: float) -> LostHost:
         host = LostHost(format_name(peer), node.hosts[peer].name, int(unreachable))

@@ -192,7 +192,7 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
     """All hosts with a key; empty in a cluster without a password."""
     if members is None:
         return []
-    view, origins = members.view, members.origins()
+    view, origins = members.view, members.commands.origins()
     outdated = view.outdated()
     hosts = [
         MemberReport(

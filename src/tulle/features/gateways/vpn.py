@@ -111,7 +111,7 @@ class VpnClients:
         members, names = self._node.members, self._node.names
         if members is None:
             raise UserError(_NEEDS_ENCRYPTION, 409)
-        members.require_permanent()
+        members.commands.require_permanent()
         if members.problem or names is None:
             raise UserError(
                 members.problem or "this host runs without DNS: add the client on another one", 409

@@ -88,7 +88,9 @@ def _of_host(core: Core) -> Iterator[Usage]:
         yield Usage("advertised address blocks", node.networks.hosts.own_count, MAX_NOTES, effect, _MOVE)
     if node.members is not None:
         tokens = [
-            token for token in node.members.join_tokens(now()) if token.creator == node.members.own.public
+            token
+            for token in node.members.commands.join_tokens(now())
+            if token.creator == node.members.own.public
         ]
         yield Usage("open join tokens", len(tokens), MAX_TOKENS, remedy="cancel some with `tulle token rm`")
     if limit := core.options.conn_limit:

@@ -105,7 +105,7 @@ class Holder:
 
     def update(self, reachable: Set[PeerName], now: Instant) -> list[Fence | Log]:
         """Expire the lease, send a renewal if one is due, and return the fence if it has changed."""
-        host, description = self._own_entry(), self._members.description()
+        host, description = self._own_entry(), self._members.description.current()
         if self._admissions != self._members.admissions:
             # It may have been removed while its clock stood still, as in a paused virtual machine.
             self._admissions, self.expires_at = self._members.admissions, -math.inf

@@ -92,12 +92,10 @@ async def test_a_member_without_addresses_is_removed_only_by_force(
     stage.reachable |= {LOST} if reachable else set()
     removed: list[PeerName] = []
     view = SimpleNamespace(keys={LOST: b"key"})
-    stage.node.members = SimpleNamespace(
-        view=view,
-        remove=removed.append,
-        require_permanent=lambda: None,
-        join_tokens=lambda now: [],
+    commands = SimpleNamespace(
+        remove=removed.append, require_permanent=lambda: None, join_tokens=lambda now: []
     )
+    stage.node.members = SimpleNamespace(view=view, commands=commands)
     with pytest.raises(UserError, match="is a member of the cluster"):
         await stage.addresses.takeover("h3", force=False)
     assert (stage.taken, removed) == ([], [])

@@ -60,7 +60,7 @@ def test_damaged_statements_keep_the_cluster_encrypted_and_a_revoked_host_out() 
     lab = Lab(2)
     lab.introduce()
     revoked = lab.hosts[2].own.public
-    lab.hosts[1].revoke(revoked, b"another password")
+    lab.hosts[1].commands.revoke(revoked, b"another password")
     lab.settle(1)
     lab.records[1] |= {(kind, key): GARBAGE for kind, key in lab.records[1] if kind == STATEMENT}
     assert was_encrypted((kind, key, value) for (kind, key), value in lab.records[1].items())

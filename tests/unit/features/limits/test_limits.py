@@ -36,7 +36,7 @@ def test_a_limit_is_reported_when_it_is_reached(
     node, limits = core.runner.node, feature.Limits(core, lambda: node.settings.of_kind(PublishedPort))
     node.networks, node.names = NetworkChannel(HERE), Nameserver(HERE, "tulle.internal")
     node.settings, node.members.revocation_count = SettingsChannel(), 0
-    tokens = node.members.join_tokens.return_value = [MagicMock(creator=b"another host")]
+    tokens = node.members.commands.join_tokens.return_value = [MagicMock(creator=b"another host")]
     node.multicast.channel.group_count = core.kernel.published.source_routed = core.options.conn_limit = 0
     for number in (1, 2):
         assert limits.problems() == []

@@ -63,9 +63,9 @@ class Ephemeral(Feature):
         holder, members = self._holder, self._node.members
         if holder is None or members is None:
             return
-        description = members.description()
+        description = members.description.current()
         if description.gone or SHUTTING_DOWN in description.values:
-            members.leave()
+            members.commands.leave()
             self._core.runner.pump()
             await wait_until(lambda: holder.has_left, LEAVE_TIMEOUT, _PAUSE)
             if not holder.has_left:
