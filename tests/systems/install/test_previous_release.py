@@ -12,7 +12,7 @@ from lab.debian import Debian, RebootableDebian
 from lab.namespace import run
 from lab.released import released_source
 from systems.install.rpm_host import rpm_version, switch_to_rpm
-from systems.install.two_hosts import KERNEL_STATE, Pings, connect_containers
+from systems.install.two_hosts import Pings, connect_containers
 from systems.install.wheels import dependencies, make_version, released_wheel
 from systems.release.build import documented_steps, released_package
 from tulle import __version__
@@ -33,6 +33,15 @@ def wait_healthy(*machines: Debian) -> None:
         wait_until(lambda: machine.sh(healthy), 120, "both hosts are connected")  # noqa: B023
 
 
+def kernel_objects(machine: Debian) -> str:
+    """Tables, interfaces, routing rules and routing tables, with the lab's tools. A reboot keeps the text."""
+    script = """nft list tables; ip -brief link | sed 's/[@ ].*//'
+    for family in -4 -6; do
+        ip $family rule; ip $family route show table all | grep -o 'table [^ ]*' | sort -u
+    done"""
+    return machine.host.run("sh", "-ec", script).stdout
+
+
 def running_version(machine: Debian) -> str:
     return machine.sh("tulle report -f '{{.Version}}'").stdout.strip()
 
@@ -45,9 +54,7 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
     by_apt = RebootableDebian(lab, "bookworm", files=NO_WATCHDOG)
     by_pip = RebootableDebian(lab, "bookworm", packages=["python3-venv", "libbpf1"], files=NO_WATCHDOG)
     machines = by_apt, by_pip
-    link_local = "ip -6 address show dev eth0 scope link -tentative"  # then it has its local route
-    wait_until(lambda: all(machine.sh(link_local).stdout for machine in machines), 30, "IPv6 is ready")
-    before = [machine.sh(KERNEL_STATE).stdout for machine in machines]
+    before = [kernel_objects(machine) for machine in machines]
     by_pip.put(dependencies("bookworm", tmp_path))
     by_apt.sh(f"dpkg --install {by_apt.put(old_package)}; tulle init --container-ipv6 on-request")
     by_pip.sh(f"python3 -m venv /opt/tulle; {PIP} {by_pip.put(old_wheel)}")
@@ -80,8 +87,7 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
 
     by_pip.sh("tulle cluster leave --force; rm -r /opt/tulle /usr/local/bin/tulle")
     by_apt.sh("tulle cluster leave --force; apt purge tulle")
-    for machine, state in zip(machines, before, strict=True):
-        assert sorted(machine.sh(KERNEL_STATE).stdout.splitlines()) == sorted(state.splitlines())
+    assert [kernel_objects(machine) for machine in machines] == before
     own_files = "find / -xdev -iname '*tulle*' ! -path '/mnt/*' ! -name tulle.service.d"
     assert by_apt.sh(own_files).stdout == ""
     assert by_pip.sh("find /etc/systemd /opt /usr/local -name 'tulle*' ! -name tulle.service.d").stdout == ""

@@ -10,9 +10,6 @@ from lab.debian import REPOSITORY, Debian
 SSH = ("openssh-server", "sudo")
 """Packages of machines on which others may log in."""
 PING = "ip netns exec client ping"
-KERNEL_STATE = """
-nft list tables; ip -brief link | cut -d ' ' -f 1
-for family in -4 -6; do ip $family rule; ip $family route show table all; done"""
 PEER = "192.0.2.1"
 """The first host in the documentation."""
 

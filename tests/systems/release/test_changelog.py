@@ -6,12 +6,15 @@ import pytest
 
 from lab import Lab, wait_until
 from lab.debian import Debian
-from systems.install.two_hosts import KERNEL_STATE, PING, Pings, can_log_in, connect_containers
+from systems.install.two_hosts import PING, Pings, can_log_in, connect_containers
 from systems.release.build import NATIVE, VERSIONS, documented_steps, released_package
 from systems.release.machines import INIT, OTHER_HOST, fresh_machine, running_version
 
 pytestmark = pytest.mark.timeout(3600)
 
+KERNEL_STATE = """
+nft list tables; ip -brief link | cut -d ' ' -f 1
+for family in -4 -6; do ip $family rule; ip $family route show table all; done"""
 README_OPTIONS = "tulle set --container-ipv6 on-request"
 CNI_RUNTIME = "mkdir -p /etc/cni/net.d /usr/lib/cni; touch /usr/lib/cni/bridge"
 SOURCE_ROUTING = "ip rule add from {} table 100; ip route add 10.99.0.0/16 dev eth0 table 100"
