@@ -81,7 +81,6 @@ def test_routed_tunnels_need_no_route_and_no_firewall_to_stay_secret(lab: Lab) -
 
 def test_no_rule_or_route_outlasts_the_device(lab: Lab) -> None:
     host = lab.host()
-    host.ip(f"route add unreachable 240.0.0.0/5 table {TABLE} proto kernel metric 4294901760")  # from 0.12
     host.inside(Wireguard(BRIDGE, private_key(bytes(32)), 6783, MTU).start)
     host.inside(lambda: remove_wireguard(BRIDGE))
     assert "240.0.0.0" not in host.run("sh", "-c", "ip rule; ip route show table all").stdout

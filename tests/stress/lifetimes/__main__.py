@@ -21,8 +21,6 @@ QUIET, OUTAGE, RECOVERY = 13 * scaling.HOUR, 6 * scaling.HOUR, 60.0
 STEADY = 200
 """Consecutive datagrams of each pair that show a recovery."""
 FAULTS = ("stop", "kill", "freeze", "partition")
-MIXED_LOSS = 0.02
-"""Version 0.10 drops relayed frames with a renewed key until gossip has brought that key."""
 
 
 class AgingHost(Host):
@@ -87,7 +85,7 @@ def play(lab: Lab, hosts: list[AgingHost], rng: random.Random, rounds: int) -> N
             first, until = traffic.number, time.monotonic() + QUIET
             run_job(*rng.sample(hosts, 2), name=f"job{number}")
             time.sleep(max(0, until - time.monotonic()))
-            check_no_loss(hosts, traffic, range(first, traffic.number))
+            check_no_loss(traffic, range(first, traffic.number))
             victim, fault = victims[number % HOSTS], faults[(number + number // HOSTS) % len(faults)]
             print(f"lifetimes: round {number + 1}: {fault} {victim.short}", flush=True)
             inject(lab, hosts, victim, fault)
@@ -121,13 +119,9 @@ def inject(lab: Lab, hosts: list[AgingHost], victim: Host, fault: str) -> None:
     end()
 
 
-def check_no_loss(hosts: list[AgingHost], traffic: Traffic, numbers: range) -> None:
-    sources = {host.short: host.source for host in hosts}
-
+def check_no_loss(traffic: Traffic, numbers: range) -> None:
     def all_arrived() -> bool:
-        for (sender, receiver), count in traffic.missing(numbers).items():
-            allowed = 0 if sources[sender] == sources[receiver] else MIXED_LOSS * len(numbers)
-            assert count <= allowed, f"lost without a fault: {traffic.missing(numbers)}"
+        assert not any(traffic.missing(numbers).values()), f"lost without a fault: {traffic.missing(numbers)}"
         return True
 
     wait_until(all_arrived, 10, "the last datagrams")

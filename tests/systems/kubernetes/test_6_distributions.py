@@ -1,4 +1,4 @@
-"""Clusters that were not made for tulle, Helm, and an installation of 0.7. Each test has its own cluster."""
+"""Clusters that were not made for tulle, Helm, and an upgrade. Each test has its own cluster."""
 
 import contextlib
 import json

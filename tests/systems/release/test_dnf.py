@@ -10,7 +10,7 @@ from lab.debian import REPOSITORY
 from lab.namespace import run
 from systems.install.rpm_host import rpm_version, switch_to_rpm
 from systems.install.two_hosts import PING, Pings, can_log_in, connect_containers, documented
-from systems.release.build import FOREIGN, MACHINES, NATIVE, released_package
+from systems.release.build import FOREIGN, MACHINES, NATIVE, VERSIONS, released_package
 from systems.release.machines import INIT, fresh_machine, running_version
 from testlib.health import assert_healthy
 from tulle import __version__
@@ -40,8 +40,8 @@ def test_install_add_and_remove(lab: Lab, url: str) -> None:
 
 
 def test_upgrade_and_downgrade(lab: Lab, url: str, release: Path, tmp_path: Path) -> None:
-    """dnf upgrades the first host, and ``host upgrade`` replaces the unpacked files of the second."""
-    previous = "0.8.0"  # its `host add` unpacks the Debian package
+    """dnf upgrades the first host, and ``host upgrade`` the second."""
+    previous = VERSIONS[1]
     old_rpm = run([sys.executable, REPOSITORY / "scripts/build-rpm", released_package(previous), tmp_path])
     one, two = (switch_to_rpm(fresh_machine(lab)) for _ in range(2))
     can_log_in(one, two)

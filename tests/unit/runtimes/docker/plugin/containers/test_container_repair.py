@@ -141,7 +141,6 @@ async def test_a_container_that_restarts_is_repaired_after_the_attempt(engine: F
     ("error", "started"),
     [
         (f"NetworkDriver.CreateEndpoint: {REFUSAL['Err']}", True),
-        (f"NetworkDriver.CreateEndpoint: {str(REFUSAL['Err']).removesuffix(NOT_READY)}", True),
         (f"IpamDriver.RequestAddress: an error of a later version {NOT_READY}", True),
         ('error looking up network plugin tulle: plugin "tulle" not found', True),
         ("driver failed programming external connectivity: port is already allocated", False),
