@@ -128,7 +128,7 @@ def test_a_container_from_before_the_upgrade_keeps_its_clients_until_it_is_recre
     wait_until(lambda: attempt(stranger, host.address, 5432) == RESET)
 
 
-def test_a_host_without_ebpf_starts_no_container_with_rules(lab: Lab) -> None:
+def test_a_host_without_ebpf_starts_no_container_with_rules_or_an_internet_gateway(lab: Lab) -> None:
     (engine,) = engines(lab, 1)
     engine.host.daemon_wrapper = WITHOUT_BPF
     lab.form_cluster([engine.host])
@@ -137,6 +137,13 @@ def test_a_host_without_ebpf_starts_no_container_with_rules(lab: Lab) -> None:
     refused = engine.docker(*run, "-l", f"{LABEL}=web", IMAGE, "true", check=False)
     assert "this host cannot enforce rules" in refused.stderr
     engine.docker(*run, IMAGE, "true")
+
+    gateway = lab.host()
+    gateway.launch(engine.host)
+    lab.wait_connected([engine.host, gateway])
+    gateway.tulle("gateway", "add", "--internet", gateway.short)
+    wait_until(lambda: "internet" in engine.host.tulle("gateway", "ls"))
+    assert "would bypass the internet gateway" in engine.docker(*run, IMAGE, "true", check=False).stderr
 
 
 def test_nothing_arrives_at_a_first_container_that_the_daemon_has_not_heard_of(lab: Lab) -> None:

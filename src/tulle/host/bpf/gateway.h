@@ -94,14 +94,15 @@ static __always_inline __u32 *gateway_of_client(mac_t container, __be32 address)
 }
 
 /* Whether an address means something else on each host: link-local ones, which the DNS server and the metadata of clouds have, and
- * the IPv6 metadata addresses of Amazon and Google.
+ * the other metadata addresses of Alibaba (100.100.100.200), Azure (168.63.129.16), Amazon and Google.
  */
 static __always_inline bool is_of_each_host(const struct in6_addr *address)
 {
 	const __be32 *words = address->s6_addr32;
 
 	if (mapped_ipv4(address))
-		return (words[3] & bpf_htonl(0xffff0000)) == bpf_htonl(0xa9fe0000);
+		return (words[3] & bpf_htonl(0xffff0000)) == bpf_htonl(0xa9fe0000) ||
+		       words[3] == bpf_htonl(0x646464c8) || words[3] == bpf_htonl(0xa83f8110);
 	return has_our_prefix(address) || (words[0] & bpf_htonl(0xffc00000)) == bpf_htonl(0xfe800000) ||
 	       (!words[1] && (words[0] == bpf_htonl(0xfd000ec2) || words[0] == bpf_htonl(0xfd2000ce)));
 }
