@@ -51,7 +51,7 @@ class Plugins(Feature):
         self.connecting = connecting = Connecting(core.containers, core.exposures, core.features, name)
         self._files = installed_files(name, core.options.socket, core.options.cni, core.options.kubernetes)
         self._has_started = False  # stays False without ``_files``
-        self.cni = Cni(connecting, name).call  # handles a call of the CNI plugin
+        self.cni = Cni(connecting, name, core.options.kubernetes).call  # handles a call of the CNI plugin
         self._netavark = Netavark(connecting, name, create).call
         self.identify = connecting.identify
         self.podman = connecting.podman

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 
@@ -18,6 +18,7 @@ from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import CNI, COPY, Endpoint
 from tulle.resources.labels import resembles_allow
+from tulle.runtimes.cni.conventions import Arguments, RuntimeConfig
 from tulle.runtimes.cni.files import VERSIONS, is_like_allow
 from tulle.runtimes.cni.nomad import allocation_of
 from tulle.runtimes.connecting import Connecting
@@ -43,20 +44,6 @@ _DEFAULT_ROUTE = {4: "0.0.0.0/0", 6: "::/0"}
 _LOOKS_LIKE_ID = re.compile(r"(.*-)?[0-9a-f]{12,64}\Z")
 
 
-class RuntimeConfig(msgspec.Struct, rename="camel"):
-    """What the runtime passes because the configuration names the capability."""
-
-    ips: list[str] = []
-    mac: str = ""
-    aliases: dict[str, list[str]] = {}
-    port_mappings: list[Any] = []
-    bandwidth: dict[str, Annotated[int, msgspec.Meta(ge=0)]] = {}
-
-    def rate(self, direction: str) -> int:
-        """The limit in bits per second; 0: none. Runtimes differ in the case of the keys."""
-        return next((value for key, value in self.bandwidth.items() if key.lower() == f"{direction}rate"), 0)
-
-
 class Attachment(msgspec.Struct):
     """A container that the runtime still has."""
 
@@ -67,13 +54,16 @@ class Attachment(msgspec.Struct):
 class Configuration(msgspec.Struct):
     """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared
     network. ``allow``: the network policy of its containers. ``keys``: the file's keys, from ``parse``,
-    except restrictions that are turned off."""
+    except restrictions that are turned off. ``portmap`` False: no plugin maps ports."""
 
     version: str = msgspec.field(name="cniVersion", default="1.0.0")
     name: str = ""
     network: str | None = None
     allow: str | None = None
     runtime: RuntimeConfig = msgspec.field(name="runtimeConfig", default_factory=RuntimeConfig)
+    args: Arguments = msgspec.field(default_factory=Arguments)
+    dns: dict[str, Any] = {}
+    portmap: bool = True
     previous: dict[str, Any] | None = msgspec.field(name="prevResult", default=None)
     valid: list[Attachment] | None = msgspec.field(name=_VALID, default=None)  # for GC: what to keep
     keys: list[str] = msgspec.field(name="tulle.keys", default_factory=list)
@@ -86,9 +76,10 @@ class CniError(Exception):
 
 
 class Cni:
-    """``shared`` is the name of the shared network in CNI."""
+    """``shared`` is the name of the shared network in CNI. ``has_pods``: this host is a Kubernetes node."""
 
-    def __init__(self, connecting: Connecting, shared: str) -> None:
+    def __init__(self, connecting: Connecting, shared: str, has_pods: bool = False) -> None:
+        self._has_pods = has_pods
         self._connecting = connecting
         self._shared = shared
 
@@ -114,12 +105,15 @@ class Cni:
         # ``disconnect_if`` tests each endpoint's ``place``: (container id + ``_copy_suffix``, interface).
         match command:
             case "ADD":
+                if reason := config.runtime.refusal(self._has_pods, lacks_portmap=not config.portmap):
+                    raise CniError(WRONG_CONFIGURATION, reason)
                 request = connect_request(environment, config)
                 request = replace(request, attachment=f"{request.attachment}{self._copy_suffix(config)}")
                 endpoint = await self._connecting.connect(request)
                 response = result(endpoint, namespace, config, self._connecting.gateways(endpoint.network))
                 if not response.get("dns"):  # the settings of an earlier plugin in the chain stay
                     response["dns"] = {"search": self._connecting.search_domains()}
+                response["dns"] = response["dns"] | config.dns | config.runtime.resolver_settings()
                 return response
             case "DEL":  # also without a namespace, and after an ADD that failed
                 ident, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
@@ -185,7 +179,7 @@ def connect_request(environment: Mapping[str, str], config: Configuration) -> Co
     given = {key: value for key, _, value in pairs if value or key == "TULLE_ALLOW"}
     ident = environment.get("CNI_CONTAINERID", "")
     name = given.get("K8S_POD_NAME") or given.get("NOMAD_GROUP_NAME") or ident
-    aliases = [alias for names in config.runtime.aliases.values() for alias in names]
+    aliases = config.runtime.aliases_on(config.name)
     is_id = _LOOKS_LIKE_ID.match(name) and name in ident  # an id makes no DNS name
     names = aliases if is_id else [name, *aliases]
     if (allocation := allocation_of(given, ident)) is not None:
@@ -198,8 +192,10 @@ def connect_request(environment: Mapping[str, str], config: Configuration) -> Co
         attachment=ident,
         names=tuple(dict.fromkeys(filter(None, names))),
         project=allocation.project if allocation is not None else "",
-        addresses=tuple(config.runtime.ips or filter(None, [given.get("IP")])),
-        mac=config.runtime.mac or given.get("MAC", ""),
+        addresses=tuple(
+            config.runtime.ips or config.args.cni.ips or filter(None, given.get("IP", "").split(","))
+        ),
+        mac=config.runtime.mac or config.args.cni.mac or given.get("MAC", ""),
         pod=f"{given['K8S_POD_NAMESPACE']}/{name}" if "K8S_POD_NAMESPACE" in given else "",
         pod_uid=given.get("K8S_POD_UID", ""),
         ingress_rate=config.runtime.rate("ingress"),

@@ -1,10 +1,15 @@
+from unittest.mock import AsyncMock, Mock
+
 import msgspec
 import pytest
 
 from tulle.names.hostname import is_hostname
-from tulle.runtimes.cni.protocol import CniError, Configuration, connect_request, parse
+from tulle.networks.endpoints import Container, Endpoint
+from tulle.networks.network import SHARED
+from tulle.runtimes.cni.protocol import Cni, CniError, Configuration, connect_request, parse
 
 PLACE = {"CNI_NETNS": "/run/netns/a", "CNI_IFNAME": "eth0"}
+ADD = {**PLACE, "CNI_COMMAND": "ADD", "CNI_CONTAINERID": "a"}
 LONG = "0123456789ab" + "c" * 52
 
 
@@ -105,6 +110,60 @@ def test_a_restriction_that_is_turned_off_is_ignored() -> None:
 
 def test_the_keys_of_runtimes_and_other_plugins_are_ignored() -> None:
     keys = "type cniVersions capabilities args ipam dns ipMasq mtu vlan logLevel log_file kubeconfig delegate"
-    asked = parse(msgspec.json.encode(dict.fromkeys(keys.split(), "") | {"allow": "a", "network": "b"}))
+    asked = parse(
+        msgspec.json.encode(
+            dict.fromkeys(keys.split(), "") | {"args": {}, "dns": {}} | {"allow": "a", "network": "b"}
+        )
+    )
     made = connect_request({**PLACE, "CNI_ARGS": "IgnoreUnknown=1;NOMAD_ALLOC_ID=7;TULLE_ALLOW=c"}, asked)
     assert (made.allow, made.network) == ("c", "b")
+
+
+@pytest.mark.parametrize(
+    ("config", "arguments"),
+    [
+        ({"runtimeConfig": {"ips": ["10.32.0.9", "10.32.0.8"], "mac": "02:00:00:00:00:01"}}, "IP=10.32.0.1"),
+        (
+            {"args": {"cni": {"ips": ["10.32.0.9", "10.32.0.8"], "mac": "02:00:00:00:00:01", "labels": []}}},
+            "",
+        ),
+        ({"args": {"other": 1}}, "IP=10.32.0.9,10.32.0.8;MAC=02:00:00:00:00:01"),
+    ],
+)
+def test_each_conventional_form_of_addresses_applies(config: dict[str, object], arguments: str) -> None:
+    made = connect_request({**PLACE, "CNI_ARGS": arguments}, parse(msgspec.json.encode(config)))
+    assert (made.addresses, made.mac) == (("10.32.0.9", "10.32.0.8"), "02:00:00:00:00:01")
+
+
+@pytest.mark.parametrize("aliases", [["www"], {"shop": ["www"], "other": ["admin"]}])
+def test_a_container_gets_its_aliases_on_this_network(aliases: object) -> None:
+    config = parse(msgspec.json.encode({"name": "shop", "runtimeConfig": {"aliases": aliases}}))
+    assert connect_request({**PLACE, "CNI_CONTAINERID": "web"}, config).names == ("web", "www")
+
+
+@pytest.mark.parametrize(
+    ("passed", "named"),
+    [
+        ({"portMappings": [{"hostPort": 80}]}, "portmap"),
+        ({"bandwidth": {"IngressRate": 1000}}, "bandwidth"),
+        ({"ipRanges": [[{"subnet": "10.1.2.0/24"}]]}, "ipRanges"),
+        ({"deviceID": "0000:04:00.5"}, "deviceID"),
+        ({"infinibandGUID": "c2:11:22:33:44:55:66:77"}, "infinibandGUID"),
+    ],
+)
+async def test_what_would_have_no_effect_is_refused(passed: dict[str, object], named: str) -> None:
+    text, connecting = msgspec.json.encode({"portmap": False, "runtimeConfig": passed}), AsyncMock()
+    succeeded, printed = await Cni(connecting, "tulle").call(ADD, text)
+    assert not succeeded
+    assert named in msgspec.json.decode(printed)["msg"]
+    connecting.connect.assert_not_called()
+
+
+async def test_the_runtime_gets_the_dns_settings_that_were_asked_for() -> None:
+    endpoint = Endpoint(Container("a", "", ""), SHARED, (), "", "eth0", "veth", 1)
+    connecting = Mock(connect=AsyncMock(return_value=endpoint), search_domains=lambda: ["tulle.internal"])
+    passed = {"dns": {"Servers": ["192.0.2.1"], "Searches": None}, "cgroupPath": "/a", "portMappings": []}
+    text = msgspec.json.encode({"portmap": False, "dns": {"options": ["ndots:2"]}, "runtimeConfig": passed})
+    _, printed = await Cni(connecting, "tulle").call(ADD, text)
+    wanted = {"search": ["tulle.internal"], "nameservers": ["192.0.2.1"], "options": ["ndots:2"]}
+    assert msgspec.json.decode(printed)["dns"] == wanted
