@@ -226,7 +226,7 @@ class HostsDemo(Demo):
         if has_wireguard:
             at_kill = stream.replies
             self.stage.claim("replies arrive without the daemon", lambda: stream.replies > at_kill + 40)
-        self.stage.type(self.one, "tulle daemon run --resume --container-ipv6 on-request")
+        self.stage.type(self.one, "tulle daemon run --resume")
         self.stage.claim("the hosts are connected again", self.all_connected, timeout=40)
         at_restart = stream.replies
         self.stage.claim("replies arrive with the new daemon", lambda: stream.replies > at_restart + 5)

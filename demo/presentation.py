@@ -142,7 +142,7 @@ class Demo(ABC):
     def start_network(self, options: Mapping[Host, str] | None = None) -> None:
         """Start the README's encrypted cluster on the first host, and invite the others."""
         first, *others = self.hosts
-        self.stage.type(first, "tulle init --container-ipv6 on-request")
+        self.stage.type(first, "tulle init")
         for host in others:
             printed = self.stage.type(first, "tulle host invite").splitlines()
             if options and host in options:  # `join` takes only the options that all hosts share

@@ -38,7 +38,7 @@
       throttle: 1
 
     - name: Start the cluster
-      ansible.builtin.command: tulle init --if-needed --json --ipalloc-range 10.200.0.0/16 --container-ipv6 on-request
+      ansible.builtin.command: tulle init --if-needed --json --ipalloc-range 10.200.0.0/16
       register: result
       changed_when: result.rc == 0 and (result.stdout | from_json).modified
       delegate_to: "{{ first }}"

@@ -5,6 +5,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from ipaddress import IPv4Address
 
+import pytest
 from weave_peer import WeavePeer
 
 from lab import Host
@@ -28,6 +29,12 @@ def weave_peer(
 def dialled(peer: WeavePeer, place: Host, target: Host) -> None:
     peer.dial(place.socket(kind=socket.SOCK_STREAM), target.address)
     peer.start()
+
+
+def answer_query(place: Host, listening: socket.socket, password: str) -> None:
+    """Play Weave Net for a new host that asks for the cluster's options."""
+    with weave_peer(place, password) as peer, pytest.raises(ConnectionError):  # a query only reads
+        peer.accept(listening)
 
 
 def heard(peer: WeavePeer, word: bytes) -> int:

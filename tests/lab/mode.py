@@ -5,7 +5,7 @@ import enum
 from lab import machine
 
 PASSWORD = "the-password-of-the-lab"
-INIT = "init", "--container-ipv6", "on-request"
+INIT = ("init",)
 """The README's command for the first host."""
 UNDERLAY = "10.99.0.0/24,fd99::/64"
 
@@ -26,13 +26,16 @@ class Mode(enum.Flag):
 
     def environment(self) -> dict[str, str]:
         """The variables for every command and daemon. Released versions ignore those that they lack."""
-        return {"TULLE_UNAUTHENTICATED": "1"} if Mode.UNAUTHENTICATED in self else {}
+        variables = {}
+        if Mode.UNAUTHENTICATED in self:
+            variables["TULLE_UNAUTHENTICATED"] = "1"
+        if Mode.ALWAYS_IPV6 in self:
+            variables["TULLE_CONTAINER_IPV6"] = "always"
+        return variables
 
     def settings(self) -> dict[str, str]:
         """The variables in the service's settings file."""
         variables = {}
-        if Mode.ALWAYS_IPV6 not in self:
-            variables["TULLE_CONTAINER_IPV6"] = "on-request"
         if Mode.KERNEL_PATH in self and (Mode.NO_WIREGUARD in self or not machine.has_link_kind("wireguard")):
             variables["TULLE_TRUSTED_SUBNETS"] = UNDERLAY
         return variables

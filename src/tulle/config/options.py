@@ -7,7 +7,7 @@ The result is one immutable value. Nothing here accesses the system.
 import os
 import re
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Any
@@ -25,7 +25,6 @@ from tulle.api.validation import check_target
 from tulle.config import flag_values
 from tulle.config.lists import split_list
 from tulle.config.proxy_options import ProxyOptions, hostname_match
-from tulle.config.shared_options import SHARED
 from tulle.errors import UserError
 from tulle.ipam.config import Bootstrap, Consensus
 from tulle.membership.invitation import Invitation, parse_invitation
@@ -40,6 +39,8 @@ IPV4, DUAL_STACK = "ipv4", "ipv4,ipv6"
 """The values of ``ip_families``."""
 ALWAYS, ON_REQUEST = "always", "on-request"
 """The values of ``container_ipv6``."""
+ALLOW, REFUSE = "allow", "refuse"
+"""The values of ``weave_net_peers``."""
 # A further line of the settings file, inside a value.
 _NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
 RawValue = str | bool | Sequence[str]
@@ -48,7 +49,11 @@ Raw = Mapping[str, RawValue | None]
 
 @dataclass(frozen=True, slots=True)
 class LaunchOptions(ProxyOptions):
-    """The parsed flags. ``tulle daemon run --help`` has the meaning of each, from ``tulle.cli.flags``."""
+    """The parsed flags. ``tulle daemon run --help`` has the meaning of each, from ``tulle.cli.flags``.
+
+    For the options in ``INHERITED``, the defaults here are those of 0.15. The daemon replaces them with its
+    cluster's (``features/membership/inherited_options.py``).
+    """
 
     peers: tuple[str, ...] = ()
     resume: bool = False
@@ -62,6 +67,7 @@ class LaunchOptions(ProxyOptions):
     conn_limit: int = 200  # 0: no limit
     no_discovery: bool = False
     trusted_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
+    weave_net_peers: str = ALLOW
     no_fastdp: bool = False
     no_bypass: bool = False
     no_host_access: bool = False
@@ -102,6 +108,7 @@ class LaunchOptions(ProxyOptions):
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
     is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
     trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
+    given: frozenset[str] = field(default=frozenset(), compare=False)  # the fields that have a flag
     # What the user has set, if anything, because a Kubernetes node replaces the defaults.
     chosen_range: IPv4Network | None = None
     chosen_bootstrap: Bootstrap | None = None
@@ -145,14 +152,19 @@ class LaunchOptions(ProxyOptions):
         return os.path.join(self.state_dir, "tulle.log")
 
 
-def shared_values(options: LaunchOptions) -> dict[str, str]:
-    """The options that all hosts of a cluster have in common, as text by field; without default values."""
-    default, texts = LaunchOptions(), {}
-    for name in SHARED:
-        value = getattr(options, name)
-        if value != getattr(default, name):
-            texts[name] = ",".join(map(str, value)) if isinstance(value, tuple) else str(value or "")
-    return texts
+def as_texts(options: LaunchOptions, names: Iterable[str]) -> dict[str, str]:
+    """The values of these fields as the command line has them, without the defaults of ``LaunchOptions``."""
+    default = LaunchOptions()
+    values = {name: getattr(options, name) for name in names}
+    return {name: _as_text(value) for name, value in values.items() if value != getattr(default, name)}
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, tuple):
+        return ",".join(map(_as_text, value))
+    if isinstance(value, range):  # of ports
+        return str(value[0]) if len(value) == 1 else f"{value[0]}-{value[-1]}"
+    return str(value or "")
 
 
 class FlagError(UserError):
@@ -189,10 +201,13 @@ def _families(text: str) -> str:
     return families
 
 
-def _ipv6_mode(text: str) -> str:
-    if text.lower() not in (ALWAYS, ON_REQUEST):
-        raise UserError(f"{text[:60]!r} is not a mode; use {ALWAYS} or {ON_REQUEST}")
-    return text.lower()
+def _mode(*modes: str) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if text.lower() not in modes:
+            raise UserError(f"{text[:60]!r} is not a mode; use {' or '.join(modes)}")
+        return text.lower()
+
+    return parse
 
 
 def _number(low: int, high: int, what: str) -> Callable[[str], int]:
@@ -213,7 +228,8 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
     "conn_limit": _number(0, 10_000, "a number of connections (0: no limit)"),
     "trusted_subnets": flag_values.subnets,
     "mtu": _number(576, 65_485, "an MTU in bytes"),
-    "container_ipv6": _ipv6_mode,
+    "container_ipv6": _mode(ALWAYS, ON_REQUEST),
+    "weave_net_peers": _mode(ALLOW, REFUSE),
     "bridge": flag_values.bridge_name,
     "interface": flag_values.interface_name,
     "plugin_name": flag_values.interface_name,
@@ -271,7 +287,7 @@ def parse_options(raw: Raw) -> LaunchOptions:
         values["chosen_bootstrap"] = values.get("ipalloc_init")
     if values.get("trusted_subnets") == ():  # given, but empty
         values["trusts_no_subnet"] = True
-    options = LaunchOptions(**values)
+    options = LaunchOptions(**values, given=frozenset(given))
     _check_together(options, given)
     return options
 

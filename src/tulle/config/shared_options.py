@@ -1,10 +1,15 @@
-"""The daemon options that have the same value on all hosts of a cluster."""
+"""The daemon options that a new host gets from its cluster."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 SHARED = ("port", "mtu", "ipalloc_range", "dns_domain", "container_ipv6", "trusted_subnets")
+"""These have the same value on all hosts."""
 LEARNED = ("mtu", "ipalloc_range", "dns_domain", "container_ipv6")
-"""What ``join`` takes from the cluster. Only a user turns encryption off for a subnet."""
+"""The shared options that ``join`` takes from the cluster. Only a user turns encryption off for a subnet."""
+PORT_LIMITS = ("published_addresses", "published_ports")
+"""A new host starts with these too, but they may differ between hosts."""
+INHERITED = ("container_ipv6", "weave_net_peers", *PORT_LIMITS)
+"""The daemon itself takes these from the cluster, however it is started, and stores them as its defaults."""
 
 
 def as_settings(options: Mapping[str, str]) -> dict[str, str | None]:
@@ -16,13 +21,3 @@ def as_settings(options: Mapping[str, str]) -> dict[str, str | None]:
         else:  # an empty variable has no effect, unlike an empty option
             settings["TULLE_OPTIONS"] = f"{settings.get('TULLE_OPTIONS') or ''} {option} ''".lstrip()
     return settings
-
-
-def not_inherited_note(flags: Sequence[str]) -> str:
-    """``--published-addresses`` always restricts, but ``--published-ports`` may be wider than the default."""
-    effect = (
-        "its ports open on all its addresses" if "--published-addresses" in flags else "it has the default"
-    )
-    return (
-        f"note: a new host does not inherit {' and '.join(flags)}; {effect} until you run `tulle set` there"
-    )

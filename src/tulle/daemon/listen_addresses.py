@@ -15,8 +15,10 @@ from tulle.config.options import LaunchOptions
 from tulle.daemon.state.saved_targets import has_run
 from tulle.errors import UserError
 from tulle.events import Save
+from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.host.state.store import Record
+from tulle.names.short_names import some_of
 from tulle.node.records import saved_values
 from tulle.problems import Code, Problem
 
@@ -47,7 +49,7 @@ def missing_addresses(options: LaunchOptions, peers: tuple[str, ...] = ()) -> li
 
     ``peers``: the peer IDs of the other hosts, whose failures a missing ``--host`` explains.
     """
-    return [
+    return _without_published_address(options) + [
         Problem(
             Code.HOST_ADDRESS_MISSING if flag == "host" else Code.SETTING_UNAPPLIED,
             f"--{flag} is unreachable: this host has no address {address}",
@@ -55,6 +57,23 @@ def missing_addresses(options: LaunchOptions, peers: tuple[str, ...] = ()) -> li
             hosts=peers if flag == "host" else (),
         )
         for flag, address in _missing(options)
+    ]
+
+
+def _without_published_address(options: LaunchOptions) -> list[Problem]:
+    """A new host inherits ``--published-addresses``, which may list only addresses of other hosts."""
+    subnets = options.published_addresses
+    if not subnets or any(subnet.is_loopback for subnet in subnets):
+        return []
+    if any(address in subnet for address in all_addresses() for subnet in subnets):
+        return []
+    return [
+        Problem(
+            Code.PORTS_LOOPBACK_ONLY,
+            "published ports open only on 127.0.0.1, because this host has no address in"
+            f" --published-addresses ({some_of([str(subnet) for subnet in subnets])})",
+            "to open them, run `tulle set --published-addresses ADDRESS`",
+        )
     ]
 
 

@@ -21,7 +21,7 @@ from contextlib import ExitStack, suppress
 import msgspec
 
 from tulle.api.client import Client
-from tulle.config.shared_options import as_settings, not_inherited_note
+from tulle.config.shared_options import as_settings
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
@@ -32,6 +32,7 @@ from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.mesh.config import DEFAULT_PORT
 from tulle.mesh.dialing.sites import private_range
 from tulle.mesh.peer_addresses import format_address, is_ipv6, listening_addresses, parse_target
+from tulle.problems import Code
 from tulle.report.problems import unconnected
 from tulle.report.schema import Report
 
@@ -98,7 +99,7 @@ class Cluster:
             return f"run `tulle join --unauthenticated {address}` there"
         return f"run `tulle join --invitation TOKEN {address}` there, with a token from `tulle host invite`"
 
-    def invite(self, caller: str, on_failure: ExitStack, report_step: ReportStep) -> dict[str, str | None]:
+    def invite(self, caller: str, on_failure: ExitStack) -> dict[str, str | None]:
         """The settings with which a new host joins; None removes a setting.
 
         ``on_failure`` gets the cancellation of the join token.
@@ -106,18 +107,17 @@ class Cluster:
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
         if response.get("id"):
             on_failure.callback(self._cancel_token, response["id"])
-        if flags := response.get("not_inherited"):
-            report_step(not_inherited_note(flags))
         peers = response["peers"]
         if own := self.address(caller):
             peers = [own, *(target for target in peers if _may_reach(own, target))]
+        options = dict(zip(response["options"][::2], response["options"][1::2], strict=True))
         return {
             "TULLE_PEERS": " ".join(dict.fromkeys(peers)),
             "TULLE_INVITATION": response["invitation"] or None,
             "TULLE_UNAUTHENTICATED": None if response["invitation"] else "1",
             "TULLE_PASSWORD": None,
             "TULLE_PASSWORD_FILE": None,
-            **as_settings(dict(zip(response["options"][::2], response["options"][1::2], strict=True))),
+            **as_settings(options | response.get("inherited", {})),
         }
 
     def _cancel_token(self, token_id: str) -> None:
@@ -184,12 +184,15 @@ def _join(
     cluster.check()
     report_step("starts, and connects")
     with ExitStack() as on_failure:
-        _change_settings(shell, cluster.invite(host.caller, on_failure, report_step))
+        _change_settings(shell, cluster.invite(host.caller, on_failure))
         shell.run("/usr/bin/tulle up >/dev/null")
         report = json.loads(shell.run("tulle report"))
         if not cluster.wait_for(report["Router"]["Name"]):
             raise UserError(_why_not_connected(shell))
         on_failure.pop_all()
+    for problem in report["Problems"] or ():
+        if problem["Code"] == str(Code.PORTS_LOOPBACK_ONLY):
+            report_step(f"note: {problem['Text']}")
     _change_settings(shell, {"TULLE_INVITATION": None, "TULLE_UNAUTHENTICATED": None})  # for the first start
     return f"connected, as {report['Router']['NickName']}"
 

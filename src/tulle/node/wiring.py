@@ -45,6 +45,7 @@ class NodeConfig:
     - ``mesh``: without the fields that come from stored records.
     - ``ipam``, ``dns_domain``, ``wireguard_key``: None turns that part off.
     - ``closed_ports``: ports that containers must not reach, in addition to the mesh ports.
+    - ``allows_weave_net``: whether a peer may prove only the password, and no host key.
     - ``no_ebpf``, ``no_wireguard``: why this host cannot use it; empty if it can.
     - ``relay_tables``: what an earlier daemon left in the kernel; None if the kernel cannot relay.
     """
@@ -57,6 +58,7 @@ class NodeConfig:
     wireguard_key: bytes | None = field(default=None, repr=False)
     closed_ports: tuple[int, ...] = ()
     kubernetes: bool = False
+    allows_weave_net: bool = True
     no_ebpf: str = ""
     no_wireguard: str = ""
     relay_tables: RelayTables | None = None
@@ -81,7 +83,8 @@ def create_parts(
         known_peers=restored_known_peers(records),
         address_book=restored_address_book(records),
     )
-    mesh = Mesh(mesh_config, rng, keyless_session if members is None else host_key_sessions(members))
+    sessions = keyless_session if members is None else host_key_sessions(members, config.allows_weave_net)
+    mesh = Mesh(mesh_config, rng, sessions)
     sleeve = SleeveTransport(name, config.mtu, port)
     wireguard, wireguard_keys = _wireguard(config, members, rng, sleeve.schedule)
     ip_range = None if config.ipam is None else config.ipam.allocation_range

@@ -471,6 +471,11 @@ class Code(Enum):
         "A published port, or a part of a range, is not open on this host.",
         "Stop the process that uses the port, or publish another port. `tulle port ls` shows the reason.",
     )
+    PORTS_LOOPBACK_ONLY = (
+        Severity.INFO,
+        "This host has no address in `--published-addresses`, which a new host inherits from its cluster.",
+        "To open published ports beyond 127.0.0.1, run `tulle set --published-addresses ADDRESS` here.",
+    )
     PORTS_UNRESTRICTED = (
         Severity.INFO,
         "Other hosts have `--published-addresses`, but this host opens published ports on all its addresses.",

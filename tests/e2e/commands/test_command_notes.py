@@ -13,11 +13,9 @@ def test_defaults_are_noted_when_they_matter(lab: Lab) -> None:
     host = lab.host()
     started = host.try_tulle("init", "--json")
     assert json.loads(started.stdout) == {"modified": True}
-    assert "--container-ipv6 on-request" in started.stderr
     invited = host.try_tulle("host", "invite")
     assert len(invited.stdout.splitlines()) == 1
     assert f"{host.address} is a private address" in invited.stderr
-    assert "inherit" not in invited.stderr
 
     port, gateway = (
         ("port", "add", "8080", "web"),
@@ -41,10 +39,9 @@ def test_the_advised_rule_for_a_udp_port_allows_it(lab: Lab) -> None:
     assert "5060-5062/udp" in host.tulle("policy", "ls")
 
 
-def test_a_join_token_comes_with_the_public_address_and_the_limits_that_are_not_inherited(lab: Lab) -> None:
+def test_a_join_token_comes_with_the_public_address(lab: Lab) -> None:
     host = lab.host()
     host.ip(f"address add {PUBLIC_ADDRESS}/32 dev eth0")
-    host.launch("--published-addresses", str(host.address), "--published-ports", "443")
+    host.launch()
     notes = host.try_tulle("host", "invite").stderr
     assert f"a public one, such as {PUBLIC_ADDRESS}" in notes
-    assert "does not inherit --published-addresses and --published-ports" in notes

@@ -6,12 +6,13 @@ from ipaddress import IPv4Network
 import pytest
 from weave_peer import WeavePeer
 
-from e2e.weave_lab import THEIR_CONTAINER, dialled, heard, weave_peer
+from e2e.weave_lab import THEIR_CONTAINER, answer_query, dialled, heard, weave_peer
 from lab import Container, Host, Lab, Mode, wait_until
 
 pytestmark = pytest.mark.mode(Mode.BARE)  # as with `weave launch`
 
 PASSWORD = "correct horse battery"
+MIGRATING = "--weave-net-peers", "allow"
 
 
 def connection(host: Host) -> str:
@@ -22,7 +23,7 @@ def connection(host: Host) -> str:
 @pytest.mark.parametrize(("password", "mtu"), [("", 1438), (PASSWORD, 1414)], ids=["plain", "encrypted"])
 def test_a_weave_net_peer_joins_the_cluster(lab: Lab, password: str, mtu: int) -> None:
     ours, behind, theirs = lab.make_hosts(3)
-    words = ("--password", password) if password else ()
+    words = ("--password", password, *MIGRATING) if password else ()
     ours.launch("--ipalloc-init", "consensus=1", *words)
     behind.launch("--ipalloc-init", "consensus=1", *words, ours)
     lab.cut(behind, theirs)
@@ -75,7 +76,9 @@ def test_a_trusted_weave_net_peer_falls_back_to_the_sleeve(lab: Lab) -> None:
     listening.bind(("", 6783))
     listening.listen()
     trust = ("--password", PASSWORD, "--trusted-subnets", "10.99.0.0/24")
-    ours.launch("--ipalloc-init", "consensus=1", *trust, theirs)
+    ours.begin_launch("--ipalloc-init", "consensus=1", *trust, theirs)
+    answer_query(theirs, listening, PASSWORD)  # which allows the handshake, without an option
+    ours.wait_ready()
     box = ours.container("box")
     ours.attach(box)
     with listening, weave_peer(theirs, PASSWORD, "fastdp sleeve", trusts=True) as peer:
@@ -90,10 +93,28 @@ def test_a_trusted_weave_net_peer_falls_back_to_the_sleeve(lab: Lab) -> None:
 def test_tulle_relays_between_two_weave_net_peers(lab: Lab) -> None:
     left, ours, right = lab.make_hosts(3)
     lab.cut(left, right)
-    ours.launch("--ipalloc-init", "consensus=1", "--password", PASSWORD)
+    ours.launch("--ipalloc-init", "consensus=1", "--password", PASSWORD, *MIGRATING)
     with weave_peer(left, PASSWORD) as one, weave_peer(right, PASSWORD, number=2) as two:
         dialled(one, left, ours)
         dialled(two, right, ours)
         assert one.pings(two.container.ip, 1)
         assert two.pings(one.container.ip, 2)
         assert one.where[two.container.mac] == two.name, "a relay does not change where a frame is from"
+
+
+@pytest.mark.mode(Mode.README)
+def test_a_new_cluster_refuses_weave_nets_handshake(lab: Lab) -> None:
+    first, second, theirs = lab.make_hosts(3)
+    first.tulle("init")
+    second.tulle(*first.tulle("host", "invite").split()[1:])
+    password = (first.state / "password").read_text().strip()
+    for host in (first, second):
+        with weave_peer(theirs, password) as peer, pytest.raises(ConnectionError):
+            dialled(peer, theirs, host)
+        assert "`tulle set --weave-net-peers allow`" in str(host.report()["Router"]["Refused"])
+
+    first.tulle("daemon", "stop")
+    first.launch(*MIGRATING)
+    with weave_peer(theirs, password) as peer:
+        dialled(peer, theirs, first)
+        wait_until(lambda: peer.established, what="the option admits it")

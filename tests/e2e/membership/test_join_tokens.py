@@ -120,7 +120,7 @@ def test_a_host_that_joins_with_the_password_learns_the_options(lab: Lab) -> Non
     one.launch("--password", "correct horse", *options)
     (lab.directory / "password").write_text("correct horse\n")
     two.tulle("join", "--password-file", lab.directory / "password", one.address)
-    assert two.json("host", "invite")["options"] == [*options, "--container-ipv6", "on-request"]
+    assert two.json("host", "invite")["options"] == [*options]
     wait_until(lambda: len(one.report()["Members"]) >= 2, what="the first host lists it")
     assert len(one.report()["Members"]) == 2, "the query has admitted nobody"
     two.tulle("daemon", "stop")

@@ -69,7 +69,7 @@ def test_init_and_join_set_it_up(lab: Lab, command: str, is_running: bool) -> No
         host.tulle("daemon", "run")
         host.attach(host.container("web"))
     if command == "join":
-        (other,) = lab.cluster(1, *(["--container-ipv6", "always"] if is_running else []))
+        (other,) = lab.cluster(1)
         words = shlex.split(other.tulle("host", "invite"))[1:]
     host.tulle(*words)
     report = host.report()

@@ -133,10 +133,11 @@ def test_a_client_that_a_stopping_backend_refuses_reaches_another(site: Site) ->
             assert end.recv(1) == b"?"
 
 
-def test_a_new_host_notes_that_it_lacks_the_published_addresses(lab: Lab) -> None:
+def test_a_host_notes_that_it_lacks_the_published_addresses_of_another(lab: Lab) -> None:
     first, new = lab.host(), lab.host()
+    lab.form_cluster([first, new])
+    first.stop()
     first.launch("--published-addresses", "10.99.0.0/16,192.0.2.7")
-    new.launch(first)
 
     def restart_with_option(command: str) -> None:
         new.stop()

@@ -62,7 +62,7 @@ def test_a_weave_net_peer_and_hosts_with_wireguard_in_one_mesh(lab: Lab) -> None
     """The peer reaches the second host over the first, and broadcasts pass both transports."""
     one, two, theirs = lab.make_hosts(3)
     lab.cut(two, theirs)
-    words = ("--ipalloc-init", "consensus=1", "--password", PASSWORD)
+    words = ("--ipalloc-init", "consensus=1", "--password", PASSWORD, "--weave-net-peers", "allow")
     one.begin_launch(*words)
     two.begin_launch(*words, one)
     for host in (one, two):

@@ -70,7 +70,7 @@ def check(front: Engine, project: str, lan: Container, dns_port: int) -> bool:
 
 
 def test_two_hosts_behave_like_one_bridge(lab: Lab) -> None:
-    first, second = joined_engines(lab, 2, "--container-ipv6", "on-request")
+    first, second = joined_engines(lab, 2)
     lan = lab.container("lan")
     lab.switch.plug(lan, "eth0", "plan")
     lan.ip(f"address add {OUTSIDE}/24 dev eth0", "link set lo up")

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.mode(Mode.KERNEL_PATH)  # traffic must flow while a dae
 @pytest.fixture(scope="module")
 def joined() -> Generator[list[Engine]]:
     with Lab() as lab:
-        yield joined_engines(lab, 3, "--container-ipv6", "on-request")
+        yield joined_engines(lab, 3)
 
 
 @pytest.fixture(scope="module")

@@ -45,7 +45,7 @@ class Comparison:
             engine.host.resolv_conf.write_text(f"nameserver {OUTSIDE}\n")
             engine.start()
         first, second = (engine.host for engine in self._cluster)
-        first.tulle("init", "--container-ipv6", "on-request", timeout=180)
+        first.tulle("init", timeout=180)
         second.tulle(*shlex.split(first.tulle("host", "invite"))[1:], timeout=180)
         lab.wait_connected([first, second])
         for engine in self._cluster:

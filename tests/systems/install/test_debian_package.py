@@ -24,7 +24,7 @@ def test_from_the_package_to_a_ping_by_name(
         one, two = Debian(lab, suite), Debian(lab, suite)
         for machine, peer in ((one, ""), (two, one.address)):
             said = machine.sh(f"apt-get install -y {machine.put(first)}").stdout
-            assert "on the first host: tulle init --container-ipv6 on-request" in said
+            assert "on the first host: tulle init" in said
             assert "tulle enable" not in said
             machine.sh(f"tulle {'join' if peer else 'init'} --unauthenticated {peer}")
         connect_containers(one, two)

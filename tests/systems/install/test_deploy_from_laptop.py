@@ -64,7 +64,7 @@ def start_cluster(lab: Lab, package: Path) -> list[Debian]:
         host.sh(IN_THE_LAB["docker"])
         host.sh(f"docker import -c 'CMD httpd -f -p 5432 -h /etc' {host.put(image_archive())} postgres:17")
         host.sh(f"dpkg --install {host.put(package)}")
-    first.sh("tulle init --container-ipv6 on-request")
+    first.sh("tulle init")
     second.sh(first.sh("tulle host invite").stdout)
     return hosts
 

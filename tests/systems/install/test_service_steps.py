@@ -181,7 +181,7 @@ def test_an_interrupted_first_start_is_undone_or_encrypted(
 ) -> None:
     if command == "join":
         command = f"join --password-file /opt/password {lab.cluster(1)[0].address}"
-    for step in interrupted(machine, f"tulle {command} --container-ipv6 on-request", signal):
+    for step in interrupted(machine, f"tulle {command}", signal):
         if runs_after_boot(machine):
             assert (signal, report(machine)["ContainerIPv6"]) == ("KILL", "on-request"), step
         if signal == "KILL":
@@ -221,7 +221,7 @@ def test_an_interrupted_move_ends_in_the_other_cluster(
     lab: Lab, machine: Debian, signal: str, step: str
 ) -> None:
     (other,) = lab.cluster(1)
-    machine.sh("echo TULLE_PASSWORD=former >/etc/default/tulle; tulle enable --container-ipv6 on-request")
+    machine.sh("echo TULLE_PASSWORD=former >/etc/default/tulle; tulle enable")
     machine.sh(
         f"{other.tulle('host', 'invite')} &"
         f"until journalctl -u tulle | grep -q '{step}'; do sleep 0.1; done;"

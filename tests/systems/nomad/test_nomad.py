@@ -111,7 +111,7 @@ def nomad(_without_leftover_cgroups: None) -> Iterator[Nomad]:
         host = lab.host(kind=PluginHost)
         assert not host.run("ip", "route", "show", "default").stdout
         host.private("/opt/cni").joinpath("config").mkdir()
-        host.launch("--container-ipv6", "on-request")
+        host.launch()
         wait_until(host.private("/opt/cni").joinpath("config", "99-tulle.conflist").exists)
         settings = host.directory / "nomad.hcl"
         settings.write_text(SETTINGS % {"directory": host.directory / "nomad"})

@@ -89,3 +89,13 @@ def test_a_second_start_points_to_set() -> None:
 def test_the_image_has_no_service_although_it_sees_the_hosts_systemd(launch: Launch, tmp_path: Path) -> None:
     (tmp_path / "systemctl").unlink()
     assert launch("TULLE_MTU=1300").mtu != 1300
+
+
+def test_an_empty_list_of_published_ports_allows_none(
+    launch: Launch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert launch("").published_ports
+    assert launch('TULLE_PUBLISHED_PORTS=""').published_ports == ()
+    monkeypatch.setenv("TULLE_PUBLISHED_PORTS", "")
+    assert launch("").published_ports == ()
+    assert launch("", "--published-ports", "443").published_ports == (range(443, 444),)

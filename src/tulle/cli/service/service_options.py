@@ -38,7 +38,9 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
     """The options that the service gets from these variables, by field."""
     options: dict[str, Value] = {}
     for flag in FLAGS:
-        if text := variables.get(_variable(flag.field)):  # the daemon ignores empty variables
+        text = variables.get(_variable(flag.field))
+        # The daemon ignores empty variables, except the one whose default would open ports.
+        if text or (text is not None and flag.field == "published_ports"):
             options[flag.field] = normalized(flag.field, text)
     repeated: dict[str, tuple[str, ...]] = {}
     for written_flag, value, _ in _parse_option_words(variables):

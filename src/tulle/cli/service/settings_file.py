@@ -35,9 +35,6 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z")
 _CONTROL = re.compile(r"[^\t\n\x20-\x7e\x80-\U0010ffff]")
 _CURLY_QUOTES = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 """Typographic quotation marks, which systemd treats as part of a value."""
-_NO_PORTS = (
-    "an empty TULLE_PUBLISHED_PORTS allows the default ports; `tulle set --published-ports ''` allows none"
-)
 
 PASSWORD = re.compile(r"(?<!by)pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
 PEERS = re.compile(r"peers?[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
@@ -113,8 +110,6 @@ def read_settings(data: bytes) -> Settings:
             settings.problems.append(Problem(line, problem))
         elif is_of_later_version(key):
             settings.problems.append(_unknown_option(line, key))
-        elif key == "TULLE_PUBLISHED_PORTS" and not text:
-            settings.problems.append(Problem(line, _NO_PORTS, blocks_commands=False))
         if not why_ignored:
             settings.variables[key] = text
     if not readable:  # systemd ignores the whole file

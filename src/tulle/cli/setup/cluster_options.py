@@ -1,43 +1,30 @@
 """Asks a host of the cluster that this host is about to join for the options that all its hosts must share,
 such as the MTU. This host has no daemon yet.
 
-The query is a handshake with the password or a join token, and a throwaway key. The other host sends its
-features (key-value pairs), admits nobody, and closes the connection.
-
 ``shared`` holds the options as the command line has them, by field name; None means not given.
 ``settings`` has the service's environment variables.
 """
 
 import os
-import random
-import socket
 import time
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import click
-import msgspec
 
 from tulle.cli.progress import show_step
 from tulle.cli.service.service_options import current_options
 from tulle.cli.session import note
 from tulle.cli.setup.admission import TIMEOUT, check_reachability, not_admitted
 from tulle.config.options import DEFAULT_RANGE, LaunchOptions, is_same, parse_options
-from tulle.config.shared_options import LEARNED
+from tulle.config.shared_options import LEARNED, PORT_LIMITS
 from tulle.errors import BadMessage, UserError
+from tulle.features.membership.cluster_query import Answer, ask
 from tulle.ipam.required_settings import RANGE_FEATURE
-from tulle.membership.channel import MembersChannel, ThisHost
-from tulle.membership.handshake.session import HostKeySession
-from tulle.membership.host_key import SEED_SIZE, HostKey
 from tulle.membership.invitation import parse_invitation
-from tulle.mesh.links.handshake import OPTIONS, QUERY
-from tulle.mesh.peer_addresses import parse_target
-from tulle.mesh.peername import PeerName
-from tulle.mesh.wire_protocol import Features
-from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
-_CONNECT_TIMEOUT, _PEER_TIMEOUT, _PAUSE = 2.0, 5.0, 1.0
-"""Seconds for the TCP handshake, for each further step of a query, and between two rounds."""
+_PAUSE = 1.0
+"""Seconds between two rounds of queries."""
 
 
 class Credentials(NamedTuple):
@@ -57,7 +44,14 @@ def completed(
     later without the options.
     """
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=True)
-    return {**shared, **without_defaults(learned), **_given(shared)}
+    own = current_options(settings)
+    # A default replaces what a former cluster has left in the settings. But the host keeps its own limits.
+    needed = {
+        field: value
+        for field, value in learned.items()
+        if (field not in PORT_LIMITS if field in own else not is_same(field, value, None))
+    }
+    return {**shared, **needed, **_given(shared)}
 
 
 def if_reachable(
@@ -68,7 +62,9 @@ def if_reachable(
 ) -> dict[str, str]:
     """The cluster's value for each option that is missing, including defaults; none if no peer tells them."""
     learned = _ask(peers, _port(shared, credentials, settings), credentials, insist=False)
-    return {field: value for field, value in learned.items() if shared.get(field) is None}
+    return {
+        field: value for field, value in learned.items() if field in LEARNED and shared.get(field) is None
+    }
 
 
 def without_defaults(options: Mapping[str, str]) -> dict[str, str]:
@@ -96,13 +92,14 @@ def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool
     immediately if all peers refuse, unless that is for a join token, which they may not have heard of yet.
     """
     deadline, shown = time.monotonic() + TIMEOUT, False
+    password = credentials.password.encode() if credentials.password else None
+    invitation = parse_invitation(credentials.invitation) if credentials.invitation else None
     show_step(f"connecting to {', '.join(peers)}")
     while True:
         failures, refusals = [], []
         for peer in peers:
-            target = parse_target(peer)
             try:
-                return _options_in(_features_of((target.host, target.port or port), credentials), peer)
+                return _options_in(ask(peer, port, password, invitation), peer)
             except BadMessage as error:
                 refusals.append(f"{peer}: {error}")
             except OSError as error:
@@ -120,40 +117,11 @@ def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool
         time.sleep(_PAUSE)
 
 
-def _options_in(features: Mapping[str, str], peer: str) -> dict[str, str]:
-    """The cluster's options among a peer's features. They are checked later, like command-line values."""
-    try:
-        announced = msgspec.json.decode(features.get(OPTIONS, ""), type=dict[str, str])
-    except msgspec.MsgspecError:
-        note(
-            f"note: {peer} has an older version; give --mtu and --dns-domain if its cluster has changed them"
-        )
-        allocation_range = features.get(RANGE_FEATURE, str(DEFAULT_RANGE))
+def _options_in(answer: Answer, peer: str) -> dict[str, str]:
+    """The cluster's options in a peer's answer. They are checked later, like command-line values."""
+    if (announced := answer.options) is None:
+        note(f"note: {peer} runs Weave Net; give --mtu and --dns-domain if its cluster has changed them")
+        allocation_range = answer.features.get(RANGE_FEATURE, str(DEFAULT_RANGE))
         return {} if allocation_range == str(DEFAULT_RANGE) else {"ipalloc_range": allocation_range}
-    return {field: announced.get(field, str(getattr(LaunchOptions(), field))) for field in LEARNED}
-
-
-def _features_of(address: tuple[str, int], credentials: Credentials) -> Mapping[str, str]:
-    """Do the handshake, and return the features of the host at this address.
-
-    Raises BadMessage if the host refuses, and OSError if it cannot be reached.
-    """
-    rng = random.SystemRandom()
-    name, key = PeerName(rng.randrange(1, 1 << 48)), HostKey.from_seed(rng.randbytes(SEED_SIZE))
-    password = credentials.password.encode() if credentials.password else None
-    invitation = parse_invitation(credentials.invitation) if credentials.invitation else None
-    session: HostKeySession | WeaveSession
-    if password is None and invitation is None:
-        session = WeaveSession(True, {QUERY: "1"}, None, rng.randbytes(32))
-    else:
-        members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
-        session = HostKeySession(True, {QUERY: "1"}, members, rng.randbytes(32), name)
-    with socket.create_connection(address, _CONNECT_TIMEOUT) as connection:
-        connection.settimeout(_PEER_TIMEOUT)
-        connection.sendall(session.start())
-        while data := connection.recv(1 << 16):
-            for item in session.receive(data):
-                if isinstance(item, Features):
-                    return item.values
-            connection.sendall(session.data_to_send())
-    raise ConnectionError("the connection was closed")  # as by a host that many others are joining
+    defaults = {field: str(getattr(LaunchOptions(), field)) for field in LEARNED}
+    return defaults | {field: announced[field] for field in (*LEARNED, *PORT_LIMITS) if field in announced}

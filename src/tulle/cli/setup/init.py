@@ -126,6 +126,9 @@ def _start(
         raise UserError(service.lost_state(session.state_dir))
     if service.manages(session):
         _check_settings()
+        if "container_ipv6" not in current_options(service_settings.effective_variables()):
+            # The daemon would choose this by itself. But after a downgrade, 0.15 reads only the settings.
+            shared = {**shared, "container_ipv6": shared["container_ipv6"] or "on-request"}
     if unauthenticated:
         new_host.require_no_credentials(session)
         new_host.start(ctx, shared, unauthenticated=True)
@@ -144,13 +147,6 @@ def _advise(session: Session, shared: Mapping[str, str | None], unauthenticated:
     )
     if advice := uplink_note(int(str(options.get("mtu", DEFAULT_MTU)))):
         inform(advice)
-    if "container_ipv6" not in options:
-        option = "--container-ipv6 on-request"
-        how = f"run `tulle set {option}`" if service.manages(session) else f"restart the daemon with {option}"
-        note(
-            "note: all containers get IPv6 addresses, so proxies may fail to reach servers that listen only"
-            f" on IPv4; for Docker's behaviour, {how} before you add hosts or networks"
-        )
 
 
 def _check_settings() -> None:

@@ -25,7 +25,7 @@ from tulle.cli.session import Session, inform, note, say_json, say_result, say_t
 from tulle.cli.setup.launch import Launch
 from tulle.cli.weave.flags import with_current_names
 from tulle.config.lists import split_list
-from tulle.config.shared_options import SHARED
+from tulle.config.shared_options import INHERITED, SHARED
 from tulle.errors import UserError
 
 _FIELDS = (*(flag.field for flag in FLAGS), "peers")
@@ -193,6 +193,8 @@ def _changes_nothing(changes: Mapping[str, Value | None], variables: Mapping[str
     if changes.keys() & _unknown_options(variables).keys():
         return False  # the daemon reports it until it restarts
     changes = {field: value for field, value in changes.items() if field in _FIELDS}
+    if any((field in options) != (changes[field] is not None) for field in changes.keys() & set(INHERITED)):
+        return False  # only the daemon knows the default
     return all(is_same(field, options.get(field), value) for field, value in changes.items())
 
 

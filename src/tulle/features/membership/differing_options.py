@@ -4,7 +4,7 @@ from collections import defaultdict
 
 import msgspec
 
-from tulle.config.options import LaunchOptions, is_same, shared_values
+from tulle.config.options import LaunchOptions, as_texts, is_same
 from tulle.config.shared_options import LEARNED
 from tulle.mesh.mesh import Mesh
 from tulle.names.short_names import some_of
@@ -15,7 +15,7 @@ _COMPARED = [field for field in LEARNED if field != "ipalloc_range"]
 
 
 def differing_options(mesh: Mesh, options: LaunchOptions) -> list[Problem]:
-    ours, hosts = shared_values(options), defaultdict[str, set[str]](set)
+    ours, hosts = as_texts(options, LEARNED), defaultdict[str, set[str]](set)
     for link in mesh.links():
         try:
             theirs = msgspec.json.decode(link.cluster_options, type=dict[str, str])

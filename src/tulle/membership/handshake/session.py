@@ -34,6 +34,11 @@ NEEDS_PASSWORD = (
     " too"
 )
 
+WEAVE_NET_REFUSED = (
+    "the peer uses Weave Net's handshake, which this host refuses; to migrate from Weave Net, run `tulle set"
+    " --weave-net-peers allow`"
+)
+
 DIFFERENT_PASSWORD = (
     "the peer uses another password. To move a host to the other's cluster, or to admit it again, run `tulle"
     " host invite` in that cluster, and run the `tulle join` command that it prints on the host"
@@ -44,13 +49,13 @@ _HIGHEST, _FLAG = len(weave.PREFIX) + 1, len(weave.PREFIX) + 2  # offsets of the
 _HELLO_SIZE = len(_HELLO) + KEY_SIZE
 
 
-def host_key_sessions(members: Membership) -> Callable[..., "HostKeySession"]:
+def host_key_sessions(members: Membership, allows_weave_net: bool = True) -> Callable[..., "HostKeySession"]:
     """The function that creates the sessions of a ``Mesh`` with a password."""
 
     def make(
         outbound: bool, features: Mapping[str, str], password: bytes | None, private_key: bytes
     ) -> HostKeySession:
-        return HostKeySession(outbound, features, members, private_key)
+        return HostKeySession(outbound, features, members, private_key, allows_weave_net=allows_weave_net)
 
     return make
 
@@ -74,7 +79,9 @@ class HostKeySession:
         members: Membership,
         private_key: bytes,
         name: PeerName | None = None,
+        allows_weave_net: bool = True,
     ) -> None:
+        self._allows_weave_net = allows_weave_net
         self._outbound = outbound
         self._features = features
         self._name = name or parse_name(features["Name"])
@@ -149,7 +156,12 @@ class HostKeySession:
         is_other_protocol = not weave.PREFIX.startswith(start[: len(weave.PREFIX)])
         is_older = len(start) > _HIGHEST and start[_HIGHEST] < VERSION
         has_no_password = len(start) > _FLAG and start[_FLAG] != 1
-        if is_other_protocol or is_older or has_no_password:
+        if is_older and not (self._allows_weave_net or is_other_protocol or has_no_password):
+            if (
+                len(start) > _FLAG
+            ):  # until then, it may be a host without a password, which gets another error
+                raise BadMessage(WEAVE_NET_REFUSED)
+        elif is_other_protocol or is_older or has_no_password:
             self._use_version_2()
         elif len(start) == _HELLO_SIZE:
             del self._received[:_HELLO_SIZE]

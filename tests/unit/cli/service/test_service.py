@@ -700,7 +700,6 @@ def test_the_help_of_set_is_short_and_lists_the_ordinary_options(tulle: Run) -> 
         (b"export TULLE_MTU=1300", "line 1: systemd ignores it; write TULLE_MTU=VALUE"),
         ("TULLE_MTU=1300".encode("utf-16"), "it is not UTF-8 text"),
         (b"TULLE_PUBLISHED_PORTS=80 # web only", "a comment needs a line of its own"),
-        (b'TULLE_PUBLISHED_PORTS=""', "allows the default ports"),
     ],
 )
 def test_set_shows_the_mistakes_of_the_file(

@@ -1,0 +1,63 @@
+"""Asks a host of a cluster for its options, before this host joins that cluster.
+
+The query is a handshake with this host's credentials, if any, and a throwaway key. The other host sends its
+features (key-value pairs), admits nobody, and closes the connection.
+"""
+
+import random
+import socket
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.handshake.session import HostKeySession
+from tulle.membership.host_key import SEED_SIZE, HostKey
+from tulle.membership.invitation import Invitation
+from tulle.mesh.links.handshake import OPTIONS, QUERY
+from tulle.mesh.peer_addresses import parse_target
+from tulle.mesh.peername import PeerName
+from tulle.mesh.wire_protocol import Features
+from tulle.mesh.wire_protocol.weave.session import WeaveSession
+
+_CONNECT_TIMEOUT, _PEER_TIMEOUT = 2.0, 5.0
+"""Seconds for the TCP handshake, and for each further step."""
+
+
+class Answer(NamedTuple):
+    """``options`` has those that differ from ``LaunchOptions``, by field. It is None for Weave Net."""
+
+    options: dict[str, str] | None
+    features: Mapping[str, str]
+
+
+def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | None) -> Answer:
+    """Ask the host at ``peer``, and at ``port`` unless ``peer`` has its own. Blocking.
+
+    Raises BadMessage if the host refuses, and OSError if it cannot be reached.
+    """
+    rng, target = random.SystemRandom(), parse_target(peer)
+    session: HostKeySession | WeaveSession
+    if password is None and invitation is None:
+        session = WeaveSession(True, {QUERY: "1"}, None, rng.randbytes(32))
+    else:
+        name, key = PeerName(rng.randrange(1, 1 << 48)), HostKey.from_seed(rng.randbytes(SEED_SIZE))
+        members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
+        session = HostKeySession(True, {QUERY: "1"}, members, rng.randbytes(32), name)
+    with socket.create_connection((target.host, target.port or port), _CONNECT_TIMEOUT) as connection:
+        connection.settimeout(_PEER_TIMEOUT)
+        connection.sendall(session.start())
+        while data := connection.recv(1 << 16):
+            for item in session.receive(data):
+                if isinstance(item, Features):
+                    return Answer(_options_in(item.values), item.values)
+            connection.sendall(session.data_to_send())
+    raise ConnectionError("the connection was closed")  # as by a host that many others are joining
+
+
+def _options_in(features: Mapping[str, str]) -> dict[str, str] | None:
+    try:
+        return msgspec.json.decode(features.get(OPTIONS, ""), type=dict[str, str])
+    except msgspec.MsgspecError:
+        return None

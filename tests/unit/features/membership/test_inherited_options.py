@@ -1,0 +1,79 @@
+"""Which defaults a new host stores, depending on what its peers answer."""
+
+from dataclasses import replace
+
+import pytest
+
+from tulle.config.options import LaunchOptions, as_texts, parse_options
+from tulle.config.shared_options import INHERITED
+from tulle.features.membership import inherited_options
+from tulle.features.membership.cluster_query import Answer
+from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, with_inherited
+from tulle.host.state.store import Record
+
+NEW = {"container_ipv6": "on-request", "weave_net_peers": "refuse"}
+LIMITS = {"published_addresses": "10.0.0.0/8,2001:db8::7/128", "published_ports": "443,8000-8009"}
+ANSWERS: dict[str, dict[str, str] | None] = {
+    "old": {},
+    "new": {**NEW, **LIMITS, "mtu": "1300", "of_a_later_version": "1"},
+    "closed": {"published_ports": ""},
+    "garbled": {"container_ipv6": "sometimes"},
+    "weave": None,
+}
+
+
+@pytest.fixture(autouse=True)
+def _peers(monkeypatch: pytest.MonkeyPatch) -> None:
+    def ask(peer: str, *_: object) -> Answer:
+        if peer not in ANSWERS:
+            raise ConnectionRefusedError
+        return Answer(ANSWERS[peer], {})
+
+    monkeypatch.setattr(inherited_options, "ask", ask)
+
+
+def values(record: Record, **flags: str) -> dict[str, str]:
+    """Those that differ from the defaults of 0.15, at a later start with these flags."""
+    return as_texts(with_inherited(parse_options(flags), [record]), (*INHERITED, "mtu"))
+
+
+@pytest.mark.parametrize(
+    ("peers", "expected"),
+    [
+        ("", NEW),
+        ("down garbled", NEW),
+        ("down old new", {}),
+        ("new old", NEW | LIMITS),
+        ("closed", {"published_ports": ""}),
+        ("weave", {"container_ipv6": "on-request"}),
+        ("weave old", {}),
+    ],
+)
+async def test_the_first_tulle_host_that_responds_decides(peers: str, expected: dict[str, str]) -> None:
+    assert values(await inherit(LaunchOptions(peers=tuple(peers.split())), None)) == expected
+
+
+async def test_an_upgraded_host_that_has_lost_its_state_keeps_its_defaults() -> None:
+    options = LaunchOptions(peers=("down",), is_upgraded=True)
+    assert values(await inherit(options, None)) == {}
+    assert values(await inherit(replace(options, peers=("new",)), None)) == NEW | LIMITS
+
+
+async def test_a_flag_takes_precedence() -> None:
+    record = await inherit(LaunchOptions(peers=("new",)), None)
+    flags = {"container_ipv6": "always", "weave_net_peers": "allow", "published_addresses": ""}
+    assert values(record, **flags) == {"published_ports": LIMITS["published_ports"]}
+
+
+async def test_the_first_choice_of_a_mode_lasts_but_an_own_limit_can_be_unset() -> None:
+    options = parse_options({"peers": ["new"], "container_ipv6": "always", "published_ports": "80"})
+    expected = {"weave_net_peers": "refuse", "published_addresses": LIMITS["published_addresses"]}
+    assert values(await inherit(options, None)) == expected
+
+
+async def test_a_damaged_record_opens_nothing() -> None:
+    damaged = (await inherit(LaunchOptions(), None))._replace(value=b'{"published_ports": "many"}')
+    assert INHERITED_RECORD.is_damaged(damaged)
+    assert INHERITED_RECORD.substitute is not None
+    repaired = damaged._replace(value=INHERITED_RECORD.substitute(damaged))
+    assert values(repaired) == NEW | {"published_addresses": "127.0.0.1/32"}
