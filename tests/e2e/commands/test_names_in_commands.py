@@ -28,7 +28,8 @@ def test_a_short_name_selects_its_network(lab: Lab) -> None:
     db = str(first.attach(first.container("db"), "--network", "shop_default", "--hostname", "db").ip)
     wait_until(lambda: second.knows("db.shop_default"))
 
-    assert second.tulle("dns", "lookup", "db") == db
+    for name in ("db", "DB", "tasks.db", "nearest.db"):
+        assert second.tulle("dns", "lookup", name) == db
     assert second.tulle("dns", "lookup", "db", "--network", "shop_default") == db
     for network in ("blog_default", "tulle"):
         second.refuses("dns", "lookup", "db", "--network", network)

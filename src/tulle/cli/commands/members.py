@@ -39,8 +39,8 @@ def _password_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def rotate(session: Session, password_file: str | None, force: bool, as_json: bool) -> None:
     """Change the cluster's password on all hosts, without interrupting connections or traffic.
 
-    Hosts that are off receive it when they return. Weave Net peers would
-    be disconnected: the command lists them, and changes nothing without --force.
+    Hosts that are off receive it when they return. Weave Net peers would be disconnected: the command lists
+    them, and changes nothing without --force.
     """
     body = {"password": _password(password_file), "force": force}
     _tell(session.client.post("rotate", body=body), as_json)

@@ -1,5 +1,6 @@
 """The commands for DNS names."""
 
+import re
 from typing import Any
 
 import click
@@ -27,6 +28,8 @@ from tulle.networks.container_reference import EXTERNAL, parse_container
 
 MAX_HOST_NAME = 64
 """The kernel's limit on the length of a host name."""
+_SELECTOR = re.compile(r"\A(tasks|nearest)\.", re.IGNORECASE)
+"""The prefixes that choose among the replicas of a name."""
 
 NAME = HostName()
 _WORDS = click.argument(
@@ -115,7 +118,7 @@ def dns_lookup(session: Session, name: str, network: str | None, as_json: bool) 
     addresses = addresses_of(session, name, isolated)
     # Weave Net has only the shared network.
     if not addresses and network is None and session.personality is not WEAVE:
-        isolated = network_with(session, name, include_internal=True)
+        isolated = network_with(session, _SELECTOR.sub("", name), include_internal=True)
         addresses = addresses_of(session, name, isolated) if isolated else []
     if as_json:
         say_json({"addresses": addresses})
