@@ -1,5 +1,6 @@
 """A Compose service with local data runs on one host, and an empty copy never locks out the real one."""
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -7,6 +8,7 @@ from released_engines import use_released
 from shop_services import (
     REFUSED,
     create_network,
+    databases_of_web,
     owners,
     start_db,
     start_web,
@@ -19,6 +21,7 @@ from shop_services import (
 from e2e.releases import PREVIOUS_RELEASE
 from lab import Lab, wait_until
 from lab.engines import Engine, engines, joined_engines
+from testlib.health import assert_healthy
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
@@ -62,6 +65,78 @@ def test_what_is_meant_to_run_on_several_hosts_starts(joined: list[Engine], tmp_
     assert owners(second, "many") == [first.host.short]
     assert try_service(second, "many", "db", *directory, "--hostname=db2").returncode == 0
     wait_owners(joined, "many", first, second)
+
+
+def test_a_move_needs_no_owner_and_cuts_off_its_copy(lab: Lab) -> None:
+    old, new = both = joined_engines(lab, 2)
+    create_network("shop", old, new)
+    start_db(old, "shop", "--publish=5432:5432")
+    for engine in both:
+        start_web(engine, "shop")
+    wait_owners(both, "shop", old)
+    assert "specify the services of shop" in new.host.refuses("project", "claim", "shop").stderr
+    assert "no host has data of bd" in new.host.refuses("project", "claim", "shop", "bd").stderr
+    lab.partition([old.host], [new.host])
+    assert REFUSED in try_db(new, "shop").stderr
+    new.host.tulle("project", "claim", "shop", "db")
+    start_db(new, "shop")
+    start_db(old, "shop", "--publish=5432:5432")  # an owner's start waits for no other host
+
+    def connect() -> socket.socket:
+        client = socket.create_connection((str(old.host.address), 5432), timeout=5)
+        client.sendall(b"row\n")
+        assert client.recv(100)
+        return client
+
+    with wait_until(lambda: old.host.inside(connect)) as pooled:
+        lab.heal()
+        assert "shop-db-1 is a second copy" in wait_until(
+            lambda: provoked(Code.SECOND_COPY, old.host.report())
+        )
+        wait_served_by(both, "shop", new)
+        assert "shares its clients" not in old.host.view("status")
+        pooled.sendall(b"row\n")
+        with pytest.raises(ConnectionResetError):
+            pooled.recv(100)
+    with pytest.raises(ConnectionRefusedError):
+        old.host.inside(connect)
+    old.host.stop()
+    assert databases_of_web(old, "shop") <= {new.host.short, "none"}, "Docker's resolver knows the local copy"
+
+    old.host.relaunch()
+    lab.wait_connected(lab.hosts)
+    old.host.tulle("project", "claim", "shop", "db")
+    wait_served_by(both, "shop", old)
+    assert REFUSED in try_db(new, "shop").stderr
+    assert_healthy(old.host, new.host)
+
+
+def test_existing_data_beats_an_empty_copy_that_started_earlier(lab: Lab) -> None:
+    empty, real = both = sorted(
+        joined_engines(lab, 2), key=lambda engine: engine.host.report()["Router"]["Name"]
+    )
+    create_network("shop", real, empty)
+    real.run("import", "sh", "-c", "echo row >/data/rows; sleep 2", options=["--volume", "shop_data:/data"])
+    for engine in both:
+        start_web(engine, "shop")
+    real.docker("wait", "import")
+    lab.partition([real.host], [empty.host])
+    for engine in both:
+        start_db(engine, "shop")
+        wait_owners([engine], "shop", engine)
+    lab.heal()
+    wait_owners(both, "shop", real)
+    wait_served_by(both, "shop", real)
+
+
+def test_a_host_with_data_that_starts_too_late_is_told_to_claim_it(joined: list[Engine]) -> None:
+    empty, real = joined
+    create_network("late", real, empty)
+    real.run("import", "sh", "-c", "echo row >/data/rows; sleep 2", options=["--volume", "late_data:/data"])
+    start_db(empty, "late")
+    wait_owners(joined, "late", empty)
+    real.docker("wait", "import")
+    assert "this host has data too" in try_db(real, "late").stderr
 
 
 def test_a_claim_outlasts_the_peer_id_but_not_the_removal_of_its_host(lab: Lab) -> None:

@@ -124,7 +124,7 @@ def test_a_second_database_is_refused(program: str, joined: list[Engine], tmp_pa
     (migration,) = re.findall(r"run a migration.*?`docker compose (run .*?) COMMAND`", PAGE.read_text())
     for command in (f"{migration} true", "run --rm db true"):
         compose(program, second, "store", text, *command.split())
-    compose(program, first, "store", text, "up", "--detach", "--force-recreate")
+    compose(program, first, "store", text, "up", "--detach", "--force-recreate", "files")
     assert_healthy(first.host, second.host)
     for engine in joined:
         compose(program, engine, "store", text, "down", "--volumes")

@@ -182,6 +182,16 @@ def test_an_erased_host_returns_with_claims_that_lose_to_all_others() -> None:
     assert remover.claims(ClaimKind.DATA) == [structs.replace(DATA, generation=0)]
 
 
+def test_a_claim_that_an_erased_host_has_renewed_meanwhile_loses_too() -> None:
+    owner, remover = owner_and_reader()
+    remover.erase(FIRST)
+    owner.claim(structs.replace(DATA, tenure=1))
+    deliver(owner, remover)
+    assert remover.claims(ClaimKind.DATA) == []
+    repair(owner, remover)
+    assert remover.claims(ClaimKind.DATA) == [structs.replace(DATA, generation=0, tenure=1)]
+
+
 def test_a_host_that_has_lost_its_state_gets_its_claims_back_but_not_its_containers() -> None:
     _, reader = owner_and_reader()
     owner = channel(FIRST, uid=8)

@@ -1,5 +1,7 @@
 """Plugs the claims into the daemon's starts of containers, records, routes and status."""
 
+from msgspec import structs
+
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
@@ -12,13 +14,16 @@ from tulle.features.claims.takeover import Takeovers
 from tulle.networks.endpoints import Change
 from tulle.node.node_events import ContainersChanged, HostsChanged
 from tulle.problems import Problem
+from tulle.resources.containers.record import ContainerRecord
 
 
 class Claims(Feature):
     def __init__(self, core: Core) -> None:
         self._inventory, self._ledger = core.inventory, Ledger(core.runner.node)
         self._own = OwnClaims(core, self._ledger, lambda: self._copies.update())
-        self._copies: SecondCopies = SecondCopies(core, self._ledger, self._own, lambda _: None)
+        self._copies: SecondCopies = SecondCopies(
+            core, self._ledger, self._own, core.container_records.refresh
+        )
         self._takeovers = Takeovers(core.runner, self._ledger, self._own)
         core.runner.subscribe(ContainersChanged, self._records_changed)
         core.runner.subscribe(HostsChanged, lambda _: self._own.hosts_changed())
@@ -36,6 +41,10 @@ class Claims(Feature):
         return refusals.name_in_use(container, self._ledger) or refusals.data_elsewhere(
             container, self._ledger
         )
+
+    def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
+        is_copy = record.runs and self._copies.owners_elsewhere(container)
+        return structs.replace(record, is_second_copy=True) if is_copy else record
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         self._own.container_changed(before, after)
