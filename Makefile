@@ -204,7 +204,7 @@ test-firewalls: ## which ports respond with and without tulle, under each firewa
 	@RULESETS=$(or $(RULESETS),200) SEED=$(or $(SEED),1) $(VENV_PYTHON) -m pytest -q tests/docker/firewalls/test_firewall_comparison.py \
 	  tests/docker/firewalls/test_hardened_firewalls.py
 
-test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed|furnished; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
+test-operations: ## random Docker and Compose commands and faults on three hosts, MINUTES=60 SEED=1 VARIANTS=installed|furnished|hurried; or HISTORY=FILE; or BUGS=all; or ROUNDS=200 (as root)
 	@scripts/setup systems
 	@scripts/docker-compose >/dev/null
 	@$(WITH_NEW_ENGINE) PYTHONPATH=tests $(VENV_PYTHON) -m \
