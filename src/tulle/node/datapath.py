@@ -158,7 +158,7 @@ class NodeDatapath:
 
     def _update_short_ids(self) -> None:
         """Tell the sleeve who has which short id. The mesh may have forgotten peers with a direct path."""
-        owners, former = self.direct_paths.names(), self.routing.former_members
+        owners, former = self.direct_paths.names(), self.routing.watch.former_members
         owners |= {ShortId(short_id): peer for short_id, peer in self._mesh.short_ids.items()}
         named = {short_id: peer for short_id, peer in owners.items() if peer not in former}
         if named != self._peers_by_short_id:
@@ -199,7 +199,7 @@ class NodeDatapath:
                 case Answered(short_id):  # a watched host's kernel replies to echoes
                     self.routing.answered(short_id, self._may_reconnect, now)
                 case Unanswered(short_id):
-                    self.routing.unanswered(short_id)
+                    self.routing.watch.unanswered(short_id)
                 case TransportChanged():
                     self._transport_changed(event, now)
                 case DirectPathUp() | DirectPathDown():
@@ -213,7 +213,7 @@ class NodeDatapath:
                     self._endpoint_found(event, now)
                 case _:
                     self._events.append(RunSleeveCommand(event))
-        self.routing.update_states()
+        self.routing.watch.update_states()
         return other_events
 
     def traffic_seen(self, report: TrafficReport, now: Instant) -> bool:

@@ -69,7 +69,7 @@ class Expulsion:
 
     def link_up(self, event: LinkUp, now: Instant) -> None:
         """Accept a former member's peer ID again after a handshake, if that link is still open."""
-        if event.peer in self._routing.former_members and event.peer in self._mesh.neighbours:
+        if event.peer in self._routing.watch.former_members and event.peer in self._mesh.neighbours:
             self._returned.add(event.peer)
             self._refuse_peer_ids(now)
 
@@ -80,10 +80,10 @@ class Expulsion:
         """Give the forwarding tables the peer IDs to leave out, and cut off those that are new among them."""
         former = self.former_members | self._aliases
         self._returned &= former
-        refused, before = former - self._returned, self._routing.former_members
+        refused, before = former - self._returned, self._routing.watch.former_members
         if refused == before:
             return
-        self._routing.former_members, new = refused, refused - before
+        self._routing.watch.former_members, new = refused, refused - before
         self._direct_paths.refuse(refused, now)
         found = (self._mesh.link_address_of(peer) for peer in new)
         # A new machine may have the address of a removed one by now.

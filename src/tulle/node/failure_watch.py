@@ -1,0 +1,158 @@
+"""Collects the evidence for ``host_states``, by which DNS, published ports and egress gateways fail over.
+
+A host that loses its route may have lost only its daemon. So it stays in the tables as an ``Outage``, and is
+watched with echoes. It has failed only when it stops replying. A host with a *stale route*, which only a hung
+daemon still reports, is watched too.
+"""
+
+from tulle.datapath.forwarding import Forwarding
+from tulle.datapath.outages import Outage
+from tulle.datapath.tables import ShortId, TransportKind
+from tulle.datapath.wireguard import inside_address
+from tulle.instant import Instant
+from tulle.mesh.outages import RESTART
+from tulle.mesh.peername import PeerName
+from tulle.names.nameserver import Nameserver
+from tulle.node.direct_paths import DirectPaths
+from tulle.node.host_states import Evidence, HostStates
+from tulle.node.node_events import NodeEvent
+from tulle.node.parts import Parts
+from tulle.node.stale_routes import StaleRoutes
+from tulle.node.transports import Transports
+
+
+class FailureWatch:
+    def __init__(
+        self,
+        parts: Parts,
+        forwarding: Forwarding,
+        transports: Transports,
+        direct_paths: DirectPaths,
+        names: Nameserver,
+        events: list[NodeEvent],
+    ) -> None:
+        self._mesh, self._vxlan, self._forwarding = parts.mesh, parts.vxlan, forwarding
+        self._transports, self._direct_paths = transports, direct_paths
+        self._names, self._events = names, events
+        self.former_members: frozenset[PeerName] = frozenset()
+        """Removed or expelled hosts. They get no frames, even if others still forward them."""
+        self.routed: frozenset[PeerName] = frozenset()  # the hosts with a route at the last computation
+        self.hosts = HostStates(parts.mesh.label, names.directory.failed)
+        self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
+        self._unanswered: set[ShortId] = set()  # the watched hosts that reply to no echoes
+        self._states_are_dirty = False  # ``hosts`` has not seen the latest ``_unanswered``
+        self._saved_peers = _by_address(parts)
+        """Peer IDs of the hosts in the tables of an earlier daemon, by IP address."""
+
+    def allow_for_stall(self, now: Instant) -> None:
+        """If this daemon itself was suspended, give the watched hosts more time before they expire."""
+        self._forwarding.outages.allow_for_stall(self._unanswered, now.mono)
+
+    def tick(self, now: Instant) -> bool:
+        """Returns whether the tables must be computed again."""
+        has_changed = self._stale_routes.tick(now)
+        self._hide_names_of_failed_hosts()
+        return has_changed
+
+    def next_deadline(self) -> float:
+        return self._stale_routes.next_deadline()
+
+    def unanswered(self, short_id: ShortId) -> None:
+        """The kernel of a host without a route has stopped replying. ``update_states`` must follow."""
+        self._unanswered.add(short_id)
+        self._states_are_dirty = True
+
+    def answered(self, short_id: ShortId) -> None:
+        self._unanswered.discard(short_id)
+        self._update_states()
+
+    def update_states(self) -> None:
+        """Call this once after a series of ``unanswered``: each update reads the state of all hosts."""
+        if self._states_are_dirty:
+            self._update_states()
+
+    def forwards_to(self, short_id: ShortId) -> bool:
+        """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
+        return short_id in self._forwarding.tables.routes and short_id not in self._unanswered
+
+    def tables_computed(self, now: Instant) -> None:
+        """Choose the hosts that get echoes. ``watched`` has True for a host whose echoes go over relays.
+
+        ``suspects`` fail after fewer unanswered echoes. Gossip still reaches them, so they have lost their
+        route by missing probes, not by closing their links.
+        """
+        self.routed = frozenset(self._mesh.routes.unicast)
+        self._stale_routes.update(now)
+        watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
+        connected = self._mesh.routes.unicast_all
+        suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
+        has_working_link = any(map(self._transports.chosen, self._transports.choices))
+        if self._mesh.is_partial and has_working_link and not self.routed:
+            # A working link without any route suggests that our own uplink was down, and that the neighbours
+            # have dropped us. The missed probes then prove nothing, so allow the full number of echoes.
+            suspects = set()
+        self._vxlan.watch(watched, now, suspects, has_routes=bool(self.routed or self._direct_paths.hops()))
+        self._unanswered &= watched.keys()
+        self._update_states()
+
+    def _update_states(self) -> None:
+        """Pass the current ``Evidence`` to ``hosts``, which derives each remote host's state from it."""
+        self._states_are_dirty = False
+        mesh, outages = self._mesh, self._forwarding.without_daemon()
+        peers = {host.short_id: self.name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
+        peers |= self._stale_routes.to_probe
+        probed = {short_id: name for short_id, name in peers.items() if name and name != mesh.self_name}
+        answering = {host.short_id for host in outages if host.answers}
+        routed = self.routed.union(mesh.routes.unicast)  # a lost route counts until the echoes begin
+        # A probed host has failed unless it replies, has a route that is not stale, or the sleeve reaches it.
+        maybe_alive = {name for short_id, name in probed.items() if short_id not in self._unanswered}
+        maybe_alive |= routed.difference(self._stale_routes.to_probe.values())
+        maybe_alive |= self._reached_by_sleeve()
+        described = mesh.peers().keys() - mesh.placeholders  # a placeholder is only mentioned by others
+        evidence = Evidence(
+            known={*described, *probed.values(), *routed} - {mesh.self_name},
+            removed=self.former_members,
+            connected=set(mesh.routes.unicast_all),
+            routed=routed,
+            probed=set(probed.values()),
+            answered={name for short_id, name in probed.items() if short_id in answering},
+            silent=set(probed.values()) - maybe_alive,
+            hung=mesh.hung_daemons(),
+        )
+        self._events += self.hosts.update(evidence)
+        self._hide_names_of_failed_hosts()
+
+    def _reached_by_sleeve(self) -> set[PeerName]:
+        """These neighbours reply to probes. After an interruption, their routes still wait for TCP to
+        retransmit the gossip, and echoes over the sleeve need a route."""
+        transports = self._transports
+        links = (link for link in transports.choices if transports.kind(link) is TransportKind.SLEEVE)
+        return {transports.choices[link].neighbour.peer for link in links}
+
+    def _hide_names_of_failed_hosts(self) -> None:
+        """DNS names can outlast evidence about their host. A failed host stays failed until they expire."""
+        forgotten = self._names.directory.failed.difference(self.hosts.states)
+        self._names.directory.set_failed(self.hosts.failed.union(filter(self._names.has_names_of, forgotten)))
+
+    def without_daemon(self, now: float) -> frozenset[PeerName]:
+        """Hosts that have no daemon, but whose kernel has replied within ``RESTART`` seconds, the time
+        allowed for a daemon's restart. ``now`` is monotonic."""
+        known = self._forwarding.outages.known.values()
+        names = (self.name_of(host) for host in known if host.answers and now < host.heard + RESTART)
+        return frozenset(name for name in names if name is not None)
+
+    def name_of(self, host: Outage) -> PeerName | None:
+        """The peer ID of a host, even if only an earlier daemon's tables have it."""
+        if host.name is None and host.direct is not None:
+            return self._saved_peers.get(host.direct.remote_ip)
+        return host.name
+
+
+def _by_address(parts: Parts) -> dict[str, PeerName]:
+    """The neighbours of an earlier daemon, by the addresses that their hops may have."""
+    by_address = {}
+    for name, (ip, _) in parts.mesh.config.known_peers.items():
+        by_address[ip] = name
+        if parts.wireguard_keys is not None and isinstance(key := parts.wireguard_keys.identify(name), bytes):
+            by_address[inside_address(key)] = name
+    return by_address
