@@ -85,7 +85,7 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
     assert [running_version(machine) for machine in machines] == [PREVIOUS] * 2
     assert Pings(by_pip, tmp_path / "pings").lost() == 0
 
-    by_pip.sh("tulle cluster leave --force; rm -r /opt/tulle /usr/local/bin/tulle")
+    by_pip.sh("tulle cluster leave --force; tulle down; rm -r /opt/tulle /usr/local/bin/tulle")
     by_apt.sh("tulle cluster leave --force; apt purge tulle")
     assert [kernel_objects(machine) for machine in machines] == before
     own_files = "find / -xdev -iname '*tulle*' ! -path '/mnt/*' ! -name tulle.service.d"
