@@ -31,7 +31,7 @@ from tulle.datapath.transport import (
 from tulle.datapath.wireguard import WireguardTransport, is_inside
 from tulle.events import Log
 from tulle.instant import Instant
-from tulle.mesh.link_lifecycle import IDLE
+from tulle.mesh.link_lifecycle import Planned
 from tulle.mesh.mesh_events import LinkDown, LinkId, LinkUp
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -121,7 +121,7 @@ class NodeDatapath:
         hop = hop_of(self.transports, event.link)
         if hop is not None and hop.transport is TransportKind.VXLAN:
             self.routing.former_neighbours.put(event.peer, hop, now.mono)
-            if is_inside(hop.remote_ip) and event.reason != IDLE:
+            if is_inside(hop.remote_ip) and event.reason is not Planned.IDLE:
                 self.direct_paths.link_lost(event.peer, hop.remote_ip)
         self.transports.link_down(event, now)
         self.routing.is_dirty = True
