@@ -12,8 +12,8 @@ peer is a *conflict*. An ephemeral host never changes the ring, and only borrows
 - The CRDT and its messages: ``ring``, ``merge``, ``ring_messages``, ``weave``, ``directory``.
 - Bootstrap: ``election``, ``paxos``, ``required_settings``, ``unused_ring``.
 - Local addresses: ``pending_requests``, ``owned_ranges``, ``allocations``, ``space``, ``released``.
-- Getting space: ``space_requests``, ``prefetch``, ``rebalancer``, ``reclaim``, ``ephemeral_blocks``,
-  ``lent_pieces``.
+- Getting space: ``space_requests``, ``prefetch``, ``rebalancer``, ``reclaim``, ``free_counts``,
+  ``block_requests``, ``ephemeral_blocks``, ``lent_pieces``.
 - Restarts and removed hosts: ``resume``, ``startup_grace``, ``handover``, ``takeover``, ``absences``.
 
 The package does no I/O: the ring, the allocations and the Paxos vote are returned as records to save

@@ -14,7 +14,7 @@ cannot undo what a peer was told.
 """
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 
@@ -22,10 +22,12 @@ from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.ipam import weave
 from tulle.ipam.allocator_events import Event
+from tulle.ipam.block_requests import BlockRequests
 from tulle.ipam.config import IpamConfig, host_range, network_range
 from tulle.ipam.directory import Directory
 from tulle.ipam.election import Election
 from tulle.ipam.ephemeral_blocks import EphemeralPeers
+from tulle.ipam.free_counts import FreeCounts
 from tulle.ipam.handover import Handover
 from tulle.ipam.journal import Journal
 from tulle.ipam.lent_pieces import LentPieces
@@ -52,16 +54,6 @@ TICK = 5.0
 """Seconds between retries of waiting requests, if no reachable peer runs tulle. Otherwise they are retried
 as soon as a request to such a peer can time out (``TULLE_TIMEOUT``)."""
 
-FREE_COUNT_INTERVAL = 30.0
-"""Seconds between corrections of our free counts in the ring, unless they are needed immediately."""
-
-FREE_COUNT_TOLERANCE = 0.25
-"""Free counts with at most this relative error are corrected less often: they only tell others whom to ask
-first, and every correction goes to every peer."""
-
-SMALL_CORRECTION_INTERVAL = 600.0
-"""Seconds between corrections of free counts within the tolerance."""
-
 
 class Allocator:
     """The entry point of IPAM, and the gossip channel of the ring.
@@ -76,7 +68,6 @@ class Allocator:
 
     def __init__(self, config: IpamConfig, rng: Random, restored: Iterable[RecordTuple] = ()) -> None:
         self.config = config
-        self._rng = rng
         # The state that all parts share.
         self._journal = journal = Journal()  # holds messages back until their records are on disk
         self._directory = directory = Directory(config.peer)  # the other peers' host names and absences
@@ -100,16 +91,16 @@ class Allocator:
         self.outbox = journal.outbox
         self._pending = PendingRequests(owned, space_requests, journal, directory)  # local requests that wait
         self._reclaimer = Reclaimer(owned, space_requests, journal, directory)  # see ``reclaim``
-        self._lent_pieces = LentPieces(owned, messages, rng)  # lends and borrows pieces of the reserve
+        self.pieces = LentPieces(owned, messages, rng)  # lends and borrows pieces of the reserve
+        self.blocks = BlockRequests(owned, space_requests, config.reserve, rng)
         self._prefetches = _prefetches(config, owned, space_requests, rng)  # obtain space in advance
         self._takeovers = Takeovers(  # takes over the ranges of peers that are gone
             owned, journal, messages.request_ring, self._ownership_changed, directory.label, self._in_use
         )
         # Gives our ranges away when this host leaves.
         self._handover = Handover(owned, directory, journal, messages.exchange_rings, self._ownership_changed)
+        self._free_counts = FreeCounts(owned, journal)
         self._next_tick = 0.0  # the next retry of waiting requests; see ``TICK``
-        self._next_correction = 0.0  # of our free counts; see ``FREE_COUNT_INTERVAL``
-        self._next_small_correction = 0.0
         self._gossip_deferred = False  # the mesh asked for our state while it was not on disk
         directory.restore(previous.nicknames)
         resume(previous, config, owned, journal)
@@ -186,16 +177,6 @@ class Allocator:
     def is_out_of_reach(self, subnet: IPv4Network) -> bool:
         """Whether only unreachable peers can have free addresses in the subnet."""
         return self._space_requests.is_out_of_reach(host_range(subnet), self._owned.ring)
-
-    def request_block(self, within: IPv4Network, size: int, now: Instant) -> bool:
-        """Ask a reachable peer for an aligned block of this size. False if none has one to spare."""
-        double = 2 * size  # the other peer gives half of what is asked for
-        blocks = []
-        for span in self._owned.ring.free_spans(network_range(within), self._space_requests.reachable):
-            end = span.range.end // double * double
-            if span.free >= double and end - double >= span.range.start:
-                blocks.append(Range(end - double, end))
-        return bool(blocks) and self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
 
     def released_last(self, candidates: Iterable[IPv4Address]) -> Iterator[IPv4Address]:
         """These addresses in the order in which they should be allocated."""
@@ -279,32 +260,6 @@ class Allocator:
     def borrowed_pieces(self) -> Set[Range]:
         """The pieces of the reserve lent to this ephemeral host; each gives it one address per network."""
         return self._owned.borrowed_pieces
-
-    def ranges_of_lenders(self) -> list[Range]:
-        """The ranges of the permanent hosts that are reachable."""
-        ring, requests = self._owned.ring, self._space_requests
-        lenders = sorted((ring.owners & requests.reachable) - requests.ephemeral)
-        return [owned for peer in lenders for owned in ring.owned_ranges(peer)]
-
-    def request_piece(self, pieces: Sequence[Range], now: Instant) -> bool:
-        """Ask to borrow one of these pieces of the reserve. False if all were denied."""
-        return self._lent_pieces.request(pieces, now)
-
-    def _lendable(self, wanted: Range) -> Range:
-        """The part of ``wanted`` from which an ephemeral host may get a block.
-
-        Blocks for the shared network avoid the reserve, where they would use up a small isolated network.
-        If only unreachable hosts have other addresses, the reserve supplies one address at a time.
-        """
-        owned, reserve = self._owned, self.config.reserve
-        if reserve is None or wanted.start >= network_range(reserve).start:
-            return wanted
-        outside = Range(wanted.start, min(wanted.end, network_range(reserve).start))
-        if owned.first_free(outside) is None and self._space_requests.is_out_of_reach(outside, owned.ring):
-            address = owned.first_free(wanted)
-            if address is not None:
-                return Range(address, address + 1)
-        return outside
 
     def reclaim_blocks(self, peers: Iterable[PeerName], now: Instant) -> None:
         """Take the blocks of ephemeral hosts that are fenced: their kernels pass no container traffic."""
@@ -397,13 +352,13 @@ class Allocator:
                     self._messages.send_in_use(src, self._in_use(), now)
                 self._messages.handle_space_request(wanted, src, now)
             case weave.BlockRequest(wanted):
-                self._messages.handle_block_request(wanted, self._lendable(wanted), src, now)
+                self._messages.handle_block_request(wanted, self.blocks.lendable(wanted), src, now)
             case weave.PieceRequest(piece):
-                self._lent_pieces.lend(piece, src, now)
+                self.pieces.lend(piece, src, now)
             case weave.PieceGrant(piece):
-                self._lent_pieces.granted(piece)
+                self.pieces.granted(piece)
             case weave.SpaceDenied(wanted):
-                self._lent_pieces.denied(wanted, now)
+                self.pieces.denied(wanted, now)
                 self._space_requests.denial_received(src, wanted)
             case weave.RingUpdate(state):
                 self._messages.merge_state(state, src, True, now)
@@ -434,7 +389,8 @@ class Allocator:
             return
         self._next_tick = now.mono + (TULLE_TIMEOUT if self._space_requests.natives else TICK)
         self._space_requests.forget_denials(now)
-        self._report_free(now)
+        if self._space_requests.reachable:
+            self._free_counts.correct_if_due(now.mono)
         if self._election.started:
             self._messages.request_bootstrap(now)
         if not self.leaving:
@@ -450,7 +406,7 @@ class Allocator:
         )
         due = self._next_tick if busy else math.inf
         if self._space_requests.reachable and self._owned.free_counts_changed:
-            due = min(due, max(self._next_tick, self._next_correction))
+            due = min(due, max(self._next_tick, self._free_counts.next_correction))
         if not self.leaving:
             due = min([due, *(prefetch.due for prefetch in self._prefetches)])
         due = min(due, self._takeovers.next_deadline(), self._handover.next_deadline())
@@ -520,21 +476,6 @@ class Allocator:
         self._journal.send(Broadcast(STATE))
         self._directory.track_owners(self._owned.ring.owners, now.mono)
         self._pending.retry(now)
-
-    def _report_free(self, now: Instant) -> None:
-        """Gossip corrected free counts. The larger their relative error, the sooner."""
-        error = self._owned.free_count_error() if self._space_requests.reachable else 0.0
-        is_urgent = error >= 1  # a count is wrongly zero, or wrongly not zero
-        if not error or (not is_urgent and now.mono < self._next_correction):
-            return
-        self._next_correction = now.mono + FREE_COUNT_INTERVAL
-        if error <= FREE_COUNT_TOLERANCE and now.mono < self._next_small_correction:
-            return
-        self._next_small_correction = now.mono + SMALL_CORRECTION_INTERVAL
-        before = self._owned.ring
-        self._owned.report_free()
-        if self._owned.ring is not before:
-            self._journal.send(Gossip(STATE))
 
 
 def _prefetches(

@@ -69,7 +69,7 @@ def test_lost_requests_are_repeated_less_and_less_often() -> None:
 
 def test_a_requested_block_can_span_several_arcs() -> None:
     cluster = uneven_cluster()
-    assert cluster[2].ipam.request_block(RESERVE, 2 * CRUMB, cluster.now)
+    assert cluster[2].ipam.blocks.request(RESERVE, 2 * CRUMB, cluster.now)
     cluster.settle(2)
     cluster.deliver_all()
     assert own_addresses(cluster)[1] == 1

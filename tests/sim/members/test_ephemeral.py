@@ -405,7 +405,7 @@ def test_an_ephemeral_host_gets_an_address_from_a_host_that_owns_only_the_reserv
 def borrow(fleet: Fleet, number: int, piece: IPv4Network) -> bool:
     ipam = node(fleet, number).ipam
     fleet.world.machines[number].call(
-        lambda: ipam.request_piece([network_range(piece)], fleet.world.clock.now)
+        lambda: ipam.pieces.request([network_range(piece)], fleet.world.clock.now)
     )
     fleet.run(1)
     return network_range(piece) in ipam.borrowed_pieces

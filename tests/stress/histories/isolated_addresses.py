@@ -64,7 +64,7 @@ class _Project:
                 self.start(host)
                 return
             size = shares.reserve.num_addresses // shares.count
-            daemon.do(lambda: daemon.ipam.request_block(shares.reserve, size, daemon.now))
+            daemon.do(lambda: daemon.ipam.blocks.request(shares.reserve, size, daemon.now))
         self._world.clock.call_after(_PAUSE, self._follow, host)
 
     def _own_share(self, ipam: Allocator) -> tuple[IPv4Address, IPv4Network] | None:
