@@ -489,7 +489,8 @@ class Code(Enum):
     PORT_CONFLICT = (
         Severity.WARNING,
         "Several services or Compose projects publish the same port, and only one gets it.",
-        "Give each service its own name and port.",
+        "Give each service its own name and port, or hand the port over with `tulle project claim PROJECT"
+        " --port PORT`.",
     )
     GATEWAY_DOWN = (
         Severity.ERROR,

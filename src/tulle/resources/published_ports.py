@@ -16,6 +16,9 @@ a partition gave one place to different names, the first in the alphabet comes f
 Compose projects' services with one name queue like two names. A backend whose project is not known joins any
 project.
 
+A port stays with its Compose project while that has no backend (``containers.port_owners``). The claims of
+other projects have the place ``WAITING``, which is not in the queue.
+
 Further DNS labels in front give a range, affinity or one address:
 ``_range-101._affinity._at-7f000001._443-…``.
 
@@ -46,6 +49,9 @@ MAX_IN_LABEL = 128
 """Maximum ports of one container. Each needs a name on all hosts."""
 MAX_BACKENDS = 1000
 """Maximum backends of one port. Each change of one rewrites a map with eight entries for each."""
+WAITING = 1_000_000
+"""The place of a container whose port belongs to another project. It keeps its connections, and gets no new
+ones. For hosts with 0.15, which take this for an ordinary place, the claim is also marked as not ready."""
 _MAX_NAME_LENGTH = 100
 """Leaves room for the ports, a network and the domain."""
 _PORT_SYNTAX = re.compile(
@@ -250,17 +256,8 @@ def queued(
         projects = (catalog.project_of(record.origin, record.container, record.address) for record in holders)
         return any(its_project in ("", project) for its_project in projects)
 
-    port, number = wanted.port, f"_{wanted.port.number}-"
-    # Parsing is slow, and a single port overlaps only names with its number or with a range.
-    claim_names = (
-        each for each in directory.services if port.size > 1 or number in each or "_range-" in each
-    )
-    claims = [(claim_of_name(dns_name, domain), dns_name) for dns_name in set(map(when_ready, claim_names))]
-    claims += [(claim_of_setting(setting), "") for setting in settings]  # a setting has no DNS name
-    replica_places, rival_places = [], []
-    for claim, dns_name in claims:
-        if claim is None or not claim.port.overlaps(port):
-            continue
+    port, replica_places, rival_places = wanted.port, [], []
+    for claim, dns_name in _overlapping(port, directory, domain, settings):
         # A rival has another name, or the same name in another Compose project.
         if claim.name != wanted.name or (dns_name and project and not is_in_project(dns_name)):
             rival_places.append(claim.place)
@@ -269,6 +266,53 @@ def queued(
     place = min(replica_places, default=max(rival_places, default=-1) + 1)
     protocol = f"._{wanted.port.protocol}."
     return name.replace(protocol, f"-{place}{protocol}", 1) if place else name
+
+
+class InQueue(NamedTuple):
+    """Containers in the queue for a port. ``project`` is a DNS label; "" without one, and for a setting."""
+
+    place: int
+    name: str
+    project: str
+    is_ready: bool
+
+
+def queue_of(
+    port: Port, directory: Directory, domain: str, settings: Iterable[PublishedPort]
+) -> list[InQueue]:
+    """The queue for a port and all that overlap it, first to last."""
+    catalog, queue = Catalog(directory), set[InQueue]()
+    for claim, dns_name in _overlapping(port, directory, domain, settings):
+        for record in catalog.named(f"{dns_name}.") if dns_name else ():
+            project = catalog.project_of(record.origin, record.container, record.address)
+            is_ready = record.ready and record.origin not in directory.failed
+            queue.add(InQueue(claim.place, claim.name, project, is_ready))
+        if not dns_name:
+            queue.add(InQueue(claim.place, claim.name, "", is_ready=False))
+    return sorted(queue)
+
+
+def first_project(queue: Sequence[InQueue]) -> str:
+    """The Compose project whose containers get the port; "" if they have none."""
+    return next((entry.project for entry in queue if entry.project and entry.name == queue[0].name), "")
+
+
+def _overlapping(
+    port: Port, directory: Directory, domain: str, settings: Iterable[PublishedPort]
+) -> list[tuple[Claim, str]]:
+    """The claims in the queue for a port, each with its DNS name; a setting has none."""
+    number = f"_{port.number}-"
+    # Parsing is slow, and a single port overlaps only names with its number or with a range.
+    claim_names = (
+        each for each in directory.services if port.size > 1 or number in each or "_range-" in each
+    )
+    claims = [(claim_of_name(dns_name, domain), dns_name) for dns_name in set(map(when_ready, claim_names))]
+    claims += [(claim_of_setting(setting), "") for setting in settings]
+    return [
+        (claim, dns_name)
+        for claim, dns_name in claims
+        if claim is not None and claim.place != WAITING and claim.port.overlaps(port)
+    ]
 
 
 @lru_cache(8192)  # all names are read again after each change
@@ -329,7 +373,8 @@ def services(
     domain = domain.lower().rstrip(".")
     claims: dict[Port, list[tuple[Claim, str]]] = {}
     for claim, name in _claims(domain, claim_names, settings):
-        claims.setdefault(claim.port, []).append((claim, name))
+        if claim.place != WAITING:
+            claims.setdefault(claim.port, []).append((claim, name))
 
     catalog = Catalog(directory)
     project_of = cache(catalog.project_of)

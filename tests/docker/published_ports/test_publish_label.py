@@ -220,7 +220,7 @@ def test_a_rule_names_a_container_behind_a_sidecar(pair: list[Engine]) -> None:
     two.docker("rm", "-f", "vault")
 
 
-def test_a_port_belongs_to_one_project_and_to_backends_that_listen(pair: list[Engine]) -> None:
+def test_a_port_belongs_to_backends_that_listen(pair: list[Engine]) -> None:
     one, two = pair
     options = "--label", f"{LABEL}=8570:8080", "--stop-timeout=0", *compose_labels("site")
     server = (
@@ -228,11 +228,6 @@ def test_a_port_belongs_to_one_project_and_to_backends_that_listen(pair: list[En
     )
     one.docker("run", "-d", "--name", "first", "--network", "tulle", *options, IMAGE, "sh", "-c", server)
     wait_until(lambda: read(two.host, two.host, 8570) == "first")
-    serve(two, "second", *options, "--label=com.docker.compose.project=blog")
-    conflict = "forwards only to site of the project shop, although blog"
-    for host in (one.host, two.host):
-        wait_until(lambda host=host: conflict in " ".join(host.report()["Warnings"]))
-    wait_until(lambda: {read(two.host, two.host, 8570) for _ in range(12)} == {"first"})
 
     def states() -> set[tuple[str, str, str]]:
         records = two.host.json("dns", "ls")["records"]
@@ -247,8 +242,6 @@ def test_a_port_belongs_to_one_project_and_to_backends_that_listen(pair: list[En
     one.docker("exec", "first", "httpd", "-p", "8080", "-h", "/")
     wait_until(lambda: states() == {("first", "ready", "")}, what="it listens again")
     one.docker("rm", "-f", "first")
-    wait_until(lambda: read(two.host, two.host, 8570) == "second", what="the other project gets the port")
-    two.docker("rm", "-f", "second")
 
 
 def test_replicas_keep_their_port_on_further_networks_and_lose_it_while_paused(pair: list[Engine]) -> None:

@@ -1,4 +1,4 @@
-"""The commands ``project ls`` and ``project claim``, about which host has the data of a Compose service."""
+"""The commands ``project ls`` and ``project claim``, about who owns data and published ports."""
 
 import click
 
@@ -20,7 +20,8 @@ from tulle.cli.session import (
 def list_claims(session: Session, as_json: bool) -> None:
     """List the Compose services with local data, and the host that owns each.
 
-    A row without a service is a host that has a project with a generic name, such as "app".
+    A row without a service is a published port of the project, or a host that has a project with a generic
+    name, such as "app".
     """
     response = session.client.get_json("claims")
     if as_json:
@@ -31,32 +32,50 @@ def list_claims(session: Session, as_json: bool) -> None:
             claim["project"],
             claim["service"] or "-",
             claim["host"] + ("" if claim["reachable"] else " (unreachable)"),
-            claim["detail"] or "-",
+            f"port {claim['detail']}" if claim["kind"] == "port" else claim["detail"] or "-",
         )
         for claim in response["claims"]
     ]
-    say_table([("PROJECT", "SERVICE", "HOST", "DATA"), *rows])
+    say_table([("PROJECT", "SERVICE", "HOST", "CLAIMED"), *rows])
 
 
 @click.command()
 @click.argument("project")
 @click.argument("services", nargs=-1, metavar="[SERVICE]...")
+@click.option(
+    "--port",
+    "ports",
+    multiple=True,
+    metavar="PORT",
+    help="Give this published port to the project, such as 443 or 53/udp. Can be repeated.",
+)
 @json_option()
 @pass_session
-def claim(session: Session, project: str, services: tuple[str, ...], as_json: bool) -> None:
+def claim(
+    session: Session, project: str, services: tuple[str, ...], ports: tuple[str, ...], as_json: bool
+) -> None:
     """Make this host the owner of each SERVICE of a Compose PROJECT, even if its owner is unreachable.
 
     This copies no data. The previous owner can no longer start the service, and a container that still runs
     there loses its DNS names and its connections.
 
-    Without a SERVICE, confirm that a project with a generic name is the same project as on the other hosts.
+    With --port, the project that has the port keeps serving it until PROJECT has a ready backend.
+
+    Without either, confirm that a project with a generic name is the same project as on the other hosts.
     """
-    result = session.client.post("claims", body={"project": project, "services": services})
+    result = session.client.post("claims", body={"project": project, "services": services, "ports": ports})
     if as_json:
         say_result(result["changed"], {"previous": result["previous"]})
         return
-    inform(f"this host owns {', '.join(services)} of {project}" if services else f"{project} can start here")
-    for previous in result["previous"]:
+    if services:
+        inform(f"this host owns {', '.join(services)} of {project}")
+    if ports:
+        inform(f"{project} owns port {', '.join(ports)}")
+    if not services and not ports:
+        inform(f"{project} can start here")
+    for loser in sorted({each["project"] for each in result["previous"] if each["kind"] == "port"}):
+        inform(f"{loser} keeps serving until {project} has a ready backend")
+    for previous in (each for each in result["previous"] if each["kind"] != "port"):
         service, host = previous["service"], previous["host"]
         if previous["reachable"]:
             inform(f"{host} no longer serves {service}; its data stays there, and was not copied")

@@ -17,7 +17,7 @@ from tulle.core.record_kinds import RecordKind
 from tulle.events import Save
 from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.subjects import Subject
-from tulle.features.claims.timers import Timers
+from tulle.host.concurrency.timers import Timers
 from tulle.host.containers.local_data import locate
 from tulle.mesh.peername import PeerName
 from tulle.resources.containers.record import Claim, ClaimKind, Location

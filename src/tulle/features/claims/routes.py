@@ -1,17 +1,25 @@
 """The HTTP routes of ``tulle project``."""
 
+import re
+
 import msgspec
 from aiohttp import web
 
 from tulle.api.responses import as_json, read_body
+from tulle.errors import UserError
 from tulle.features.claims.takeover import Takeovers
+from tulle.resources.published_ports import parse_ports
+
+_PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*\Z")
+"""What Compose accepts. A project need not have a container yet when it gets a port."""
 
 
 class ClaimBody(msgspec.Struct, forbid_unknown_fields=True):
-    """POST /claims. Without ``services``, this host only accepts the name of the project."""
+    """POST /claims. Without ``services`` and ``ports``, this host only accepts the name of the project."""
 
     project: str
     services: list[str] = []
+    ports: list[str] = []
 
 
 class ClaimRoutes:
@@ -26,4 +34,9 @@ class ClaimRoutes:
 
     async def claim(self, request: web.Request) -> web.Response:
         body = await read_body(request, ClaimBody)
-        return as_json(await self._takeovers.claim(body.project, body.services))
+        if body.ports and not _PROJECT_NAME.match(body.project):
+            raise UserError(
+                f"{body.project[:80]!r} is not the name of a Compose project; see `docker compose ls`"
+            )
+        ports = [port for port, _ in parse_ports(",".join(body.ports))] if body.ports else []
+        return as_json(await self._takeovers.claim(body.project, body.services, ports))

@@ -4,6 +4,8 @@ A move needs no other host: the new claim has a higher generation than all that 
 wherever it arrives.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 from msgspec import structs
 
@@ -14,12 +16,14 @@ from tulle.features.claims.own_claims import OwnClaims
 from tulle.features.claims.subjects import Subject
 from tulle.names.short_names import some_of
 from tulle.resources.containers.claims import next_generation, owners
+from tulle.resources.containers.port_owners import PortOwners
 from tulle.resources.containers.record import Claim, ClaimKind
+from tulle.resources.published_ports import Port
 
 
 class ClaimReport(msgspec.Struct, frozen=True):
-    """One claim that is in effect. ``service`` is "" for the name of a project. ``detail``: the mounts, or
-    the project's directory. ``reachable``: whether the ``host`` is."""
+    """One claim that is in effect. ``service`` is "" unless it is on data. ``detail``: the mounts, the
+    project's directory, or the published port. ``reachable``: whether the ``host`` is."""
 
     kind: ClaimKind
     project: str
@@ -30,7 +34,7 @@ class ClaimReport(msgspec.Struct, frozen=True):
 
 
 class Takeover(msgspec.Struct, frozen=True):
-    """The result of a move. ``previous``: the claims of other hosts that it has ended."""
+    """The result of a move. ``previous``: the claims of other hosts or projects that it has ended."""
 
     changed: bool
     previous: list[ClaimReport]
@@ -41,18 +45,25 @@ class Takeovers:
         self._runner, self._node, self._ledger, self._own = runner, runner.node, ledger, own
 
     def reports(self) -> list[ClaimReport]:
-        return [
-            self._report(claim)
+        on_data_and_names = [
+            claim
             for subject, claims in sorted(self._ledger.all().items(), key=lambda item: item[0][1:])
             for claim in (owners(claims) if subject.kind is ClaimKind.DATA else claims)
         ]
+        return list(map(self._report, [*on_data_and_names, *self._port_owners().in_effect()]))
+
+    def _port_owners(self) -> PortOwners:
+        return PortOwners(self._node.containers.claims(ClaimKind.PORT))
 
     def _report(self, claim: Claim) -> ClaimReport:
         host, reachable = self._ledger.host_name(claim.host), self._node.hosts.is_connected(claim.host)
+        if claim.kind is ClaimKind.PORT:
+            return ClaimReport(claim.kind, claim.project, "", host, reachable, claim.subject)
         return ClaimReport(claim.kind, claim.project, claim.subject, host, reachable, claim.detail)
 
-    async def claim(self, project: str, services: list[str]) -> Takeover:
-        """Move the data claims of these services here, and accept the project's name on this host.
+    async def claim(self, project: str, services: list[str], ports: Sequence[Port] = ()) -> Takeover:
+        """Move the data claims of these services here, give these published ports to the project, and accept
+        the project's name on this host.
 
         Raises UserError and StorageError, and then changes nothing.
         """
@@ -61,7 +72,7 @@ class Takeovers:
         subjects = [subject for service in services for subject in self._subjects_of(project, service)]
         if self._ledger.claims(name := Subject(ClaimKind.PROJECT, project)):
             subjects.append(name)
-        elif not services:
+        elif not services and not ports:
             raise UserError(self._explain_no_service(project), 404)
         rivals = [
             claim
@@ -71,7 +82,13 @@ class Takeovers:
             if claim.host != self._node.hosts.me
         ]
         before = {subject: self._ledger.own(subject) for subject in subjects}
-        await self._write([self._winning_claim(subject) for subject in subjects], before)
+        claims, port_owners = list(map(self._winning_claim, subjects)), self._port_owners()
+        own = {Subject.of(claim): claim for _, claim in port_owners.of_host(self._node.hosts.me)}
+        for port in ports:
+            claims.append(claim := port_owners.takeover(port, project))
+            before[Subject.of(claim)] = own.get(Subject.of(claim))
+            rivals += [rival for rival in port_owners.claims_on(port) if rival.project != project]
+        await self._write(claims, before)
         await self._own.check.catch_up()
         return Takeover(bool(rivals) or None in before.values(), list(map(self._report, rivals)))
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tulle.names.catalog import Kind, encode_name, when_not_ready
 from tulle.names.hostname import is_hostname
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord
-from tulle.resources.published_ports import claim_name, parse_ports
+from tulle.resources.published_ports import WAITING, claim_name, parse_ports
 
 _MAX_LABEL = 63
 
@@ -30,10 +30,14 @@ def dns_records(container: ContainerRecord) -> list[DnsRecord]:
     if not container.runs or container.is_second_copy:
         return []
     return [
-        DnsRecord(endpoint.holder, _marked(name) if container.not_ready else name, IPv4Address(address))
+        DnsRecord(
+            endpoint.holder,
+            name if is_ready and not container.not_ready else _marked(name),
+            IPv4Address(address),
+        )
         for endpoint in container.endpoints
         if endpoint.holder and endpoint.domain
-        for name in _names(container, endpoint)
+        for name, is_ready in _names(container, endpoint)
         for address in endpoint.addresses
     ]
 
@@ -48,18 +52,22 @@ def relative_name(name: str, domain: str) -> str:
     return name.removesuffix(f".{domain}")
 
 
-def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[str]:
+def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[tuple[str, bool]]:
+    """Each name, and whether it gets new connections while the container is ready."""
+
     def complete(name: str) -> str:
         return name if name.endswith(".") else f"{name}.{endpoint.domain}"
 
     if endpoint.is_backend and container.project:
-        yield encode_name(complete(project_label(container.project)), Kind.PROJECT)
-    yield from map(complete, endpoint.names)
-    yield from (encode_name(complete(name).lower(), Kind.IDENTITY) for name in endpoint.identities)
+        yield encode_name(complete(project_label(container.project)), Kind.PROJECT), True
+    for name in endpoint.names:
+        yield complete(name), True
+    for name in endpoint.identities:
+        yield encode_name(complete(name).lower(), Kind.IDENTITY), True
     for backend in endpoint.ports:
         ((port, _),) = parse_ports(backend.port)
         name = claim_name(port, backend.target, container.service or container.name, backend.place)
-        yield complete(name).lower()
+        yield complete(name).lower(), backend.place != WAITING
 
 
 def _marked(name: str) -> str:

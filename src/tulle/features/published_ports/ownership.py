@@ -1,0 +1,227 @@
+"""Keeps a published port with its Compose project, also while the project has no running container.
+
+A host claims a port for a project when it runs a backend there. The start of another project's container that
+asks for the port is refused. If such a container runs anyway, as after a partition, it *waits*: it gets no
+new connections, even while the owner has no backend.
+
+A claim ends ``KEPT_SECONDS`` after its host's last container with that port was removed. A claim that has
+lost ends when the winner has a ready backend. Until then the loser still serves, so a handover has no gap.
+"""
+
+from collections.abc import Set
+
+from msgspec import structs
+
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.containers.records import ContainerRecords
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import UserError
+from tulle.host.concurrency.checks import Check
+from tulle.host.concurrency.timers import Timers
+from tulle.node.hosts import Role
+from tulle.problems import Code, Problem
+from tulle.resources.channel import PublishedPort
+from tulle.resources.containers.claims import FIRST, MAX_TENURE, seconds_until_next_tenure
+from tulle.resources.containers.dns_records import project_label
+from tulle.resources.containers.port_owners import PortOwners, new_claim, port_in
+from tulle.resources.containers.record import BackendPort, Claim, ClaimKind, ContainerRecord
+from tulle.resources.published_ports import (
+    LABEL,
+    WAITING,
+    InQueue,
+    Port,
+    first_project,
+    parse_ports,
+    ports_in_label,
+    queue_of,
+)
+
+KEPT_SECONDS = 600.0
+"""Longer than a `compose down`, a pull or build, and an `up`."""
+_PACE, _RECHECK = 0.1, 5.0
+"""Seconds between two passes: at least, and at most while a claim waits for other hosts."""
+
+
+class PortOwnership:
+    """``pre_upgrade``: the containers whose labels are read as 0.15 did."""
+
+    def __init__(self, runner: NodeRunner, records: ContainerRecords, pre_upgrade: Set[str]) -> None:
+        self._runner, self._node, self._records, self._pre_upgrade = runner, runner.node, records, pre_upgrade
+        self._channel, self._me = runner.node.containers, runner.node.mesh.self_name
+        self._asking: dict[str, tuple[ContainerInfo, list[Port]]] = {}
+        """This host's containers whose label has ports, running or not, by ID."""
+        self._cached = -1, PortOwners(())  # with the generation of the claims
+        self._timers = Timers()
+        self._awaits_names = False  # whether a change of the DNS names may begin or end a claim
+        self.check = Check("the list of claims on ports", self._reconcile, pace=_PACE)
+
+    @property
+    def _owners(self) -> PortOwners:
+        if self._cached[0] != self._channel.claims_generation:
+            self._cached = self._channel.claims_generation, PortOwners(self._channel.claims(ClaimKind.PORT))
+        return self._cached[1]
+
+    def container_changed(self, container_id: str, container: ContainerInfo | None) -> None:
+        """``container`` is None if it was removed."""
+        was_asking = self._asking.pop(container_id, None) is not None
+        if container is not None and (ports := self._ports_of(container)):
+            self._asking[container_id] = container, ports
+        if was_asking or container_id in self._asking:
+            self.check.request()
+
+    def names_changed(self) -> None:
+        if self._awaits_names:
+            self.check.request()
+
+    def refusal(self, container: ContainerInfo) -> str:
+        """Why a container must not start; "" if no other project has its ports."""
+        project = container.labels.project
+        for port in () if container.runs else self._ports_of(container):
+            if owner := self._other_owner(port, project):
+                return f"port {port} of all hosts belongs to the project {owner}; {_remedy(port, project)}"
+        return ""
+
+    def complete_record(self, record: ContainerRecord) -> ContainerRecord:
+        """Take the ports of other projects out of their queues."""
+        if not any(endpoint.ports for endpoint in record.endpoints):
+            return record
+        self.check.request()
+
+        def placed(backend: BackendPort) -> BackendPort:
+            return structs.replace(backend, place=WAITING) if self._blocking(backend, record) else backend
+
+        endpoints = (structs.replace(each, ports=tuple(map(placed, each.ports))) for each in record.endpoints)
+        return structs.replace(record, endpoints=tuple(endpoints))
+
+    def problems(self) -> list[Problem]:
+        return [
+            Problem(
+                Code.PORT_CONFLICT,
+                f"port {port} belongs to the project {owner.project}, so the container {record.name} gets no"
+                " new connections there",
+                _remedy(port, record.project),
+            )
+            for record, port, backend in self._backends()
+            if (owner := self._blocking(backend, record)) is not None
+        ]
+
+    def _ports_of(self, container: ContainerInfo) -> list[Port]:
+        """Empty if its label is invalid, which ``PublishLabels`` reports."""
+        if container.labels.one_off or not (text := container.labels.own.get(LABEL, "").strip()):
+            return []
+        try:
+            return [
+                port
+                for port, _ in parse_ports(
+                    text if container.id in self._pre_upgrade else ports_in_label(text)
+                )
+            ]
+        except UserError:
+            return []
+
+    def _blocking(self, backend: BackendPort, record: ContainerRecord) -> Claim | None:
+        port = port_in(backend.port)
+        return self._owners.blocking(port, record.project, self._me) if port is not None else None
+
+    def _other_owner(self, port: Port, project: str) -> str:
+        """The other project that has a port, or "". Only DNS shows the projects of hosts with 0.15."""
+        if self._owners.owner(port) is not None:
+            claim = self._owners.blocking(port, project, self._me)
+            return claim.project if claim is not None else ""
+        first = first_project(self._queue(port))
+        return "" if first == project_label(project) else first
+
+    def _queue(self, port: Port) -> list[InQueue]:
+        names, settings = self._node.names, self._node.settings.of_kind(PublishedPort)
+        return queue_of(port, names.directory, names.domain, settings) if names is not None else []
+
+    def _backends(self) -> list[tuple[ContainerRecord, Port, BackendPort]]:
+        """Each port of each running container of this host."""
+        records = filter(None, (self._channel.get(self._me, container_id) for container_id in self._asking))
+        return [
+            (record, port, backend)
+            for record in records
+            if record.runs and not record.is_second_copy
+            for endpoint in record.endpoints
+            for backend in endpoint.ports
+            if (port := port_in(backend.port)) is not None
+        ]
+
+    def _reconcile(self) -> float | None:
+        self._awaits_names = False
+        if self._node.hosts[self._me].role is not Role.EPHEMERAL:  # others would ignore its claims
+            self._update_claims()
+        for record, _, backend in self._backends():
+            if (backend.place == WAITING) != (self._blocking(backend, record) is not None):
+                self._records.refresh(record.id)
+        self._runner.pump_soon()
+        return min([*self._timers.end_pass(), *([_RECHECK] if self._awaits_names else [])], default=None)
+
+    def _update_claims(self) -> None:
+        """All decisions use the claims from before this pass. A change causes another pass."""
+        owners, in_use = self._owners, dict[str, list[Port]]()
+        for container, ports in self._asking.values():
+            in_use.setdefault(container.labels.project, []).extend(ports)
+        held = {(claim.project, claim.subject) for _, claim in owners.of_host(self._me)}
+        for port, claim in owners.of_host(self._me):
+            is_used = any(map(port.overlaps, in_use.get(claim.project, ())))
+            if not is_used and self._timers.is_due(("unused", claim.project, port), KEPT_SECONDS):
+                self._channel.release(claim)
+            else:
+                self._follow_owner(port, claim, owners.owner(port) or claim)
+        for record, port, backend in self._backends():
+            claim = new_claim(port, record.project)
+            if record.project and (claim.project, claim.subject) not in held:
+                self._begin(port, claim, owners.owner(port), has_queued=backend.place > 0)
+
+    def _begin(self, port: Port, claim: Claim, owner: Claim | None, has_queued: bool) -> None:
+        """Claim a port that is the project's on another host, or in whose queue the project is first."""
+        if owner is not None:
+            if owner.project == claim.project:
+                self._channel.claim(_with_rank(claim, owner))
+        elif first_project(self._queue(port)) == project_label(claim.project) and self._knows_rivals(
+            has_queued
+        ):
+            self._channel.claim(claim)
+        else:
+            self._awaits_names = True
+
+    def _knows_rivals(self, has_queued: bool) -> bool:
+        """Whether no other project can be first in a queue without this host knowing. A host with 0.15 makes
+        no claims, so the project behind which a backend has queued may only be out of reach."""
+        if self._node.names is None or self._node.names.is_learning:
+            return False
+        return not has_queued or all(self._channel.reports(host.id) for host in self._node.hosts.all())
+
+    def _follow_owner(self, port: Port, claim: Claim, owner: Claim) -> None:
+        """End a claim that has lost. Raise the rank of one that wins, so that a newcomer cannot beat it."""
+        if owner.project != claim.project:
+            label = project_label(owner.project)
+            if any(entry.is_ready and entry.project == label for entry in self._queue(port)):
+                self._channel.release(claim)
+            else:
+                self._awaits_names = True
+            return
+        ranked = _with_rank(claim, owner)
+        if ranked.tenure < MAX_TENURE or ranked.generation < FIRST:
+            seconds = seconds_until_next_tenure(ranked.tenure if ranked.generation >= FIRST else 0)
+            if self._timers.is_due(("tenure", ranked), seconds):
+                ranked = structs.replace(
+                    ranked,
+                    generation=max(FIRST, ranked.generation),
+                    tenure=min(ranked.tenure + 1, MAX_TENURE),
+                )
+        self._channel.claim(ranked)
+
+
+def _with_rank(claim: Claim, owner: Claim) -> Claim:
+    """All hosts of a project have its best rank, so it keeps that when one of them gives the port up."""
+    return structs.replace(claim, generation=owner.generation, tenure=owner.tenure)
+
+
+def _remedy(port: Port, project: str) -> str:
+    other_port = f"choose another port in the label {LABEL}"
+    if not project:
+        return other_port
+    subject = new_claim(port, project).subject
+    return f"{other_port}, or hand the port over with `tulle project claim {project} --port {subject}`"

@@ -1,0 +1,71 @@
+"""Decides which Compose project owns a published port, from the gossiped claims of all hosts.
+
+Each host that runs a backend claims the port for the backend's project. Ports that overlap in any form are
+rivals, and ``claims.winner`` decides between them.
+"""
+
+from collections.abc import Iterable
+from functools import lru_cache
+
+from msgspec import structs
+
+from tulle.errors import UserError
+from tulle.mesh.peername import PeerName
+from tulle.resources.containers.claims import next_generation, winner
+from tulle.resources.containers.record import Claim, ClaimKind
+from tulle.resources.published_ports import Port, parse_ports
+
+
+class PortOwners:
+    """An index of the claims of the kind ``PORT``."""
+
+    def __init__(self, claims: Iterable[Claim]) -> None:
+        self._all = [(port, claim) for claim in claims if (port := port_in(claim.subject)) is not None]
+        self._ranges = [(port, claim) for port, claim in self._all if port.size > 1]
+        self._singles: dict[int, list[tuple[Port, Claim]]] = {}
+        for port, claim in self._all:
+            if port.size == 1:
+                self._singles.setdefault(port.number, []).append((port, claim))
+
+    def claims_on(self, port: Port) -> list[Claim]:
+        near = self._all if port.size > 1 else [*self._singles.get(port.number, ()), *self._ranges]
+        return [claim for claimed, claim in near if claimed.overlaps(port)]
+
+    def owner(self, port: Port) -> Claim | None:
+        """The winning claim on a port; None if no project has it."""
+        return winner(self.claims_on(port))
+
+    def of_host(self, host: PeerName) -> list[tuple[Port, Claim]]:
+        return [(port, claim) for port, claim in self._all if claim.host == host]
+
+    def in_effect(self) -> list[Claim]:
+        """The claims of the projects that own their ports, ordered by port."""
+        by_port = sorted(self._all, key=lambda pair: (pair[0].number, pair[0], pair[1].host))
+        return [claim for port, claim in by_port if claim.project == (self.owner(port) or claim).project]
+
+    def blocking(self, port: Port, project: str, host: PeerName) -> Claim | None:
+        """The claim that keeps a project's containers on a host from a port; None if they may serve it.
+
+        A project that has lost the port serves it for as long as its host keeps its claim.
+        """
+        claims = self.claims_on(port)
+        if (owner := winner(claims)) is None or owner.project == project:
+            return None
+        return None if any((claim.host, claim.project) == (host, project) for claim in claims) else owner
+
+    def takeover(self, port: Port, project: str) -> Claim:
+        """The claim that gives a port to a project, whichever project has it."""
+        return structs.replace(new_claim(port, project), generation=next_generation(self.claims_on(port)))
+
+
+def new_claim(port: Port, project: str) -> Claim:
+    return Claim(kind=ClaimKind.PORT, project=project, subject=str(port._replace(affinity=False)))
+
+
+@lru_cache(4096)
+def port_in(text: str) -> Port | None:
+    """The port of a claim or a record; None if another host has sent an invalid port."""
+    try:
+        return parse_ports(text)[0][0]
+    except UserError:
+        return None
