@@ -2,8 +2,8 @@
 
 There is no separate registry of ports. The result follows from the gossiped DNS names and the cluster
 settings, so all hosts compute the same. The module has three parts: the syntax of ports (``parse_ports``),
-the encoding of a claim for a port as a DNS name (``names_for``, ``claim_of_name``, ``queued``), and the
-choice of backends among the claims (``services``, ``overridden``).
+the encoding of a claim for a port as a DNS name (``claim_name``, ``claim_of_name``), and the
+choice of backends among the claims (``queued``, ``services``, ``overridden``).
 
 A container claims a port by a DNS name of its own: ``_443-8443._tcp.web`` forwards connections to TCP port
 443 of each host to its port 8443. So these names follow it like all its others: to every host, after a failed
@@ -44,7 +44,7 @@ from tulle.resources.label_lists import split_entries
 from tulle.resources.port_forms import MAX_PORT, check_range, parse_listen_address
 
 LABEL = "tulle.publish"
-"""The label of containers whose value ``names_for`` reads."""
+"""The label of containers whose value ``claims_for`` reads."""
 MAX_IN_LABEL = 128
 """Maximum ports of one container. Each needs a name on all hosts."""
 MAX_BACKENDS = 1000
@@ -209,22 +209,6 @@ def setting_for(port: Port, name: str, target: int, network: str) -> PublishedPo
     return PublishedPort(*plain)
 
 
-def names_for(label: str, name: str) -> list[str]:
-    """The DNS names with which the container ``name`` claims the ports of its label. Raises UserError."""
-    if not is_hostname(f"{name}.") or len(name) > _MAX_NAME_LENGTH:
-        raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
-    return [claim_name(port, target, name) for port, target in parse_ports(label)]
-
-
-def claim_name(port: Port, target: int, name: str, place: int = 0) -> str:
-    """The DNS name of a claim, without the domain."""
-    options = [f"_range-{port.size}"] if port.size > 1 else []
-    options += ["_affinity"] if port.affinity else []
-    options += [f"_at-{ip_address(port.address).packed.hex()}"] if port.address else []
-    numbers = f"{port.number}-{target}-{place}" if place else f"{port.number}-{target}"
-    return ".".join([*options, f"_{numbers}", f"_{port.protocol}", name])
-
-
 class Claim(NamedTuple):
     """A request that ``port`` should forward to the port ``target`` of some containers, from a DNS name or a
     setting.
@@ -239,17 +223,31 @@ class Claim(NamedTuple):
     target: int
 
 
-def queued(
-    name: str, directory: Directory, domain: str, settings: Iterable[PublishedPort], project: str = ""
-) -> str:
-    """A claim's DNS name (with the domain) with its place in the queue for its port.
+def claims_for(label: str, name: str) -> list[Claim]:
+    """The claims of the container ``name`` on the ports of its label. Raises UserError."""
+    if not is_hostname(f"{name}.") or len(name) > _MAX_NAME_LENGTH:
+        raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
+    return [Claim(0, name.lower(), port, target) for port, target in parse_ports(label)]
 
-    It shares the place of its replicas, or else comes after the claims of other names that overlap it. If
-    ``web`` has port 443, ``_443-80._tcp.api`` becomes ``_443-80-1._tcp.api``.
+
+def claim_name(claim: Claim) -> str:
+    """The DNS name of a claim, without the domain."""
+    place, name, port, target = claim
+    options = [f"_range-{port.size}"] if port.size > 1 else []
+    options += ["_affinity"] if port.affinity else []
+    options += [f"_at-{ip_address(port.address).packed.hex()}"] if port.address else []
+    numbers = f"{port.number}-{target}-{place}" if place else f"{port.number}-{target}"
+    return ".".join([*options, f"_{numbers}", f"_{port.protocol}", name])
+
+
+def queued(
+    wanted: Claim, directory: Directory, domain: str, settings: Iterable[PublishedPort], project: str = ""
+) -> Claim:
+    """A claim with its place in the queue for its port.
+
+    It shares the place of its replicas, or else comes after the claims of other names that overlap it.
     """
-    wanted, catalog = claim_of_name(name, domain), Catalog(directory)
-    if wanted is None:
-        return name
+    catalog = Catalog(directory)
 
     def is_in_project(dns_name: str) -> bool:
         holders = catalog.named(f"{dns_name}.")
@@ -263,9 +261,7 @@ def queued(
             rival_places.append(claim.place)
         elif claim.port._replace(affinity=port.affinity) == port:  # the same port, apart from affinity
             replica_places.append(claim.place)
-    place = min(replica_places, default=max(rival_places, default=-1) + 1)
-    protocol = f"._{wanted.port.protocol}."
-    return name.replace(protocol, f"-{place}{protocol}", 1) if place else name
+    return wanted._replace(place=min(replica_places, default=max(rival_places, default=-1) + 1))
 
 
 class InQueue(NamedTuple):

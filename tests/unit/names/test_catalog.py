@@ -26,7 +26,7 @@ from tulle.names.entry import Entry, Key
 from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.channel import PublishedPort
-from tulle.resources.published_ports import names_for, services
+from tulle.resources.published_ports import claim_name, claims_for, services
 from tulle.resources.traefik import Labelled
 
 DOMAIN = "tulle.internal."
@@ -43,7 +43,7 @@ NAMES = st.lists(st.sampled_from(["web", "Db-1", "a_b", "unhealthy", "_sip"]), m
 )
 def test_a_name_is_decoded_as_it_was_encoded(name: str, kind: Kind, ready: bool) -> None:
     if kind is Kind.PUBLISHED_PORT:
-        (name,) = names_for("127.0.0.1:80-81:90-91/udp/affinity", name)
+        (name,) = map(claim_name, claims_for("127.0.0.1:80-81:90-91/udp/affinity", name))
     full = f"{name}.{DOMAIN}"
     assert decode_name(encode_name(full, kind, ready)) == (full, kind, ready)
 

@@ -22,7 +22,9 @@ from tulle.resources.published_ports import (
     Backend,
     Port,
     Service,
-    names_for,
+    claim_name,
+    claim_of_name,
+    claims_for,
     overridden,
     parse_ports,
     parts_outside,
@@ -33,6 +35,16 @@ from tulle.resources.published_ports import (
 
 HTTPS, DNS = Port("tcp", 443), Port("udp", 53)
 HERE, OLD = PeerName(1), PeerName(2)
+
+
+def names_for(label: str, name: str) -> list[str]:
+    return list(map(claim_name, claims_for(label, name)))
+
+
+def with_place(name: str, directory: Directory, *settings: PublishedPort, project: str = "") -> str:
+    """The name of a claim with its place in the queue."""
+    claim = claim_of_name(f"{name}.tulle.internal.", "tulle.internal.")
+    return claim_name(queued(claim, directory, "tulle.internal.", settings, project))
 
 
 def containers(*names: tuple[str, str], host: PeerName = HERE, into: Directory | None = None) -> Directory:
@@ -129,10 +141,9 @@ def test_a_name_that_comes_later_waits_for_the_port() -> None:
     there = containers(("_443-80._tcp.web", "10.32.0.1"))
 
     def place(name: str, *settings: PublishedPort) -> str:
-        full = queued(f"{name}.tulle.internal.", there, "tulle.internal.", settings)
-        return full.removesuffix(".tulle.internal.")
+        return with_place(name, there, *settings)
 
-    assert place("_443-81._tcp.Web") == "_443-81._tcp.Web"
+    assert place("_443-81._tcp.Web") == "_443-81._tcp.web"
     assert place("_443-80._udp.api") == "_443-80._udp.api"
     assert place("_443-80._udp.api", PublishedPort("udp", 443, "web", 80)) == "_443-80-1._udp.api"
     containers((place("_443-80._tcp.blog"), "10.32.0.2"), into=there)
@@ -226,8 +237,8 @@ def test_new_forms_pass_through_names_and_wait_in_their_queue() -> None:
     label = "[2001:db8::1]:5000-5100:6000-6100/udp/affinity"
     ((port, _),) = parse_ports(label)
     there = containers((*names_for(label, "pbx"), "10.32.0.1"))
-    later = queued(f"{names_for(label, 'api')[0]}.tulle.internal.", there, "tulle.internal.", ())
-    containers((later.removesuffix(".tulle.internal."), "10.32.0.2"), into=there)
+    later = with_place(names_for(label, "api")[0], there)
+    containers((later, "10.32.0.2"), into=there)
     assert behind(there) == {port: Service("pbx", targets(("10.32.0.1", 6000)), ("api",))}
 
 
@@ -236,8 +247,8 @@ FORMS = "443:80", "443:80/affinity", "127.0.0.1:443:80/affinity", "0.0.0.0:443:8
 
 def publish(directory: Directory, label: str, name: str, address: str, *settings: PublishedPort) -> Port:
     (wanted,) = names_for(label, name)
-    claim = queued(f"{wanted}.tulle.internal.", directory, "tulle.internal.", settings)
-    containers((claim.removesuffix(".tulle.internal."), address), into=directory)
+    claim = with_place(wanted, directory, *settings)
+    containers((claim, address), into=directory)
     return parse_ports(label)[0][0]
 
 
@@ -283,8 +294,8 @@ def test_a_port_does_not_mix_the_services_of_two_projects() -> None:
 
     def start(project: str, address: str) -> None:
         containers((encode_name(project, Kind.PROJECT), address), ("web", address), into=there)
-        claim = queued("_443-80._tcp.web.tulle.internal.", there, "tulle.internal.", (), project)
-        containers((claim.removesuffix(".tulle.internal."), address), into=there)
+        claim = with_place("_443-80._tcp.web", there, project=project)
+        containers((claim, address), into=there)
 
     def served(port: Port) -> tuple[list[str], tuple[str, ...]]:
         service = behind(there, PublishedPort("udp", 53, "web", 53))[port]
@@ -306,6 +317,6 @@ def test_a_name_keeps_its_port_while_no_replica_is_ready() -> None:
     """The plain stand-in arrives later, and not at all from a host whose daemon is down."""
     there = containers(("_unhealthy._443-443._tcp.web", "10.32.0.1"), ("_443-443-1._tcp.api", "10.32.0.2"))
     assert behind(there) == {HTTPS: Service("web", frozenset(), others=("api",))}
-    replica = "_443-443._tcp.web.tulle.internal."
+    replica = "_443-443._tcp.web"
     for project in ("", "shop"):
-        assert queued(replica, there, "tulle.internal.", (), project) == replica
+        assert with_place(replica, there, project=project) == replica

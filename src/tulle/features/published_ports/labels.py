@@ -21,16 +21,14 @@ from tulle.names.catalog import Catalog, Record
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort, SettingsChannel
-from tulle.resources.containers.dns_records import project_label
+from tulle.resources.containers.dns_records import project_label, relative_name
 from tulle.resources.containers.record import BackendPort, ContainerRecord
 from tulle.resources.published_ports import (
     LABEL,
     Claim,
     claim_name,
-    claim_of_name,
+    claims_for,
     name_of,
-    names_for,
-    parse_ports,
     parts_outside,
     port_of,
     ports_in_label,
@@ -42,13 +40,13 @@ log = logging.getLogger(__name__)
 
 
 class DesiredBackend(NamedTuple):
-    """The ``names``, without a domain, that a container has at its ``endpoint``; and what was left out.
+    """The ``claims``, not yet queued, that a container has at its ``endpoint``; and what was left out.
 
     ``moves_from``: the endpoint whose places in the ports' queues it takes over.
     """
 
     endpoint: Endpoint | None = None
-    names: Sequence[str] = ()
+    claims: Sequence[Claim] = ()
     unapplied: Sequence[Unapplied] = ()
     moves_from: Endpoint | None = None
 
@@ -81,7 +79,7 @@ def desired_backend(
         text = text if is_old else ports_in_label(text)
         if not text:
             return DesiredBackend()
-        names = names_for(text, labels.service or container.name)
+        claims = claims_for(text, labels.service or container.name)
     except UserError as error:
         reason, remedy = f"publishes no port: {error}", f"correct the label, and {RECREATE}"
         return DesiredBackend(unapplied=[Unapplied(subject, reason, remedy)])
@@ -95,13 +93,13 @@ def desired_backend(
         reason = f"opens a port to everybody, and is refused for new containers: {error}"
         unapplied.append(Unapplied(subject, reason, f"then {RECREATE}"))
     closed = [
-        str(port) for port, _ in parse_ports(text) if list(parts_outside(port, open_ports.closed())) != [port]
+        str(port) for _, _, port, _ in claims if list(parts_outside(port, open_ports.closed())) != [port]
     ]
     if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
         reason = f"names {some_of(closed)}, which this host does not open"
         remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
         unapplied.append(Unapplied(subject, reason, remedy))
-    return DesiredBackend(endpoint, names, tuple(unapplied))
+    return DesiredBackend(endpoint, claims, tuple(unapplied))
 
 
 def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, domain: str) -> list[Unapplied]:
@@ -149,7 +147,7 @@ class PublishLabels:
             return record
         if len(endpoints) > 1:
             self._chosen[container.id] = chosen
-        claims = (self._claim(container, name, backend.moves_from or chosen) for name in backend.names)
+        claims = (self._queued(container, claim, backend.moves_from or chosen) for claim in backend.claims)
         ports = tuple(
             BackendPort(port=str(claim.port), target=claim.target, place=claim.place) for claim in claims
         )
@@ -191,7 +189,7 @@ class PublishLabels:
         holder_of = self._containers.name_holder
         claims: dict[_Rank, Endpoint] = {}  # the networks on which its service has claimed the port already
         for endpoint in endpoints:
-            claim = self._claim(container, default.names[0], endpoint)
+            claim = self._queued(container, default.claims[0], endpoint)
             if self._holders(claim) and not endpoint.network.internal and holder_of(endpoint):
                 claims.setdefault(_Rank(claim.place, is_foreign(endpoint), claim.name), endpoint)
         if not claims:
@@ -200,25 +198,21 @@ class PublishLabels:
         # replica has it, move it to the default, which must be on a network of the project.
         claimed = claims[min(claims)]
         if is_foreign(claimed) and not is_foreign(default.endpoint) and holder_of(default.endpoint):
-            holders = self._holders(self._claim(container, default.names[0], claimed))
+            holders = self._holders(self._queued(container, default.claims[0], claimed))
             if all(holder.ip in claimed.ips for holder in holders):
                 return default._replace(moves_from=claimed)
         return default._replace(endpoint=claimed)
 
-    def _claim(self, container: ContainerInfo, name: str, endpoint: Endpoint) -> Claim:
-        """The claim with one of the label's names on an endpoint's network, with its place in the queue."""
+    def _queued(self, container: ContainerInfo, claim: Claim, endpoint: Endpoint) -> Claim:
+        """One of the label's claims on an endpoint's network, with its place in the queue."""
         nameserver, project = self._names.nameserver, project_label(container.labels.project)
-        full, settings = self._containers.full_name(name, endpoint), self._settings.of_kind(PublishedPort)
-        claim = claim_of_name(
-            queued(full, nameserver.directory, nameserver.domain, settings, project), nameserver.domain
-        )
-        assert claim is not None  # ``names_for`` has made the name
-        return claim
+        name = relative_name(self._containers.full_name(claim.name, endpoint), nameserver.domain)
+        settings = self._settings.of_kind(PublishedPort)
+        return queued(claim._replace(name=name), nameserver.directory, nameserver.domain, settings, project)
 
     def _holders(self, claim: Claim) -> list[Record]:
         """The containers that have exactly this claim."""
-        name = claim_name(claim.port, claim.target, claim.name, claim.place)
-        return self._names.nameserver.catalog.named(f"{name}.{self._names.domain}")
+        return self._names.nameserver.catalog.named(f"{claim_name(claim)}.{self._names.domain}")
 
     def forget(self, container_id: str) -> None:
         self._logged.pop(container_id, None)
@@ -229,7 +223,7 @@ class PublishLabels:
         for container in self._inventory.active():
             backend = self._desired(container, self._inventory.endpoints_of(container))
             found += backend.unapplied
-            if backend.names and not self._names.domain:
+            if backend.claims and not self._names.domain:
                 reason = "publishes no port, because this host runs with --no-dns"
                 found.append(Unapplied(label_of(LABEL, container.shown), reason, "turn DNS on"))
         return found

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tulle.names.catalog import Kind, encode_name, when_not_ready
 from tulle.names.hostname import is_hostname
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord
-from tulle.resources.published_ports import WAITING, claim_name, parse_ports
+from tulle.resources.published_ports import WAITING, Claim, claim_name, parse_ports
 
 _MAX_LABEL = 63
 
@@ -66,7 +66,7 @@ def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[tup
         yield encode_name(complete(name).lower(), Kind.IDENTITY), True
     for backend in endpoint.ports:
         ((port, _),) = parse_ports(backend.port)
-        name = claim_name(port, backend.target, container.service or container.name, backend.place)
+        name = claim_name(Claim(backend.place, container.service or container.name, port, backend.target))
         yield complete(name).lower(), backend.place != WAITING
 
 

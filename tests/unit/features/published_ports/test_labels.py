@@ -10,6 +10,7 @@ from tulle.features.published_ports.port_status import OpenPorts
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import SHARED
 from tulle.resources.labels import Labels
+from tulle.resources.published_ports import claim_name
 
 ENDPOINT = Endpoint(Container("web", "", ""), SHARED, (IPv4Interface("10.32.0.2/12"),), "", "", "veth", 1)
 
@@ -23,7 +24,7 @@ def backend(label: str, is_old: bool = False) -> DesiredBackend:
 @pytest.mark.parametrize("label", ["127.0.0.1:8080,8443", "[2001:db8::7]:80 8443:443", "80,10.0.0.1:81,8443"])
 def test_a_bare_port_after_an_address_publishes_nothing(label: str) -> None:
     refused = backend(label)
-    assert not refused.names
+    assert not refused.claims
     assert "port 8443/tcp has no address" in str(refused.unapplied[0])
 
 
@@ -37,11 +38,14 @@ def test_a_bare_port_after_an_address_publishes_nothing(label: str) -> None:
 )
 def test_quotation_marks_and_comments_are_ignored(label: str) -> None:
     found = backend(label)
-    assert (found.names, found.unapplied) == (["_8443-8443._tcp.web", "_at-7f000001._8080-80._tcp.web"], ())
+    assert (list(map(claim_name, found.claims)), found.unapplied) == (
+        ["_8443-8443._tcp.web", "_at-7f000001._8080-80._tcp.web"],
+        (),
+    )
 
 
 def test_a_container_from_before_the_upgrade_keeps_exactly_its_ports() -> None:
     kept = backend("127.0.0.1:8080,8443", is_old=True)
-    assert len(kept.names) == 2
+    assert len(kept.claims) == 2
     assert "opens a port to everybody" in str(kept.unapplied[0])
-    assert not backend('"8443"', is_old=True).names
+    assert not backend('"8443"', is_old=True).claims
