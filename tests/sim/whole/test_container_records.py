@@ -6,11 +6,16 @@ import pytest
 
 from stress.histories.ephemeral import Fleet
 from stress.histories.random_histories import form_cluster
+from tulle.instant import Instant
+from tulle.resources.containers.channel import ContainersChannel
+from tulle.resources.containers.record import HostRecord
 from tulle.sim.operations import Launch
 from tulle.sim.settings import Settings, name_of
 from tulle.sim.world import World
 
 pytestmark = pytest.mark.slow
+
+NOW = Instant(0.0, 0.0)
 
 
 def known_on(world: World, *numbers: int) -> set[tuple[str, ...]]:
@@ -74,3 +79,15 @@ def test_records_end_with_the_lease_of_an_ephemeral_host() -> None:
     fleet.run(90)
     assert name_of(4) not in fleet.world.machines[1].daemon.node.containers.hosts()
     assert known_on(fleet.world, 1, 2, 3) == {()}
+
+
+def test_a_host_that_only_its_records_remember_can_be_removed() -> None:
+    world = cluster_with_a_database(None)
+    node, absent = world.machines[1].daemon.node, ContainersChannel(HostRecord(host=name_of(9), name="h9"))
+    for payload in absent.encode_all("weave", NOW):
+        node.containers.merge("weave", payload, name_of(2), False, NOW)
+    assert name_of(9) not in {host.id for host in node.hosts.all()}
+    assert node.hosts.find_to_remove("h9").id == name_of(9)
+    world.machines[1].rmpeer(name_of(9), force=True)
+    run(world, 10)
+    assert name_of(9) not in node.containers.hosts()

@@ -49,7 +49,11 @@ class ContainersChannel(Replica):
 
     def hosts(self) -> dict[PeerName, HostRecord]:
         """The hosts that have entries, including this host."""
-        return {host: self._host_record(host) or HostRecord(host=host) for host in sorted(self._hosts)}
+        return {host: self.host_record(host) or HostRecord(host=host) for host in sorted(self._hosts)}
+
+    def host_record(self, host: PeerName) -> HostRecord | None:
+        entry = self._entries_of(host).entries.get(_HOST)
+        return _decode(host, entry.body, HostRecord) if entry is not None else None
 
     @property
     def peers(self) -> Set[PeerName]:
@@ -61,7 +65,7 @@ class ContainersChannel(Replica):
 
         False for Weave Net and tulle 0.15. After a downgrade, the host's records are left, but out of date.
         """
-        record, current = self._host_record(host), self._topology.get(host)
+        record, current = self.host_record(host), self._topology.get(host)
         return record is not None and (current is None or current.uid in (0, record.uid))
 
     def get(self, host: PeerName, container_id: str) -> ContainerRecord | None:
@@ -126,10 +130,6 @@ class ContainersChannel(Replica):
             self.claims_generation += 1
 
     # -- inside ----------------------------------------------------------------------------------------------
-
-    def _host_record(self, host: PeerName) -> HostRecord | None:
-        entry = self._entries_of(host).entries.get(_HOST)
-        return _decode(host, entry.body, HostRecord) if entry is not None else None
 
     def _container(self, host: PeerName, key: str) -> ContainerRecord | None:
         if (entry := self._entries_of(host).entries.get(key)) is None:
