@@ -1,3 +1,4 @@
-"""DNS in the daemon: registers the names of containers (``names``), tracks which names each container
-may resolve (``views``), and starts the server (``server``). Records are stored and gossiped by the node.
+"""DNS in the daemon: writes the names of containers (``container_names``) and those that requests ask for
+(``names``), tracks which names each container may resolve (``views``), and starts the server (``server``).
+Records are stored and gossiped by the node.
 """
