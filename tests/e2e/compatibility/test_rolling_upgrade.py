@@ -1,5 +1,7 @@
 """The upgrade from the previous release, and the downgrade, host by host and under traffic."""
 
+import re
+
 import pytest
 
 from e2e.large_cluster import FLAGS, SIZE, Cluster, is_direct
@@ -67,3 +69,38 @@ def test_members_stay_while_hosts_are_upgraded_one_by_one(lab: Lab) -> None:
 def members(host: Host) -> set[str]:
     """The members as this host sees them."""
     return {row["NickName"] for row in host.report()["Members"] if row["State"] in ("member", "outdated")}
+
+
+def test_restarts_lose_nothing_after_a_join_token_or_a_rotation(lab: Lab) -> None:
+    """In both cases, the next daemon starts with another password than its predecessor did."""
+    trusted = "--trusted-subnets", "10.99.0.0/16"
+    hosts = first, joined = lab.host(), released_host(lab)
+    first.launch("--password", PASSWORD, *trusted)
+    joined.begin_launch(*trusted, first, token=first.invite())
+    joined.wait_ready()
+    here, there = joined.container("here"), first.container("there")
+    joined.attach(here)
+    address = first.attach(there).ip
+    password = joined.state / "password"
+
+    def in_kernel() -> bool:
+        return all(re.search("established +unencrypted +fastdp", host.view("connections")) for host in hosts)
+
+    def restart() -> None:
+        """The daemons cannot connect at first, so only the previous tunnels can carry the pings."""
+        joined.stop()
+        first.nft("table inet mesh { chain in { type filter hook input priority 0; tcp dport > 0 drop; }; }")
+        joined.launch(*trusted, first)
+        assert here.pings(address)
+        first.nft("delete table inet mesh")
+        wait_until(in_kernel, 60, "the hosts are connected again")
+
+    wait_until(lambda: password.exists() and in_kernel() and here.pings(address), what="a kernel tunnel")
+    stream = here.ping_stream(address, lab.directory / "ping.log")
+    joined.upgraded = True
+    restart()
+    first.tulle("cluster", "rotate")
+    wait_until(lambda: PASSWORD not in password.read_text(), what="the new password")
+    restart()
+    sent, answered = stream.stop()
+    assert answered == sent
