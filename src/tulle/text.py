@@ -1,8 +1,17 @@
-"""Decodes text files as editors and shells save them. PowerShell's ``>``, for example, writes UTF-16."""
+"""Decodes text files as editors and shells save them. PowerShell's ``>``, for example, writes UTF-16.
+
+Also recognizes what users put into a value by mistake.
+"""
 
 import json
 import re
 
+_REFERENCE = re.compile(
+    r"""\$\{ [A-Za-z_]\w* (?: [:?=+-][^}]* )? \}   # ${NAME}, ${NAME:-default}
+      | \$\( [^)]+ \)                              # $(command)
+      | \A (?: \$\( | `.+`\Z | \$[A-Z_][A-Z0-9_]*\Z )""",
+    re.VERBOSE,
+)
 INVISIBLE = re.compile("[\u00a0\u00ad\u200b\u2028\u2060\ufeff]")
 
 
@@ -20,3 +29,11 @@ def decode(data: bytes) -> str:
     if "\0" in text:
         raise ValueError("it is not a text file")
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def is_unexpanded(value: str) -> bool:
+    """Whether a value has a shell's reference to a variable or a command, such as ``${NAME}``.
+
+    ``$NAME`` must be the whole value, and in capitals, because passwords often contain a dollar sign.
+    """
+    return _REFERENCE.search(value) is not None

@@ -2,7 +2,7 @@
 
 from tulle.cli.session import note
 from tulle.errors import UserError
-from tulle.membership.weak_password import COMMENT_AS_PASSWORD, is_comment
+from tulle.membership.weak_password import new_password, why_guessable
 from tulle.text import INVISIBLE, decode
 
 MAX_SIZE = 64 * 1024
@@ -17,12 +17,8 @@ def read_password(path: str) -> str:
 
 
 def read_new_password(path: str) -> str:
-    """The same for a password that no cluster has yet, so a comment in its place can still be refused."""
-    password, _, rest = read_secret(path).partition("\n")
-    if is_comment(password) or (password.lstrip().startswith(("#", ";")) and rest.strip()):
-        raise UserError(
-            f"the first line of {_shown(path)} is a comment, which would become the password; remove it"
-        )
+    """The same for a password that no cluster has yet, so a mistake can still be refused."""
+    password = new_password(_content(path), _shown(path))
     note_mistakes(password)
     return password
 
@@ -35,6 +31,17 @@ def read_secret(path: str) -> str:
     """All lines of the file ``path``. Raises UserError."""
     shown = _shown(path)
     try:
+        text = decode(_content(path))
+    except ValueError as error:
+        raise UserError(f"cannot read {shown}: {error}") from None
+    if not text.partition("\n")[0]:
+        raise UserError(f"{shown} is empty" if not text else f"the first line of {shown} is empty")
+    return text
+
+
+def _content(path: str) -> bytes:
+    shown = _shown(path)
+    try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
             data = file.read(MAX_SIZE + 1)
     except (OSError, ValueError) as error:
@@ -44,13 +51,7 @@ def read_secret(path: str) -> str:
         raise UserError(
             f"{shown} is larger than {MAX_SIZE // 1024} KB; name the file that holds the password"
         )
-    try:
-        text = decode(data)
-    except ValueError as error:
-        raise UserError(f"cannot read {shown}: {error}") from None
-    if not text.partition("\n")[0]:
-        raise UserError(f"{shown} is empty" if not text else f"the first line of {shown} is empty")
-    return text
+    return data
 
 
 def note_mistakes(password: str) -> None:
@@ -61,8 +62,8 @@ def note_mistakes(password: str) -> None:
 
 def warn_of_mistakes(password: str) -> str | None:
     """A warning if the password contains something that may be unintended; otherwise None."""
-    if is_comment(password):
-        return f"note: {COMMENT_AS_PASSWORD}"
+    if reason := why_guessable(password):
+        return f"note: {reason}"
     if password != password.strip():
         mistake = f"{'ends' if password == password.lstrip() else 'begins'} with a space"
     elif INVISIBLE.search(password):

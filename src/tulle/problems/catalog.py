@@ -285,7 +285,7 @@ class Code(Enum):
     )
     PASSWORD_IS_COMMENT = (
         Severity.WARNING,
-        "The cluster's password looks like a comment from a settings file, so it may be guessable.",
+        "The cluster's password looks like a comment or an unexpanded `${NAME}`, so it may be guessable.",
         "Run `tulle cluster rotate`.",
     )
     HOST_FENCED = (

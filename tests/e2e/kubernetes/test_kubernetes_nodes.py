@@ -1,5 +1,6 @@
 """Daemons of Kubernetes nodes with a small API server. ``tests/systems/kubernetes`` has real clusters."""
 
+import base64
 import contextlib
 import socket
 import struct
@@ -292,3 +293,25 @@ def test_the_former_node_of_a_renamed_machine_is_to_be_deleted(lab: Lab) -> None
         api.delete(("nodes", "", "n2"))
         for node in nodes:
             wait_until(lambda node=node: "same address" not in warnings(node))
+
+
+def test_a_new_cluster_reads_its_secret_like_a_password_file(lab: Lab) -> None:
+    secret = "secrets", "kube-system", "tulle"
+
+    def stored() -> bytes:
+        return base64.b64decode(dict(api.history)[secret]["data"]["password"])
+
+    with ApiServer(lab) as api:
+        api.put(secret, data={"password": base64.b64encode(b"${PASSWORD}").decode()})
+        refused = lab.host("n0", kind=SmallNode)
+        refused.register(api)
+        refused.begin_as_node()
+        assert "which nothing expands" in refused.wait_for_exit()[1]
+        api.delete(("nodes", "", refused.short))
+
+        api.put(secret, data={"password": base64.b64encode(b"\xef\xbb\xbfs3cret\r\nfor staging\n").decode()})
+        (node,) = start_nodes(lab, api, 1)
+        assert stored() == b"s3cret"
+        outside = lab.host()
+        outside.launch("--password", "s3cret", "--ipalloc-range", node.report()["IPAM"]["Range"], node)
+        wait_until(lambda: "established" in outside.view("connections"), what="the passwords are equal")

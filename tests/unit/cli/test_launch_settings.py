@@ -99,3 +99,29 @@ def test_an_empty_list_of_published_ports_allows_none(
     monkeypatch.setenv("TULLE_PUBLISHED_PORTS", "")
     assert launch("").published_ports == ()
     assert launch("", "--published-ports", "443").published_ports == (range(443, 444),)
+
+
+@pytest.mark.parametrize("password", ["${CLUSTER_PASSWORD}", "$CLUSTER_PASSWORD", "$(cat f)", "`cat f`"])
+def test_only_a_first_start_refuses_a_reference_as_the_password(
+    launch: Launch, tmp_path: Path, password: str
+) -> None:
+    settings = f"TULLE_PASSWORD='{password}'"
+    (file := tmp_path / "secret").write_text(f"{password}\n")
+    for refused in (settings, f"TULLE_PASSWORD_FILE={file}"):
+        with pytest.raises(AssertionError, match="which nothing expands"):
+            launch(refused)
+    assert launch("", "--password", password, personality=WEAVE).password == password
+    (tmp_path / "state").mkdir(exist_ok=True)
+    (tmp_path / "state" / "tulle.db").touch()
+    options = launch(settings)
+    assert options.password == password
+    assert "tulle cluster rotate" in options.settings_problems[0]
+
+
+def test_a_reference_in_the_environment_is_reported(
+    launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As in a container, which has no settings file."""
+    monkeypatch.setenv("TULLE_NICKNAME", "${HOSTNAME}")
+    (problem,) = launch("", "--state-dir", f"{tmp_path}/other").settings_problems
+    assert "TULLE_NICKNAME" in problem

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
 from tulle.environment_file import IgnoredLine, parse
-from tulle.text import INVISIBLE
+from tulle.text import INVISIBLE, is_unexpanded
 
 SETTINGS = Path("/etc/default/tulle")
 KNOWN = {
@@ -108,6 +108,8 @@ def read_settings(data: bytes) -> Settings:
             problem = f"{key} is set a second time, and only this one applies; remove one of them"
         if problem:
             settings.problems.append(Problem(line, problem))
+        elif reference := why_unexpanded(key, text):  # it may be in use, and must not keep `up` from working
+            settings.problems.append(Problem(line, reference, blocks_commands=False))
         elif is_of_later_version(key):
             settings.problems.append(_unknown_option(line, key))
         if not why_ignored:
@@ -144,9 +146,17 @@ def _why_unexpected(key: str, value: str) -> str:
         return f"the value of {key} has an invisible character, such as a non-breaking space; type it again"
     if value[:1] in _CURLY_QUOTES and value:
         return f"{key} begins with a curly quotation mark, which is part of the value; use \" or '"
-    if value.startswith(("$(", "`")):
-        return f"systemd runs no command for {key}; write the value itself, or use TULLE_PASSWORD_FILE"
     return "" if key in KNOWN or is_of_later_version(key) else _misspelt(key)
+
+
+def why_unexpanded(key: str, value: str) -> str:
+    """What is wrong with a variable that refers to another variable or a command; "" if it does not."""
+    has_own_syntax = key.startswith("TULLE_HOSTNAME_") or "-hostname-" in value  # ${name} is a group there
+    if has_own_syntax or not is_unexpanded(value):
+        return ""
+    # The cluster's hosts may share that text as their password.
+    remedy = "remove it after `tulle cluster rotate`" if key == "TULLE_PASSWORD" else "write the value itself"
+    return f"{key} refers to a variable or a command, which nothing expands; {remedy}"
 
 
 def is_of_later_version(key: str) -> bool:

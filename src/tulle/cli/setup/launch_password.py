@@ -4,6 +4,7 @@ password.
 
 import os
 import re
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,21 @@ import click
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.password_file import note_mistakes, read_password
 from tulle.cli.program_name import TULLE, Personality
-from tulle.cli.service.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost, read_settings
-from tulle.cli.session import Session, note
+from tulle.cli.service.service import has_bridge
+from tulle.cli.service.settings_file import (
+    KNOWN,
+    PASSWORD,
+    PEERS,
+    SETTINGS,
+    is_set,
+    lost,
+    read_settings,
+    why_unexpanded,
+)
+from tulle.cli.session import Session, checked, note
 from tulle.errors import UserError
+from tulle.host.state import safeguards
+from tulle.membership.weak_password import refuse_reference
 
 _OTHER_PASSWORD = re.compile(r"(TULLE|WEAVE)_\w*(?<!BY)PASS", re.IGNORECASE)
 """Variables that look like an attempt to set a password. They are refused if there is no password.
@@ -24,6 +37,15 @@ A name with BYPASS is no such attempt."""
 def variable_of(personality: Personality) -> str:
     """The variable with the password."""
     return f"{personality.environment}_PASSWORD"
+
+
+def is_new_host(session: Session) -> bool:
+    """Whether this start may be refused for a risky option. A host that has run always starts.
+
+    A managed plugin has only its bridge left after an upgrade. ``weave`` accepts what Weave Net accepts.
+    """
+    has_state = os.path.exists(f"{session.state_dir}/tulle.db") or safeguards.is_encrypted(session.state_dir)
+    return session.personality is TULLE and not (has_state or has_bridge(session))
 
 
 def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreground: bool) -> None:
@@ -49,6 +71,9 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
         for name in (variable, f"{variable}_FILE"):  # click ignores empty variables
             if name in os.environ:
                 raise click.UsageError(f"{name}: the password is empty; set one, or unset the variable", ctx)
+    if "password" in flags and is_new_host(session):
+        origin = repr(file) if file else f"{settings}: {variable}" if settings else "the password's option"
+        checked(partial(refuse_reference, origin=origin), str(flags["password"]), ctx)
     _report_lost_settings(ctx, session, flags, settings)
     note_mistakes(str(flags.get("password", "")))
 
@@ -74,12 +99,10 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str,
         ):
             if not is_present and (reason := lost(data, wanted)):
                 raise click.UsageError(f"the {what} not set: {path}: {reason}", ctx)
-        problems = [f"{path}: {problem}" for problem in read_settings(data).problems]
-        for problem in problems:
-            note(f"note: {problem}")
-        if problems:
-            flags["settings_problems"] = "\n".join(problems)
+        _pass_on(flags, [f"{path}: {problem}" for problem in read_settings(data).problems])
         return
+    references = (why_unexpanded(name, os.environ[name]) for name in sorted(KNOWN & os.environ.keys()))
+    _pass_on(flags, list(filter(None, references)))
     # Without a settings file: refuse an unencrypted daemon in place of a service that has a password.
     by_hand = session.personality is TULLE and session.socket == DEFAULT_SOCKET
     if by_hand and not encrypted and is_set(_content(SETTINGS), PASSWORD):
@@ -87,6 +110,14 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: dict[str,
             f"the password in {SETTINGS} is for the service: start that with `tulle up`, or give the"
             " password with --password-file"
         )
+
+
+def _pass_on(flags: dict[str, Any], problems: list[str]) -> None:
+    """Print these mistakes, and let the daemon report them in ``status``."""
+    for problem in problems:
+        note(f"note: {problem}")
+    if problems:
+        flags["settings_problems"] = "\n".join(problems)
 
 
 def _content(path: str | Path) -> bytes:

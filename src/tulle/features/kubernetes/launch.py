@@ -122,6 +122,8 @@ async def _ask_cluster(
 async def _read_cluster(
     client: Client, options: LaunchOptions, records: Sequence[Record], known_password: str | None
 ) -> tuple[LaunchOptions, list[Save]]:
+    if known_password is None and await _is_new_cluster(client, options):
+        await password.prepare_for_new_cluster(client)
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
     has_ring = restore(records, UNKNOWN_PEER).ring is not None
     if has_ring and stored.read(records, stored.PEERS, list[str]) is not None:
@@ -134,6 +136,12 @@ async def _read_cluster(
         return options, changes
     options, addressing = await _choose_addressing(client, options, nodes)
     return options, changes + addressing
+
+
+async def _is_new_cluster(client: Client, options: LaunchOptions) -> bool:
+    """Whether no host uses the Secret's password yet."""
+    config_map = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues) or KeyValues()
+    return registry.ring_in(config_map) is None and not await _has_other_peers(client, options)
 
 
 async def _choose_addressing(

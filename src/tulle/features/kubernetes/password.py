@@ -15,6 +15,7 @@ from tulle.core.core import Core
 from tulle.features.kubernetes import installation, stored
 from tulle.features.kubernetes.client import ApiError, Client, Watch
 from tulle.host.concurrency.checks import Check
+from tulle.membership.weak_password import new_password
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues
 
@@ -29,7 +30,8 @@ _INTERVAL = 4.0
 def password_in(secret: KeyValues) -> str | None:
     """The password in the Secret, or ``UNENCRYPTED``; None if the Secret is empty.
 
-    A final newline is removed, because ``kubectl create secret --from-file`` keeps the file's newline.
+    A final newline is removed, because ``kubectl create secret --from-file`` keeps the file's newline. All
+    other bytes stay, because a cluster may use them.
     """
     if password := b64decode(secret.data.get("password", "")).decode(errors="replace").rstrip("\r\n"):
         return password
@@ -48,6 +50,18 @@ async def read_or_create(client: Client, known: str | None) -> str:
             return password
         # Another node may win this write, so read the Secret again.
         await _write(client, secret, secrets.token_hex(32) if known is None else known)
+
+
+async def prepare_for_new_cluster(client: Client) -> None:
+    """Read a password that no node uses yet as ``--password-file`` does, and store the result for all nodes.
+
+    Raises UserError for a password that is a mistake, and ApiError.
+    """
+    secret = await client.get(f"{client.own('secrets')}/{NAME}", KeyValues)
+    if secret is not None and (stored_password := password_in(secret)):
+        origin = f"the password in the Secret {client.namespace}/{NAME}"
+        if (password := new_password(b64decode(secret.data["password"]), origin)) != stored_password:
+            await _write(client, secret, password)
 
 
 async def _write(client: Client, secret: KeyValues, password: str) -> None:

@@ -55,7 +55,11 @@ CHANGED = [
     (b'TULLE_PASSWORD="secret\nTULLE_PEERS=h2', "quotation mark at the beginning of the value is not closed"),
     ("TULLE_PASSWORD=\u201csecret\u201d".encode(), "curly quotation mark"),
     ("TULLE_PASSWORD=se\u00a0cret".encode(), "invisible character"),
-    (b"TULLE_PASSWORD=$(cat /etc/secret)", "runs no command"),
+    (b"TULLE_PASSWORD=$(cat /etc/secret)", "which nothing expands"),
+    (b'TULLE_PASSWORD="${secret}"', "remove it after `tulle cluster rotate`"),
+    (b"TULLE_NICKNAME=web-${secret:-1}", "TULLE_NICKNAME refers to a variable"),
+    (b"TULLE_OPTIONS='--nickname $(secret)'", "TULLE_OPTIONS refers to a variable"),
+    (b"HTTPS_PROXY=$PROXY", "HTTPS_PROXY refers to a variable"),
     (rb"TULLE_PASSWORD=sec\ret", "removes the backslash"),
     (b'TULLE_PASSWORD="sec\r\nret"', "line end of Windows"),
     (b"TULLE_PEERS=h2\nTULLE_PEERS=''", "line 2: TULLE_PEERS is set a second time"),
@@ -154,6 +158,24 @@ def test_a_password_in_the_variable_of_the_other_personality_is_not_ignored(
     got = tulle("launch")
     assert (got.status, "WEAVE_PASSWORD has no effect" in got.err) == (2, True)
     assert "set TULLE_PASSWORD" in got.err
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "TULLE_PASSWORD='$Tr0ng'",
+        "TULLE_PASSWORD='a$B${-`x'",
+        "TULLE_HOSTNAME_REPLACEMENT='${name}'",
+        "TULLE_OPTIONS='--hostname-replacement ${name}'",
+    ],
+)
+def test_other_dollar_signs_are_no_mistake(line: str) -> None:
+    assert read_settings(line.encode()).problems == []
+
+
+def test_a_reference_blocks_no_command() -> None:
+    """An upgraded host may use it, and `tulle up` must start that host."""
+    assert not read_settings(b"TULLE_PASSWORD=$(cat f)").problems[0].blocks_commands
 
 
 def test_no_bypass_is_not_taken_for_a_password(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
