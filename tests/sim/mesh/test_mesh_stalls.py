@@ -8,6 +8,7 @@ import pytest
 from sim.mesh.cluster import Cluster
 from sim.mesh.set_channel import SetChannel
 from testlib.problem_codes import provoked_alone
+from tulle.config.options import LaunchOptions
 from tulle.daemon.status.reporter import Reporter
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Keys, Merged
@@ -46,7 +47,7 @@ def stalls(cluster: Cluster) -> dict[int, set[PeerName]]:
 def reported(mesh: Mesh) -> list[Problem]:
     """The problems that an otherwise healthy daemon with this mesh puts into its status."""
     core = MagicMock()
-    core.options.host = None
+    core.options = LaunchOptions()
     core.runner.node.mesh, core.runner.node.load.is_overloaded = mesh, False
     core.runner.node.storage_error = core.disk.problem = core.host_routes.problem = None
     for part in (core.kernel, core.networks):

@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import msgspec
 
-from tulle.config.options import ALLOW, ON_REQUEST, PARSERS, REFUSE, LaunchOptions
+from tulle.config.options import ALLOW, ON_REQUEST, PARSERS, REFUSE, LaunchOptions, as_texts
 from tulle.config.shared_options import INHERITED
 from tulle.core.record_kinds import RecordKind
 from tulle.errors import BadMessage, UserError
@@ -51,6 +51,16 @@ INHERITED_RECORD = RecordKind(
     of_cluster=True,
     substitute=lambda _: msgspec.json.encode({**NEW_CLUSTER, "published_addresses": "127.0.0.1"}),
 )
+
+
+def to_pass_on(options: LaunchOptions) -> dict[str, str]:
+    """What a new host takes from this host, as text by field, without the defaults of ``LaunchOptions``."""
+    # A Kubernetes node publishes no ports, but that is no limit that a user has set.
+    return as_texts(options, NEW_CLUSTER if options.kubernetes else INHERITED)
+
+
+def has_inherited(records: Sequence[Record]) -> bool:
+    return any(saved_values(records, _KIND, _KEY))
 
 
 def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchOptions:

@@ -8,7 +8,7 @@ from tulle.config.options import LaunchOptions, as_texts, parse_options
 from tulle.config.shared_options import INHERITED
 from tulle.features.membership import inherited_options
 from tulle.features.membership.cluster_query import Answer
-from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, with_inherited
+from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, to_pass_on, with_inherited
 from tulle.host.state.store import Record
 
 NEW = {"container_ipv6": "on-request", "weave_net_peers": "refuse"}
@@ -69,6 +69,11 @@ async def test_the_first_choice_of_a_mode_lasts_but_an_own_limit_can_be_unset() 
     options = parse_options({"peers": ["new"], "container_ipv6": "always", "published_ports": "80"})
     expected = {"weave_net_peers": "refuse", "published_addresses": LIMITS["published_addresses"]}
     assert values(await inherit(options, None)) == expected
+
+
+def test_a_kubernetes_node_passes_on_no_limit_of_ports() -> None:
+    assert to_pass_on(LaunchOptions(published_ports=())) == {"published_ports": ""}
+    assert to_pass_on(LaunchOptions(published_ports=(), kubernetes=True)) == {}
 
 
 async def test_a_damaged_record_opens_nothing() -> None:
