@@ -21,20 +21,22 @@ def not_on_network(start: Location, name: str, elsewhere: Location) -> Trace:
         status="problem",
         text=f"no running container has this name on {_network(start)}, where {start.name} is;"
         f" {elsewhere.name} has it on {_network(elsewhere)}",
-        advice=f"if {start.name} should use that {name}, {_how_to_meet(start, elsewhere)}",
+        advice=_advice(start, name, elsewhere),
     )
     return Trace(reached=False, steps=[step], start=start)
 
 
-def _how_to_meet(start: Location, end: Location) -> str:
-    if start.project and end.project and start.project != end.project:
+def _advice(start: Location, name: str, elsewhere: Location) -> str:
+    """Another project's container is never advised: it may be the database of production or of staging."""
+    if start.project and elsewhere.project and start.project != elsewhere.project:
         return (
-            f"add {_network(end)} to its service as an external network. Only if {start.project} and"
-            f" {end.project} are one application, give them one name instead: on {start.host}, run `docker"
-            f" compose -p {start.project} down`, and start that host's services with `-p {end.project}`,"
-            " which gives them new volumes"
+            f"start the service {name} in the project {start.project}, on the host that has its data;"
+            f" {elsewhere.name} belongs to another project. A project needs the same name on all hosts"
         )
-    return f"they need a common network: `tulle trace {start.address} {end.address}` prints the command"
+    command = f"tulle trace {start.address} {elsewhere.address}"
+    return (
+        f"if {start.name} should use that {name}, they need a common network: `{command}` prints the command"
+    )
 
 
 def other_meanings(name: str, chosen: Location, candidates: Sequence[Location]) -> list[Step]:

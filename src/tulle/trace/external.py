@@ -4,6 +4,8 @@ at an external client, a VPN client, a host, or behind an egress gateway.
 
 from collections.abc import Iterator, Mapping, Sequence
 
+import msgspec
+
 from tulle.trace.diagnosis import hosts
 from tulle.trace.facts import (
     Dropped,
@@ -35,6 +37,21 @@ def unpublished(end: Location, port: str, others: Sequence[str]) -> Trace:
 def _how_to_publish(end: Location, port: str) -> str:
     network = f" --network {end.network}" if end.network else ""
     return f"run `tulle port add {port or 'PORT'} {end.name}{network}`"
+
+
+def to_underlay_address(start: Location, address: str, host: str, egress: Sequence[Step]) -> Trace:
+    """The result if the destination is a host's ordinary address. ``egress``: the steps up to the gateway."""
+    text = f"is the ordinary address of {host}, outside the container networks, so the path is not tested"
+    step = Step(location=address, detail="", status="unknown", text=text)
+    return Trace(reached=False, steps=[*egress, step], start=start)
+
+
+def from_underlay_address(address: str, host: str, trace: Trace) -> Trace:
+    """The trace from an external client, with a note that its address is a host's."""
+    text = f"is the ordinary address of {host}, so it is traced as an external client"
+    advice = f"to trace from the processes on {host}, specify its name instead"
+    note = Step(location=address, detail="", status="note", text=text, advice=advice)
+    return msgspec.structs.replace(trace, steps=[note, *trace.steps])
 
 
 def in_firewall(host: str, dropped: Sequence[Dropped], has_failed: bool = False) -> list[Step]:

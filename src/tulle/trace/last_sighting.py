@@ -64,7 +64,7 @@ def _dropped_between(path: TracedPath, leg: _Leg) -> Step:
         return _dropped_by_host(path, leg.source, what)
     text = f"{what} leave {leg.source.location.host}, but do not arrive at {leg.target.location.host}"
     is_plain_vxlan = any(hop.transport == "fastdp" for hop in path.hops)
-    ports = "ports 6783 and 6784" if is_plain_vxlan else "port 6783"
+    ports = f"ports {path.mesh_port} and {path.mesh_port + 1}" if is_plain_vxlan else f"port {path.mesh_port}"
     advice = f"open UDP {ports} between the hosts, in both directions"
     return path.step("problem", text, advice)
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
+from tulle.mesh.config import DEFAULT_PORT
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import qualified_name
 from tulle.networks.container_reference import is_engine_id
@@ -51,8 +52,6 @@ class End:
     seen: Sightings | None = None  # where the packets were captured on its host
     silence: Silence | None = None
     verdict: PolicyVerdict | None = None  # of Kubernetes' network policies
-    alias_of: str = ""
-    """The container's own name, if ``location`` has the DNS name that the user gave."""
 
     def __str__(self) -> str:
         return self.location.name
@@ -60,7 +59,7 @@ class End:
     @property
     def own_name(self) -> str:
         """The name for its engine's commands, which accept no service names or aliases."""
-        return self.alias_of or self.location.name
+        return self.location.own_name or self.location.name
 
     @property
     def is_connected(self) -> bool:
@@ -106,6 +105,8 @@ class TracedPath:
     udp: bool = False
     version: Literal[4, 6] = 4
     """The IP version that is tested. Locations always have IPv4 addresses."""
+    mesh_port: int = DEFAULT_PORT
+    """The hosts' ``--port``."""
     via_service: bool = False
     """The port is tested at the Kubernetes API server's ClusterIP."""
     wanted_name: str = ""
@@ -145,9 +146,11 @@ class TracedPath:
 
     @property
     def joining(self) -> tuple[End, str]:
-        """The end to connect to the other end's network, and that network."""
+        """The end to connect to the other end's network, and that network. A host cannot be connected."""
         start, end = self.start, self.end
-        return (start, end.location.network) if end.location.network else (end, start.location.network)
+        if end.location.is_host or (end.location.network and not start.location.is_host):
+            return start, end.location.network
+        return end, start.location.network
 
     def step(self, status: Status, text: str, advice: str = "") -> Step:
         """A step between the hosts."""

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from compose_executable import executable
 
-from lab import Lab
+from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from testlib.advice import followed, followed_trace
 from tulle.problems import Code
@@ -33,9 +33,9 @@ def test_two_project_names_and_a_changed_network(lab: Lab) -> None:
     write_project(two, "web")
     compose(one, "docker compose up -d")
     compose(two, "docker compose -p store up -d")
-    with followed_trace(two.host, "web", "db", "no running container has this name") as advice:
-        advice.run(partial(compose, two), "docker compose -p")
-        compose(two, "docker compose -p shop up -d")
+    wait_until(lambda: "same name on all hosts" in two.host.refuses("trace", "web", "db").stdout, interval=1)
+    compose(two, "docker compose -p store down")
+    compose(two, "docker compose -p shop up -d")
 
     for engine, service in (one, "db"), (two, "web"):
         write_project(engine, service, ipam={"config": [{"subnet": "10.9.0.0/24"}]})

@@ -46,7 +46,7 @@ def test_the_guide_and_a_service_name_that_both_projects_have(lab: Lab) -> None:
     wait_until(lambda: not rule_problems(first), what="a replica with any name is in the project")
 
     trace = second.host.refuses("trace", "dashboard", "db").stdout
-    assert "add the network shop_default to its service as an external network" in " ".join(trace.split())
+    assert "shop-db-1 belongs to another project" in " ".join(trace.split())
     services["web"] |= {"networks": services["job"]["networks"]}
     up(second, reports)
     address = second.inspect("dashboard")["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"]

@@ -309,6 +309,27 @@ def test_why_a_name_resolves_to_other_containers(changes: dict[str, Any], cause:
 
 @pytest.mark.parametrize(("fault", "command"), [({"paused": True}, "unpause"), ({"name": ""}, "restart")])
 def test_the_advice_for_a_service_names_its_container(fault: dict[str, Any], command: str) -> None:
-    service = msgspec.structs.replace(DB, container="ab" * 32)
-    path = replace(HEALTHY, end=End(service, interface(DB.address, **fault), alias_of="shop-db-1"))
+    service = msgspec.structs.replace(DB, container="ab" * 32, own_name="shop-db-1")
+    path = replace(HEALTHY, end=End(service, interface(DB.address, **fault)))
     assert f"`docker {command} shop-db-1`" in "".join(step.advice for step in diagnose(path).steps)
+
+
+def test_the_advice_has_the_port_of_the_hosts() -> None:
+    hop = Hop(at="h1", to="h2", problem="no answer", is_silent=True)
+    assert "TCP port 7000 pass" in str(diagnose(replace(HEALTHY, hops=[hop], mesh_port=7000)))
+    lost = replace(
+        HEALTHY,
+        start=replace(HEALTHY.start, seen=Sightings(sent=["container", "port", "tunnel"])),
+        end=replace(HEALTHY.end, seen=Sightings()),
+        replies=Replies(),
+        hops=[Hop(at="h1", to="h2", transport="fastdp")],
+        mesh_port=7000,
+    )
+    assert "open UDP ports 7000 and 7001" in str(diagnose(lost))
+
+
+def test_a_host_is_never_advised_to_join_a_network() -> None:
+    web = End(msgspec.structs.replace(WEB, network="shop", names=[]))
+    host = End(Location(peer=DB.peer, host="h2", name="h2", address="10.32.0.9"))
+    for path in TracedPath(start=web, end=host), TracedPath(start=host, end=web):
+        assert f"`tulle container attach {WEB.container}` on h1" in str(diagnose(path))

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from tulle.cli.completion import complete_containers
+from tulle.cli.completion import complete_trace_ends
 from tulle.cli.session import Session, json_option, pass_session, say, say_json
 from tulle.control_characters import escape_line
 from tulle.mesh.peer_addresses import parse_ip_address
@@ -16,25 +16,29 @@ NOT_REACHED = 1
 
 
 @click.command()
-@click.argument("start", metavar="A", shell_complete=complete_containers)
-@click.argument("end", metavar="B", shell_complete=complete_containers)
-@click.option("--port", type=click.IntRange(1, 65535), metavar="N", help="Also test this TCP port of B.")
-@click.option("--udp", is_flag=True, help="The port is a UDP port.")
+@click.argument("start", metavar="A", shell_complete=complete_trace_ends)
+@click.argument("end", metavar="B", shell_complete=complete_trace_ends)
+@click.option("--port", type=click.IntRange(1, 65535), metavar="N", hidden=True)
+@click.option("--udp", is_flag=True, hidden=True)
 @json_option()
 @pass_session
 def trace(session: Session, start: str, end: str, port: int | None, udp: bool, as_json: bool) -> int:
     """Test whether A reaches B. If not, show where packets stop and what to do.
 
     A and B are containers, their DNS names or addresses, or hosts, anywhere in the cluster. Real packets are
-    sent from A. B can have a port, as in db:5432. Exit status 0: B is reachable; 1: it is not.
+    sent from A. B can have a port, as in db:5432 or dns:53/udp, and is looked up in A's Compose project
+    first. Exit status 0: B is reachable; 1: it is not.
 
     If A is the address of an external client, the path through each host's published port is tested. If B is
     an external address, its egress gateway is shown, and the status is 1 because B is not tested.
     """
     if not start.strip() or not end.strip():
         raise click.UsageError("name two containers or hosts")
+    if re.search(r":[0-9]+/(tcp|udp)\Z", end):
+        end, _, protocol = end.rpartition("/")
+        udp = udp or protocol == "udp"
     if udp and port is None and not re.search(r":[0-9]+\Z", end):
-        raise click.UsageError("--udp needs a --port")
+        raise click.UsageError("--udp needs a port, as in dns:53/udp")
     query = {"from": start, "to": end, "udp": str(udp).lower()}
     if port is not None:
         query["port"] = str(port)
@@ -44,7 +48,7 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
     else:
         target = f"{'UDP ' * udp}port {port} of {end}" if port is not None else f"{end}{'/udp' * udp}"
         last_line = escape_line(verdict(start, target, result["reached"], result["steps"]))
-        say(f"{table(result['steps'])}\n{last_line}")
+        say(f"{table(result['steps'])}\n{tested(result)}{last_line}")
     return 0 if result["reached"] else NOT_REACHED
 
 
@@ -61,6 +65,18 @@ def table(steps: Sequence[Mapping[str, Any]]) -> str:
     advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])
     lines += [*([""] if advice else []), *(f" * {line}" for line in advice), ""]
     return "\n".join(map(escape_line, lines))
+
+
+def tested(result: Mapping[str, Any]) -> str:
+    """A line with the containers that were tested, if the user gave a service name or alias; otherwise ""."""
+    ends = [result[key] for key in ("start", "end") if result.get(key)]
+    if len(ends) < 2 or not any(end.get("own_name") for end in ends):
+        return ""
+    start, end = (
+        f"{end.get('own_name') or end['name']} on {end['host']}" if end.get("container") else end["name"]
+        for end in ends
+    )
+    return escape_line(f"Tested from {start} to {end}.") + "\n"
 
 
 def verdict(start: str, target: str, reached: bool, steps: Sequence[Mapping[str, Any]]) -> str:

@@ -1,11 +1,13 @@
 """Calls the RPC subjects ``trace-*`` of other hosts, and decodes their replies."""
 
+from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
 
 from tulle.core.node.rpc import Rpc, Subject
 from tulle.errors import UserError
 from tulle.mesh.peername import parse_name
-from tulle.node.hosts import Hosts
+from tulle.node.node import Node
+from tulle.resources.containers.record import ContainerRecord
 
 T = TypeVar("T")
 
@@ -18,8 +20,22 @@ class TraceRpc:
     the type of the response.
     """
 
-    def __init__(self, rpc: Rpc, hosts: Hosts) -> None:
-        self._rpc, self.hosts = rpc, hosts
+    def __init__(self, rpc: Rpc, node: Node) -> None:
+        self._rpc, self._node, self.hosts = rpc, node, node.hosts
+
+    def recorded_containers(self) -> list[ContainerRecord]:
+        """The gossiped containers, except the outdated records of hosts that were downgraded."""
+        containers = self._node.containers
+        return [
+            record
+            for host in containers.hosts()
+            if containers.reports(host)
+            for record in containers.of_host(host)
+        ]
+
+    def is_on_isolated_network(self, address: IPv4Address | IPv6Address) -> bool:
+        networks = self._node.networks
+        return networks is not None and any(address in subnet for subnet in networks.subnets)
 
     async def call(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT

@@ -1,6 +1,7 @@
 """Finds out which host has a container that a user specifies, or why no host has it.
 
-It asks this host first, then the hosts that DNS points to, then all hosts, by RPC.
+It asks this host first, then the hosts that DNS points to, then all hosts, by RPC. For the hosts that do not
+respond, it reads the gossiped records of containers.
 
 A ``Location`` is one address of a container on its host. ``denials`` are the responses of the hosts that have
 no such container. An *end* is the source or destination of a trace, as the user wrote it.
@@ -9,7 +10,8 @@ no such container. An *end* is the source or destination of a trace, as the user
 import asyncio
 from collections.abc import Collection, Sequence
 from difflib import get_close_matches
-from ipaddress import IPv4Address, IPv6Address
+from functools import cached_property
+from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Literal
 
 import msgspec
@@ -33,9 +35,12 @@ from tulle.report.dns_records import records_of
 from tulle.report.problems import others
 from tulle.report.schema import Report, nicknames
 from tulle.trace.facts import Found, Hop, Location
+from tulle.trace.recorded import RecordedContainers
 
 _MAX_ABSENT = 5
 """Limit for the unreachable hosts that are diagnosed, if no other host has the container."""
+_MAX_CONFIRMED = 8
+"""Limit for the requests about a service with many replicas. A trace needs only one of them."""
 _DIAGNOSIS_TIMEOUT = 2.0
 
 
@@ -68,10 +73,16 @@ class Search:
         self._rpc = rpc
         self._report = report
 
+    @cached_property
+    def recorded(self) -> RecordedContainers:
+        rpc = self._rpc
+        return RecordedContainers(rpc.recorded_containers(), lambda peer: rpc.hosts[peer].display_name)
+
     async def find(self, text: str) -> Found:
         """The containers or the host that match.
 
-        If the host that probably has the container does not respond, the location comes from DNS or IPAM.
+        If the host that probably has the container does not respond, the location comes from the records,
+        DNS or IPAM.
         """
         report, me = self._report, self._report.router.name
         everybody = {peer.name for peer in report.router.peers}
@@ -79,16 +90,48 @@ class Search:
             return own
         if named := _locations_from_dns(report, text):
             found = await self._first_match({location.peer for location in named}, text, {})
-            return found or Found(locations=named)
+            return found or Found(locations=list(map(self._with_network, named)))
         if (host := _host(self._rpc.hosts, report, text)) is not None:
             return await self._host_location(host)
         denials = {me: own}
         if found := await self._first_match(everybody - {me}, text, denials):
             return found
+        if silent := [location for location in self.recorded.running(text) if location.peer not in denials]:
+            return Found(locations=silent)
         if (owner := _from_ipam(report, text)) is not None and owner.peer not in denials:  # it is silent
             return Found(locations=[owner])
         all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
         return msgspec.structs.replace(max(denials.values(), key=_most_specific), full=all_are_full)
+
+    def _with_network(self, location: Location) -> Location:
+        """A location from DNS as the records have it, which also know its network."""
+        return next(
+            (at for at in self.recorded.running(location.address) if at.peer == location.peer), location
+        )
+
+    def is_external(self, text: str) -> bool:
+        """Whether this is an address that no container can have. A client may have an address in an isolated
+        network's subnet too, but that is assumed only if no unreachable host could have such a container.
+        """
+        address, report = parse_ip_address(text), self._report
+        if address is None or (report.ipam is not None and address in ip_network(report.ipam.range)):
+            return False
+        return not self._rpc.is_on_isolated_network(address) or all(host.connected for host in report.hosts)
+
+    async def confirmed(self, recorded: Sequence[Location]) -> list[Location]:
+        """These locations as their hosts describe them now, or as recorded if a host does not respond.
+
+        Those on connected hosts come first.
+        """
+
+        async def confirm(location: Location) -> list[Location]:
+            found, _ = await self._rpc.try_call(location.peer, "find", location.address, Found)
+            return [location] if found is None else found.locations
+
+        connected = {peer.name for peer in self._report.router.peers}
+        me = self._report.router.name
+        nearest = sorted(recorded, key=lambda at: (at.peer not in connected, at.peer != me))[:_MAX_CONFIRMED]
+        return [location for found in await asyncio.gather(*map(confirm, nearest)) for location in found]
 
     async def _host_location(self, host: Location) -> Found:
         """Prefer the address that ``daemon expose`` has given the host."""

@@ -39,7 +39,14 @@ from tulle.networks.ipv6 import in_version
 from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
 from tulle.trace.diagnosis import diagnose, host_network_note, service_note
-from tulle.trace.external import from_host, from_vpn_client, isolated, through_gateway
+from tulle.trace.external import (
+    from_host,
+    from_underlay_address,
+    from_vpn_client,
+    isolated,
+    through_gateway,
+    to_underlay_address,
+)
 from tulle.trace.facts import (
     DnsAnswer,
     Found,
@@ -105,16 +112,33 @@ class Tracer:
     ) -> Trace:
         """Find both ends, and choose the kind of trace.
 
-        The special cases come first: a VPN client, a name from ``dns add``, ``nearest.NAME``, an external
-        destination, and an external client of a published port. Otherwise both ends are containers or hosts.
+        The special cases come first: a host's underlay address, a VPN client, a stopped service, a name from
+        ``dns add``, ``nearest.NAME``, an external destination, and an external client of a published port.
+        Otherwise both ends are containers or hosts.
         """
         search = Search(self._rpc, report)
         starts, ends = await asyncio.gather(search.find(start), search.find(end))
+        if not report.kubernetes:  # a pod reaches its node's addresses directly
+            if _is_underlay_address(end, ends, starts):
+                steps = await self._egress_steps(report, starts.locations, end)
+                return to_underlay_address(starts.locations[0], end, ends.locations[0].host, steps)
+            if _is_underlay_address(start, starts, ends):
+                as_client = await self._external.from_client(report, start, ends.locations, port, udp)
+                return from_underlay_address(start, starts.locations[0].host, as_client)
         for client in self._clients():
             if start in (client.name, client.address) and ends.locations:
                 return await self._from_vpn_client(report, client, ends.locations, port, udp, version)
             if end in (client.name, client.address):
                 raise UserError(f"{end} is a client; trace the path from it: `tulle trace {end} {start}`")
+        if starts.locations and not is_ip(end):  # as in DNS, the source's own project comes first
+            own = search.recorded.in_own_project(starts.locations, end)
+            if isinstance(own, Trace):
+                return own
+            is_better = share_network(starts.locations, own) or not share_network(
+                starts.locations, ends.locations
+            )
+            if own and is_better and (confirmed := await search.confirmed(own)):
+                ends = Found(locations=confirmed)
         if not starts.locations and (record := search.added_name(start)):  # a name from ``dns add``
             start = str(record.ip)
             starts = await search.find(start)
@@ -138,10 +162,13 @@ class Tracer:
             if steps := await self._egress_steps(report, starts.locations, end):
                 return Trace(reached=False, steps=steps, start=starts.locations[0])
         ends_at_container = ends.locations and not ends.locations[0].is_host
-        if ends_at_container and not starts.locations and _is_outside_address(report, start):
+        is_from_outside = not starts.locations and search.is_external(start)
+        if ends_at_container and is_from_outside and not search.recorded.stopped(start):
             return await self._external.from_client(report, start, ends.locations, port, udp)
         for text, found, others in ((start, starts, ends), (end, ends, starts)):
             if not found.locations:  # no special case applies, so this end does not exist
+                if not found.problem and (stopped := search.recorded.stopped(text)):
+                    return stopped
                 found = await self._with_command(report, text, found, others)
                 return missing(
                     text, found, [] if found.problem else await search.others(), search.similar(text)
@@ -161,8 +188,9 @@ class Tracer:
             version=version,
             wanted_name=nearest_name or _dns_name(other, end),
         )
-        trace = await self._diagnose_path(report.router.name, path)
-        return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, location, sources)])
+        trace = await self._diagnose_path(report, path)
+        meanings = other_meanings(start, location, [*sources, *search.recorded.running(start)])
+        return msgspec.structs.replace(trace, steps=[*trace.steps, *meanings])
 
     async def _to_service(self, report: Report, start: Location, target: str) -> Trace | None:
         """The trace from a pod to the API server's ClusterIP, if the pod's own node is a backend.
@@ -176,7 +204,7 @@ class Tracer:
         address, port, is_blocked = backend
         node = Location(peer=start.peer, host=start.host, name=start.host, address=address)
         path = TracedPath(start=End(start), end=End(node), port=port, via_service=not is_blocked)
-        trace = await self._diagnose_path(report.router.name, path)
+        trace = await self._diagnose_path(report, path)
         return msgspec.structs.replace(trace, steps=[service_note(target, f"{address}:{port}"), *trace.steps])
 
     async def _nearest(self, search: Search, start: Location, name: str) -> str:
@@ -189,13 +217,13 @@ class Tracer:
         addresses = found.addresses if found is not None else []
         return min(addresses, key=lambda address: (address == start.address, address), default=plain)
 
-    async def _diagnose_path(self, me: str, path: TracedPath) -> Trace:
+    async def _diagnose_path(self, report: Report, path: TracedPath) -> Trace:
         """Collect the facts about a path of which only the ends are known, and diagnose it."""
-        location, other = path.start.location, path.end.location
+        me, location, other = report.router.name, path.start.location, path.end.location
         path, (hops, drops), join = await asyncio.gather(
             self._test(me, path), self._between(me, location, other), self._connect_command(path)
         )
-        path = replace(path, hops=hops, drops=drops, join=join)
+        path = replace(path, hops=hops, drops=drops, join=join, mesh_port=report.router.port)
         is_unexposed_host = location.is_host and not (location.address or location.is_silent)
         if is_unexposed_host and not other.is_host:
             # It reaches containers like an external client, and on isolated networks only its own containers.
@@ -469,9 +497,16 @@ def _dns_name(location: Location, text: str) -> str:
 
 def _as_written(location: Location, text: str) -> End:
     """A container may have several names: show the name that the user gave."""
-    if not _dns_name(location, text):
+    if not _dns_name(location, text) or text == location.name:
         return End(location)
-    return End(msgspec.structs.replace(location, name=text), alias_of=location.name)
+    return End(msgspec.structs.replace(location, name=text, own_name=location.name))
+
+
+def _is_underlay_address(text: str, found: Found, others: Found) -> bool:
+    """Whether one end is a host's ordinary address, and the other a container, for which it is external."""
+    if not (found.locations and others.locations) or others.locations[0].is_host:
+        return False
+    return found.locations[0].is_host and is_ip(text) and found.locations[0].address != text
 
 
 def _is_outside_address(report: Report, text: str) -> bool:

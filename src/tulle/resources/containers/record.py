@@ -54,6 +54,10 @@ class EndpointRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         for address in self.addresses:
             IPv4Address(address)  # raises ValueError, so readers never get an invalid address
 
+    @property
+    def complete_names(self) -> list[str]:
+        return [name if name.endswith(".") else f"{name}.{self.domain}" for name in self.names]
+
 
 class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A container that uses tulle's networks. While it is stopped, it keeps its last ``endpoints``."""

@@ -31,6 +31,7 @@ def printed(reached: bool, statuses: str, *words: str) -> list[str]:
         (False, "ok ok problem", "db:2222", "db:2222 is unreachable from web: the trace failed at db."),
         (False, "ok problem unknown", "db --port 53 --udp",
          "UDP port 53 of db is unreachable from web: the trace failed at h1 → h3."),
+        (True, "ok ok ok", "db:53/udp", "db:53/udp is reachable from web."),
         (True, "ok problem ok", "db", "db is reachable from web, but the trace failed at h1 → h3."),
         (False, "ok ok unknown", "db",
          "It is unknown whether db is reachable from web: the test is incomplete."),

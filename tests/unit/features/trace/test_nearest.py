@@ -33,9 +33,9 @@ async def traced_from_h1(start: Location, drained: Sequence[str] = ()) -> Locati
         for replica in REPLICAS
     ]
     dns = DnsReport(domain="tulle.internal.", address="", ttl=1, entries=entries, drained_hosts=[*drained])
-    report = SimpleNamespace(dns=dns, router=SimpleNamespace(name=H1))
+    report = SimpleNamespace(dns=dns, kubernetes=False, router=SimpleNamespace(name=H1))
     answer = DnsAnswer(addresses=[replica.address for replica in REPLICAS if replica.peer == start.peer])
-    rpc = Mock(try_call=AsyncMock(return_value=(answer, None)))
+    rpc = Mock(try_call=AsyncMock(return_value=(answer, None)), recorded_containers=list)
     follow = AsyncMock(return_value=Trace(reached=True, steps=[]))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(search.Search, "find", staticmethod(find))

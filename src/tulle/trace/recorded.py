@@ -1,0 +1,92 @@
+"""Finds the ends of a trace in the gossiped records of containers.
+
+The records also have what no host reports on request: stopped containers, and those of unreachable hosts.
+"""
+
+from collections.abc import Callable, Sequence
+
+from tulle.mesh.peername import PeerName, format_name
+from tulle.names.short_names import container_name
+from tulle.resources.containers.record import ContainerRecord, EndpointRecord
+from tulle.trace.facts import Location, Step, Trace
+
+MAX_STOPPED = 3
+"""The stopped containers that one trace lists."""
+
+
+class RecordedContainers:
+    """``host_name`` returns the name that users see of a host."""
+
+    def __init__(self, records: Sequence[ContainerRecord], host_name: Callable[[PeerName], str]) -> None:
+        self._records, self._host_name = records, host_name
+
+    def running(self, text: str) -> list[Location]:
+        """The locations of the running containers with this name, ID or address."""
+        return [at for record in self._records if record.runs for at in self._locations(record, text)]
+
+    def stopped(self, text: str) -> Trace | None:
+        """The result for an end that only stopped containers match; None if there are none."""
+        matches = [record for record in self._records if not record.runs and self._locations(record, text)]
+        return self._not_running(text, matches, None) if matches else None
+
+    def in_own_project(self, starts: Sequence[Location], text: str) -> list[Location] | Trace:
+        """The running containers with this name in the Compose project of the source, or the result if that
+        project has only stopped ones. ``starts`` can be in several projects, if their name is ambiguous.
+        """
+        running, stopped = [], []
+        for project in dict.fromkeys(filter(None, map(self._project_at, starts))):
+            own = [each for each in self._records if each.project == project and self._locations(each, text)]
+            running += [at for record in own if record.runs for at in self._locations(record, text)]
+            stopped += own
+        return self._not_running(text, stopped, starts[0]) if stopped and not running else running
+
+    def _project_at(self, location: Location) -> str:
+        for record in self._records:
+            is_there = record.runs and format_name(record.host) == location.peer
+            if is_there and self._locations(record, location.address):
+                return record.project
+        return ""
+
+    def _locations(self, record: ContainerRecord, text: str) -> list[Location]:
+        """An address matches one location, and a container's or service's name all of them."""
+        is_named = text in (record.name, record.id, record.service if not record.is_one_off else "")
+        return [
+            Location(
+                peer=format_name(record.host),
+                host=self._host_name(record.host),
+                name=_name(record),
+                container=record.id,
+                address=address,
+                network=endpoint.network,
+                names=endpoint.complete_names,
+                engine="podman" if record.runtime == "podman" else "",
+                project=record.project,
+            )
+            for endpoint in record.endpoints
+            for address in endpoint.addresses
+            if text and (is_named or text == address or _has_name(endpoint, text))
+        ]
+
+    def _not_running(self, text: str, records: Sequence[ContainerRecord], start: Location | None) -> Trace:
+        steps = []
+        for record in sorted(records, key=lambda record: record.is_second_copy)[:MAX_STOPPED]:
+            name, host = _name(record), self._host_name(record.host)
+            which = "does not run" if name == text else f"{name} does not run"
+            command = f"podman start {name}" if record.runtime == "podman" else f"docker start {name}"
+            # Each replica has its own data, so only the user knows which of several is the right one.
+            condition = f"if {name} on {host} should run" if records[1:] else "to start it"
+            advice = f"{condition}, run `{command}` on {host}"
+            steps.append(
+                Step(location=text, detail="", status="problem", text=f"{which} (on {host})", advice=advice)
+            )
+        return Trace(reached=False, steps=steps, start=start)
+
+
+def _name(record: ContainerRecord) -> str:
+    return container_name(record.id, record.name, [name for each in record.endpoints for name in each.names])
+
+
+def _has_name(endpoint: EndpointRecord, text: str) -> bool:
+    """Whether ``text`` is one of its DNS names, with or without the network and the domain."""
+    wanted = f"{text.lower().rstrip('.')}."
+    return any(name.lower().startswith(wanted) for name in endpoint.complete_names)
