@@ -4,6 +4,7 @@ import argparse
 import random
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 
 from lab import Lab, Mode
@@ -11,6 +12,7 @@ from stress.faults.checker import Checker
 from stress.faults.cluster import Cluster
 from stress.faults.faults import FAULTS, SEPARATING, Fault, LostState
 from stress.faults.relay_secrecy import check_relays
+from stress.faults.remedies import follow_remedies
 from stress.faults.site_outage import cut_off_site
 
 DAEMONS = 7
@@ -28,12 +30,33 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--password", default=None, help="empty: none; left out: half of the time with one")
     parser.add_argument("--mesh", choices=("partial", "full"), default="partial")
+    parser.add_argument(
+        "--remedies", nargs="*", metavar="FAULT", help="instead, plant these or all faults, and obey `status`"
+    )
     options = parser.parse_args()
     seed = options.seed if options.seed is not None else random.SystemRandom().randrange(10**6)
     passwords = ["", "between-us"] if options.password is None else [options.password]
+    if options.remedies is not None:
+        kinds = [kind for kind in FAULTS if kind.__name__ in options.remedies or not options.remedies]
+        return check_remedies(seed, kinds, passwords[-1], options.mesh)
     return max(
         [campaign(seed, options.minutes / len(passwords), password, options.mesh) for password in passwords]
     )
+
+
+def check_remedies(seed: int, kinds: Sequence[type], password: str, mesh: str) -> int:
+    """Each kind of fault once, alone."""
+    rng = random.Random(seed)
+    print(f"faults: seed {seed}, {len(kinds)} faults and their remedies", flush=True)
+    with Lab(mode=Mode.BARE) as lab, ExitStack() as cleanup:
+        cluster = Cluster(lab, rng, DAEMONS, password, is_partial_mesh=mesh == "partial")
+        cluster.start()
+        checker = Checker(cluster, cleanup)
+        for kind in kinds:
+            began = time.monotonic()
+            follow_remedies(cluster, kind, rng)
+            checker.check(began if kind in SEPARATING else None)
+    return 0 if kinds else 1
 
 
 def campaign(seed: int, minutes: float, password: str, mesh: str) -> int:

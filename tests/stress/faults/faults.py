@@ -43,6 +43,7 @@ class Partition:
         hosts = rng.sample(cluster.hosts, len(cluster.hosts))
         cut = rng.randint(1, len(hosts) - 1)
         self._sides = hosts[:cut], hosts[cut:]
+        self.cut_off = hosts[:cut]
 
     def __str__(self) -> str:
         return " | ".join(" ".join(host.short for host in side) for side in self._sides)
