@@ -12,6 +12,9 @@ COPIED_KEY = (
 
 UPGRADE = "run `tulle host upgrade root@HOST`"
 
+START = "`tulle up`, or without systemd with your `tulle daemon run` command"
+"""How to start the daemon of another host."""
+
 OVERLAP = "remove one of the networks, and create it with another --subnet"
 
 

@@ -73,8 +73,15 @@ def _overview(report: Report, is_healthy: bool) -> str:
     return ", ".join(words)
 
 
-def sections(report: Report) -> str:
-    found = [[("Version", report.version)], _router_section(report)]
+def sections(report: Report, as_weave_net: bool = False) -> str:
+    """The details. ``as_weave_net``: with Weave Net's name and protocol for the connections between hosts."""
+    router = report.router
+    versions = "..".join(map(str, sorted({router.protocol_min_version, router.protocol_max_version})))
+    heading = [("Service", "router"), ("Protocol", f"{router.protocol} {versions}")]
+    found = [
+        [("Version", report.version)],
+        (heading if as_weave_net else [("Service", "mesh")]) + _mesh_rows(report),
+    ]
     if report.ipam is not None:
         found.append(
             [
@@ -128,9 +135,8 @@ def _container_section(report: Report) -> list[tuple[str, str]]:
     return [*rows, ("Docker", docker.engine), ("NetworkDriver", docker.driver), ("Proxy", docker.proxy)]
 
 
-def _router_section(report: Report) -> list[tuple[str, str]]:
+def _mesh_rows(report: Report) -> list[tuple[str, str]]:
     router = report.router
-    versions = sorted({router.protocol_min_version, router.protocol_max_version})
     states = Counter(connection.state for connection in router.connections)
     links = Counter(
         "established" if connection.established else "pending"
@@ -140,8 +146,6 @@ def _router_section(report: Report) -> list[tuple[str, str]]:
     counted = _counts(states, CONNECTION_STATES)
     linked = _counts(links, ("established", "pending"))
     return [
-        ("Service", "router"),
-        ("Protocol", f"{router.protocol} {'..'.join(map(str, versions))}"),
         ("Name", label(router.name, router.nick_name)),
         *([("HostKey", router.host_key)] if router.host_key else []),
         ("Encryption", _switch(router.encryption)),

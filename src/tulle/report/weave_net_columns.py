@@ -15,7 +15,7 @@ NAME = "weave"
 
 def summary(report: Report) -> str:
     """The summary in Weave Net's order: the services first, then the problems."""
-    return status_tables.sections(report) + status_tables.attention(report)
+    return status_tables.sections(report, as_weave_net=True) + status_tables.attention(report)
 
 
 def table(view: Callable[[Report], str], report: Report) -> str:

@@ -87,7 +87,7 @@ def test_responses_and_refusals_are_returned(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("server")
 async def test_the_client_understands_the_server(tmp_path: Path) -> None:
     client = Client(str(tmp_path / "run" / "tulle.sock"))
-    assert "Service: router" in await asyncio.to_thread(client.get, "status")
+    assert "Service: mesh" in await asyncio.to_thread(client.get, "status")
     assert "Router" in await asyncio.to_thread(client.get_json, "report")
     with pytest.raises(Refused, match="no peer is given"):
         await asyncio.to_thread(client.post, "connect", body={"peer": []})

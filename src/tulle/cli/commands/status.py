@@ -11,7 +11,7 @@ from tulle import __version__
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.cli.commands.health_check import health_check
 from tulle.cli.commands.host_names import names_by_label
-from tulle.cli.completion import complete_containers
+from tulle.cli.completion import complete_containers, complete_problem_codes
 from tulle.cli.plain_status import may_have_pending_options
 from tulle.cli.program_name import WEAVE
 from tulle.cli.session import (
@@ -50,6 +50,7 @@ VIEWS = {
     "--ignore",
     metavar="CODE",
     multiple=True,
+    shell_complete=complete_problem_codes,
     help="With --check: ignore problems with this code, such as host-drained. Can be repeated.",
 )
 @click.option("-v", "--verbose", is_flag=True, help="Show the details too, as without a terminal.")
@@ -66,9 +67,9 @@ def status(
     their members; members: host keys, including revoked keys.
     """
     if check:
-        if view is not None or as_json:
-            raise click.UsageError("--check takes neither a view nor --json")
-        return health_check(session.client, ignore, lambda error: _explained(session, error))
+        if view is not None:
+            raise click.UsageError("--check takes no view")
+        return health_check(session.client, ignore, lambda error: _explained(session, error), as_json)
     if ignore:
         raise click.UsageError("--ignore needs --check")
     try:
@@ -105,7 +106,7 @@ def _show_status(session: Session, view: str | None, as_json: bool, verbose: boo
         steps = ["status", *([view] if view else [])]
         query = _columns(session) | _scope(session, view)
         if not (view or verbose) and sys.stdout is not None and sys.stdout.isatty():
-            query["details"] = "false"  # scripts of released versions read the details
+            query["details"] = "false"  # the manual promises scripts the details
         text = session.client.request("GET", steps, query).text
         if view == "members" and not text:
             note("note: hosts have keys only in an encrypted cluster")

@@ -21,6 +21,7 @@ from tulle.mesh.peername import format_name, parse_name
 from tulle.mesh.views import DialFailure
 from tulle.node.hosts import Host, Hosts, Role
 from tulle.node.nat_traversal.rendezvous import NO_COMMON_FAMILY
+from tulle.remedies import START
 from tulle.report.schema import ConnectionAttrs, Report, nicknames
 from tulle.trace.facts import Hop, PortAnswer
 
@@ -157,7 +158,9 @@ def _how_to_start(report: Report, host: Host) -> str:
     name = host.display_name
     if host.role is Role.EPHEMERAL:
         return f"{name} is ephemeral, and is removed automatically unless it returns"
-    on_host = f"run `tulle up` on {name}" + ("" if report.members else ", or `weave launch` for Weave Net")
+    on_host = f"start it on {name} with {START}" + (
+        "" if report.members else ", or `weave launch` for Weave Net"
+    )
     return f"if {name} is a node, see {DAEMON_PODS}" if report.kubernetes else on_host
 
 
