@@ -6,7 +6,6 @@ The records also have what no host reports on request: stopped containers, and t
 from collections.abc import Callable, Sequence
 
 from tulle.mesh.peername import PeerName, format_name
-from tulle.names.short_names import container_name
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord
 from tulle.trace.facts import Location, Step, Trace
 
@@ -54,7 +53,7 @@ class RecordedContainers:
             Location(
                 peer=format_name(record.host),
                 host=self._host_name(record.host),
-                name=_name(record),
+                name=record.display_name,
                 container=record.id,
                 address=address,
                 network=endpoint.network,
@@ -70,7 +69,7 @@ class RecordedContainers:
     def _not_running(self, text: str, records: Sequence[ContainerRecord], start: Location | None) -> Trace:
         steps = []
         for record in sorted(records, key=lambda record: record.is_second_copy)[:MAX_STOPPED]:
-            name, host = _name(record), self._host_name(record.host)
+            name, host = record.display_name, self._host_name(record.host)
             which = "does not run" if name == text else f"{name} does not run"
             command = f"podman start {name}" if record.runtime == "podman" else f"docker start {name}"
             # Each replica has its own data, so only the user knows which of several is the right one.
@@ -80,10 +79,6 @@ class RecordedContainers:
                 Step(location=text, detail="", status="problem", text=f"{which} (on {host})", advice=advice)
             )
         return Trace(reached=False, steps=steps, start=start)
-
-
-def _name(record: ContainerRecord) -> str:
-    return container_name(record.id, record.name, [name for each in record.endpoints for name in each.names])
 
 
 def _has_name(endpoint: EndpointRecord, text: str) -> bool:

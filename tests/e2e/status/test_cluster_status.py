@@ -2,6 +2,7 @@
 
 import os
 import signal
+from typing import Any
 
 from e2e.releases import PREVIOUS_RELEASE, released_host
 from lab import Lab, wait_until
@@ -47,3 +48,37 @@ def test_a_half_upgraded_cluster(lab: Lab) -> None:
     wait_until(
         lambda: [host["containers"] is not None for host in old.json("host", "ls")["hosts"]] == [True] * 2
     )
+
+
+def test_the_containers_of_a_lost_host_stay_listed_until_its_removal(lab: Lab) -> None:
+    one, two = lab.cluster(2)
+    one.tulle("network", "create", "shop")
+    wait_until(lambda: two.http("GET", "/networks/shop")[0] == 200)
+    two.attach(two.container("ledger"), "--hostname", "ledger")
+    two.attach(two.container("db"), "--network", "shop", "--hostname", "db")
+
+    def listed() -> dict[str, Any]:
+        return {row["id"]: row for row in one.json("container", "ls", "--all-hosts")["containers"]}
+
+    before = wait_until(lambda: len(rows := listed()) == 2 and rows)
+    assert sorted(one.tulle("container", "ls", "-aq").split()) == sorted(before)
+    # A later name of the same host shows that the gossip has arrived.
+    two.tulle("dns", "add", "later", "192.0.2.1")
+    wait_until(lambda: one.knows("later"))
+    lab.partition([one], [two])
+    marks = {"state": "last known", "reason": "host unreachable"}
+    expected = {ident: row | marks for ident, row in before.items()}
+
+    def are_marked() -> bool:
+        assert {ident: row for ident, row in listed().items() if ident in before} == expected
+        return True
+
+    wait_until(are_marked, 40, interval=1)
+
+    one.stop()
+    one.launch()
+    assert one.tulle("container", "ls", "--all-hosts").count("last known (host unreachable)") == 2
+    names = "last known containers: " + ", ".join(sorted(row["name"] for row in before.values()))
+    assert names in one.refuses("host", "rm", "h2").stderr
+    assert names in one.tulle("host", "rm", "--force", "h2")
+    wait_until(lambda: not listed())

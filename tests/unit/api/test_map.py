@@ -90,3 +90,10 @@ async def test_a_version_of_an_earlier_daemon_gets_the_complete_data(ask: Ask) -
 async def test_nothing_is_known_before_the_daemon_is_ready(ask: Ask, daemon: FakeDaemon) -> None:
     daemon.ready = False
     assert (await ask("GET", "/map/data")).status == 503
+
+
+async def test_an_unreachable_host_has_its_last_known_containers(ask: Ask, daemon: FakeDaemon) -> None:
+    daemon.current = troubled()
+    ledger = ContainerView(id="f" * 64, name="ledger", image="postgres", addresses=["10.32.0.7"])
+    daemon.host_views.recorded = {"02:00:00:00:00:04": [ledger]}
+    assert host(await data(ask), "h4")["containers"] == [["f" * 12, "ledger", ["10.32.0.7"], "postgres", []]]

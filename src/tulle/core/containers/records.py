@@ -117,6 +117,7 @@ class ContainerRecords:
         record = ContainerRecord(
             id=container.id,
             name=container.name,
+            image=container.image,
             runtime=container.runtime.value,
             project=labels.project,
             service=labels.service,

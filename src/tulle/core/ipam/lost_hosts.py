@@ -19,7 +19,7 @@ from tulle.node.node import Node
 class LostHost(msgspec.Struct):
     """An unreachable host. ``addresses``: how many were freed. ``reason``: why it is kept.
 
-    ``tokens``: the IDs of the join tokens that end with it.
+    ``tokens``: the IDs of the join tokens that end with it. ``containers``: its last known containers.
     """
 
     name: str
@@ -28,6 +28,7 @@ class LostHost(msgspec.Struct):
     addresses: int = 0
     reason: str = ""
     tokens: tuple[str, ...] = ()
+    containers: tuple[str, ...] = ()
 
 
 class LostHosts(msgspec.Struct, frozen=True):
@@ -58,7 +59,7 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
         elif _unreachable_for(node).get(peer, 0.0) < unreachable:
             host.reason = "it has returned, or was removed, during the check"
         else:
-            host.tokens = addresses.tokens_of(peer)
+            host.tokens, host.containers = addresses.tokens_of(peer), addresses.containers_of(peer)
             if force:
                 host.addresses = (await addresses.takeover(host.name, force=True)).addresses
         return host

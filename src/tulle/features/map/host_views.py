@@ -12,10 +12,10 @@ import msgspec
 from tulle.core.node.rpc import TIMEOUT, Rpc, Subject
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
-from tulle.features.map.host_view import HostView, host_view, with_traffic
+from tulle.features.map.host_view import ContainerView, HostView, host_view, recorded_view, with_traffic
 from tulle.features.map.network_map import Views
 from tulle.features.traffic.meter import TrafficMeter
-from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.peername import PeerName, format_name, parse_name
 from tulle.mesh.token_bucket import TokenBucket
 from tulle.report.schema import Report
 
@@ -24,7 +24,7 @@ WITHOUT_TRAFFIC = "without traffic"
 """The request body for a view without traffic, which takes a second to measure."""
 MAX_CONCURRENT = 128
 """Requests of one round at a time. Up to this many hosts can hang without delaying the others."""
-ROUND_BURST, ROUNDS_PER_SECOND = 8, 4
+ROUND_BURST, ROUNDS_PER_SECOND = 16, 6
 """The rate limit for ``query_all``. A script in a loop must leave room in the other hosts' limit for RPCs."""
 IDLE_TIMEOUT = 10.0
 """Seconds for which other hosts are queried after the last request of a page."""
@@ -74,6 +74,13 @@ class HostViews:
             self._is_polling = True
             self._runner.spawn(self._poll_all())
         return {format_name(peer): view for peer, view in self._views.items()}
+
+    def last_known(self, host: str) -> list[ContainerView] | None:
+        """The containers that ran on the host with this peer ID when it last gossiped; None if unknown."""
+        containers, peer = self._runner.node.containers, parse_name(host)
+        if not containers.reports(peer):
+            return None
+        return [recorded_view(record) for record in containers.of_host(peer) if record.runs]
 
     async def query_all(self, timeout: float = TIMEOUT) -> Views:
         """Ask all reachable hosts once, without waiting for them to measure their traffic.

@@ -13,6 +13,8 @@ import msgspec
 
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 from tulle.names.readiness import Reason
+from tulle.names.short_names import container_name
+from tulle.networks.zones import zone_of
 
 
 class State(StrEnum):
@@ -58,6 +60,12 @@ class EndpointRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     def complete_names(self) -> list[str]:
         return [name if name.endswith(".") else f"{name}.{self.domain}" for name in self.names]
 
+    @property
+    def short_names(self) -> list[str]:
+        """Its names as listings show them: with the network, but without the cluster's domain."""
+        zone = f".{zone_of(self.network)}" if self.network else ""
+        return [name[:-1] if name.endswith(".") else name + zone for name in self.names]
+
 
 class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A container that uses tulle's networks. While it is stopped, it keeps its last ``endpoints``."""
@@ -66,6 +74,7 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     id: str
     """Its full ID in Docker or Podman. For other containers, the ID under which tulle has connected it."""
     name: str = ""
+    image: str = ""
     runtime: str = ""
     """Either "docker" or "podman"; "" for other containers."""
     project: str = ""
@@ -85,6 +94,14 @@ class ContainerRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     @property
     def runs(self) -> bool:
         return self.state is State.RUNNING
+
+    @property
+    def display_name(self) -> str:
+        """Its name in its engine, or else its DNS name, or else its ID."""
+        in_engine = "" if self.name in (self.id, self.id[:12]) else self.name
+        return container_name(
+            self.id, in_engine, [name for each in self.endpoints for name in each.short_names]
+        )
 
 
 class ClaimKind(StrEnum):

@@ -36,6 +36,7 @@ class Stage:
         self.node = node = SimpleNamespace(
             hosts=hosts, ipam=ipam, remove_host=lambda peer: None, members=None
         )
+        node.containers = SimpleNamespace(reports=lambda _: False)
         runner = SimpleNamespace(node=node, tickets=self.tickets, pump=lambda: None)
         self.addresses = Addresses(cast(NodeRunner, runner))
 
