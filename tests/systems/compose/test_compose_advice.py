@@ -57,3 +57,16 @@ def test_a_project_with_the_ipam_driver_becomes_isolated(lab: Lab) -> None:
         write_project(engine, "db")
         compose(engine, "docker compose up -d")
     assert "shop_default" in engine.host.tulle("network", "ls")
+
+
+def test_a_service_that_is_still_on_its_bridge(lab: Lab) -> None:
+    one, two = joined_engines(lab, 2)
+    write_project(one, "db", driver="bridge")
+    write_project(two, "web")
+    for engine in one, two:
+        compose(engine, "docker compose up -d")
+    with followed_trace(two.host, "web", "shop-db-1", "is not connected") as advice:
+        assert "network connect" not in advice.text
+        write_project(one, "db")
+        advice.run(partial(compose, one), "docker compose down")
+        advice.run(partial(compose, one), "docker compose up")
