@@ -29,8 +29,8 @@ def arguments(socket: str) -> list[str]:
     return [sys.executable, "-P", "-m", "tulle.daemon", socket]
 
 
-def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str) -> None:
-    """Start the daemon in the background, wait until it is ready, and print its warnings.
+def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str, warn: bool = True) -> None:
+    """Start the daemon in the background, wait until it is ready, and with ``warn`` print its warnings.
 
     ``secret`` is an environment variable that it does not inherit. Raises UserError with the daemon's message
     if it exits.
@@ -54,7 +54,7 @@ def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str
                 if signal.getsignal(number) is signal.SIG_DFL:
                     signal.signal(number, signal.default_int_handler)
             _wait_ready(child, client, log)
-            for warning in client.get_json("report")["Warnings"]:
+            for warning in client.get_json("report")["Warnings"] if warn else ():
                 note(f"warning: {warning}")
         except KeyboardInterrupt:
             _interrupt(child)

@@ -22,6 +22,7 @@ import msgspec
 
 from tulle.api.client import Client
 from tulle.config.shared_options import as_settings
+from tulle.deploy.new_host_problems import new_host_problems
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
@@ -32,7 +33,6 @@ from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.mesh.config import DEFAULT_PORT
 from tulle.mesh.dialing.sites import private_range
 from tulle.mesh.peer_addresses import format_address, is_ipv6, listening_addresses, parse_target
-from tulle.problems import Code
 from tulle.report.problems import unconnected
 from tulle.report.schema import Report
 
@@ -149,9 +149,11 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
     with workplace(shell, _undo_script(host)) as place:
         shell.run(f"copy_atomically $settings {place}/settings")
         try:
-            return Outcome(_join(shell, package, cluster, host, place, report_step), modified=True)
+            text = _join(shell, package, cluster, host, place, report_step)
         except Exception as error:
             raise UserError(f"{error}. {_undone(shell, place, host)}") from None
+    problems = new_host_problems(lambda: json.loads(shell.run("tulle report")))
+    return Outcome(text, modified=True, problems=tuple(problems))
 
 
 def _undo_script(host: Survey) -> str:
@@ -190,9 +192,6 @@ def _join(
         if not cluster.wait_for(report["Router"]["Name"]):
             raise UserError(_why_not_connected(shell))
         on_failure.pop_all()
-    for problem in report["Problems"] or ():
-        if problem["Code"] == str(Code.PORTS_LOOPBACK_ONLY):
-            report_step(f"note: {problem['Text']}")
     _change_settings(shell, {"TULLE_INVITATION": None, "TULLE_UNAUTHENTICATED": None})  # for the first start
     return f"connected, as {report['Router']['NickName']}"
 

@@ -18,10 +18,11 @@ ReportStep = Callable[[str], None]
 
 
 class Outcome(NamedTuple):
-    """What was done on a host, and whether that changed it."""
+    """What was done on a host, and whether that changed it. ``problems``: those of a new host."""
 
     text: str
     modified: bool
+    problems: tuple[str, ...] = ()
 
 
 RECONNECT_TIMEOUT = 60.0

@@ -74,7 +74,7 @@ def test_one_command_adds_and_upgrades_hosts(
     third.sh(f"systemd-run --quiet --unit=watch sh -c '{watch}'")
     first.sh(f"tulle set --published-addresses {first.address}")
     added = first.sh(f"tulle host add {hosts}", timeout=900)
-    assert added.stderr.count("note: published ports open only on 127.0.0.1") == 2
+    assert added.stderr.count(": published ports open only on 127.0.0.1") == 2
     assert (f"root@{second.address}: note: WireGuard is missing" in added.stderr) != has_wireguard()
     said = added.stdout
     assert sorted(said.splitlines()) == sorted(

@@ -24,6 +24,7 @@ def test_the_json_has_the_parts_of_a_problem() -> None:
         "Facts": "h2 is drained",
         "Remedy": "Undo that",
         "Hosts": [ALIVE],
+        "Topic": "",
         "Cause": None,
     }
 

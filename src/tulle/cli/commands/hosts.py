@@ -218,6 +218,8 @@ class _Results:
             self._modified.add(host)
         if not self._as_json:
             inform(f"{host}: {outcome.text}")
+        for line in outcome.problems:
+            note(f"{host}: {line}")
 
     def failed(self, host: str, error: UserError) -> None:
         self._results[host] = False, str(error)
