@@ -194,10 +194,11 @@ test-faults-wireguard: ## faults of the underlay, under full-size traffic over k
 	  --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED))
 
 # Without PASSWORD, half of the runs are encrypted; with an empty one, none is.
-test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full (as root)
+test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full; or REMEDIES=1 (as root)
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
-	  $(if $(MESH),--mesh $(MESH)) $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)')
+	  $(if $(MESH),--mesh $(MESH)) $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)') \
+	  $(if $(REMEDIES),--remedies)
 
 test-firewalls: ## which ports respond with and without tulle, under each firewall tool and random rulesets; RULESETS=200 SEED=1 (as root)
 	@scripts/setup test

@@ -32,7 +32,7 @@ def test_status_escapes_its_own_problems_and_those_of_other_hosts() -> None:
     report = with_problems(recorded("three-peers"), Problem(Code.SETTING_UNAPPLIED, FORGED, FORGED))
     assert report.problems[0].text == f"{ESCAPED}; {ESCAPED}"
     other = HostView(problems=[FORGED], codes=[(FORGED, "error")])
-    text = tables.status(with_cluster(report, {"02:00:00:00:00:02": other}))
+    text = tables.status(with_cluster(report, {"02:00:00:00:00:02": other}, 0.0))
     assert f"h2: {ESCAPED} [{ESCAPED}]\n" in text
 
 

@@ -64,6 +64,17 @@ class Code(Enum):
         "The daemon often waits for a CPU, which delays connections and DNS answers.",
         "Move containers to another host, or limit their CPU time.",
     )
+    DISK_SLOW = (
+        Severity.INFO,
+        "Writes to the state directory are slow. Each start of a container waits for at least one.",
+        "Reduce the load on that disk, or move the state directory to a faster one.",
+    )
+    CLOCK_DIFFERS = (
+        Severity.WARNING,
+        "A host's clock differs from the other hosts' by a minute or more, so applications may reject"
+        " certificates and logins. The health check and the metrics do not have this problem.",
+        "Synchronize the clock with NTP. `timedatectl` shows its state.",
+    )
     SETTING_UNAPPLIED = (
         Severity.WARNING,
         "A label, driver option or setting is not in effect.",
@@ -186,8 +197,8 @@ class Code(Enum):
     HOST_UNREACHABLE = (
         Severity.ERROR,
         "A permanent host is unreachable. Its containers get no traffic, and its addresses stay reserved.",
-        "Start it, or repair the underlay. If it is gone for good, run `tulle host rm --force HOST` on one"
-        " host.",
+        "Start it, or repair the underlay; it reconnects by itself. Only if it is gone for good, run `tulle"
+        " host rm --force HOST` on one host.",
     )
     DAEMON_UNREACHABLE = (
         Severity.ERROR,

@@ -122,9 +122,9 @@ class Cluster:
         for host in self.hosts * 2:
             self.add(host, patience=60)
 
-    def use(self) -> None:
+    def use(self, host: FaultyHost | None = None) -> None:
         """One thing that a user does. That a command fails is allowed while there are faults."""
-        host = self.rng.choice(self.hosts)
+        host = host or self.rng.choice(self.hosts)
         mine = [box for box in self.boxes if box.host is host and not box.is_permanent]
         if host.process is None:
             time.sleep(0.1)

@@ -16,8 +16,8 @@ REPORTED_AS: dict[type, set[str]] = {
     faults.Killed: {"daemon-unreachable"},
     faults.Frozen: {"daemon-hung"},
     faults.FewFiles: set(),
-    faults.SlowDisk: set(),
-    faults.JumpingClock: set(),
+    faults.SlowDisk: {"disk-slow"},
+    faults.JumpingClock: {"clock-differs"},
     faults.IdleClients: set(),
     faults.LostState: set(),
     faults.Garbage: set(),
@@ -39,7 +39,7 @@ def follow_remedies(cluster: Cluster, kind: type, rng: random.Random) -> None:
     print(f"faults: {fault}; the status of {observer.short} says:", flush=True)
 
     def problems() -> list[Any]:
-        cluster.use()
+        cluster.use(victim)
         found = observer.json("status")["Cluster"]["Problems"]
         codes = {each["Code"] for each in found if victim_id in (*each["Hosts"], *each["ReportedBy"])}
         assert codes & REPORTED_AS[kind] or not REPORTED_AS[kind], found
@@ -49,7 +49,7 @@ def follow_remedies(cluster: Cluster, kind: type, rng: random.Random) -> None:
     try:
         until = time.monotonic() + (0 if REPORTED_AS[kind] else ABSORBED_FOR)
         while time.monotonic() < until:
-            cluster.use()
+            cluster.use(victim)
         (found,) = wait_until(problems, 120, f"{observer.short} reports the fault", interval=1)
         print(observer.tulle("status").partition("Version:")[0].rstrip(), flush=True)
         for problem in found:

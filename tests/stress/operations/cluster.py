@@ -1,5 +1,6 @@
 """Three hosts with Docker or Podman, and the commands of a history."""
 
+import json
 import os
 import shlex
 import signal
@@ -126,6 +127,10 @@ class Cluster:
 
     def wait_connected(self) -> None:
         self.lab.wait_connected([host for host in self.lab.hosts if host.short not in self.without_daemon])
+
+    def status_of_all(self, host: str) -> Any:
+        """What ``tulle status --json`` prints; None if this cluster's version has no status of all hosts."""
+        return json.loads(self.engines[host].host.http("GET", "/report?all=true")[1])
 
     def problems(self, host: str) -> dict[str, str]:
         """The messages of ``tulle status``, by code."""

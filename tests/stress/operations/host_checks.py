@@ -8,7 +8,7 @@ from stress.operations.containers import Container, split_networks
 from stress.operations.model import Checks, Model
 from stress.operations.workloads import CONTAINER_PORTS, HOSTS, PROJECTS, SHARED_NETWORK
 
-BUSY_MACHINE = {"host-overloaded", "packet-loss"}
+BUSY_MACHINE = {"host-overloaded", "packet-loss", "disk-slow"}
 """True reports about the machine that runs the lab, whose load no history controls."""
 _NO_DAEMON = ("tulle is not running on this", "tulle stopped before it answered")
 
@@ -18,6 +18,7 @@ def checks(model: Model) -> Checks:
     for host in sorted(set(HOSTS) - model.cluster.without_daemon):
         yield f"networks of {host}", partial(_check_networks, model, host)
         yield f"status of {host}", partial(_check_status, model, host)
+        yield f"status of other hosts on {host}", partial(_check_cluster_status, model, host)
     for container in model.containers:
         if container.host not in model.cluster.without_daemon and container.id not in model.orphans:
             yield f"container {container}", partial(_check_container, model, container)
@@ -94,6 +95,26 @@ async def _check_status(model: Model, host: str) -> str:
         return f"does not report {', '.join(missing)}"
     explained = required | possible | _possible_problems(model, host)
     return "; ".join(f"[{code}] {text}" for code, text in texts.items() if code not in explained)
+
+
+async def _check_cluster_status(model: Model, host: str) -> str:
+    """A host lists the problems of the hosts that it reaches, and each host that it does not reach."""
+    cluster = model.cluster
+    status = await asyncio.to_thread(cluster.status_of_all, host)
+    if status is None:
+        return ""
+    names = {each["Name"]: each["NickName"] for each in status["Hosts"]}
+    problems = status["Cluster"]["Problems"]
+    missing = []
+    for other in sorted(set(HOSTS) - {host}):
+        if not cluster.are_connected(host, other):
+            is_named = any(other in map(names.get, problem["Hosts"]) for problem in problems)
+            missing += [] if is_named else [f"the loss of {other}"]
+        elif not cluster.has_fault:  # during a fault, hosts have different codes for the same problem
+            listed = {each["Code"] for each in problems if other in map(names.get, each["ReportedBy"])}
+            codes = (await asyncio.to_thread(cluster.problems, other)).keys() - listed - BUSY_MACHINE
+            missing += [f"{code} of {other}" for code in sorted(codes)]
+    return f"does not report {', '.join(missing)}" if missing else ""
 
 
 def _possible_problems(model: Model, host: str) -> set[str]:

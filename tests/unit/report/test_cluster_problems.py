@@ -3,6 +3,7 @@
 import msgspec
 
 from report.reports import recorded
+from testlib.problem_codes import provoked
 from tulle.features.map.cluster_status import with_cluster
 from tulle.features.map.host_view import HostView
 from tulle.problems import Code, Problem
@@ -10,6 +11,7 @@ from tulle.report.problem_list import problem_report
 from tulle.report.schema import HostReport, ProblemReport, Report
 from tulle.report.tables import summary
 
+NOW = 1_800_000_000.0
 TYPO = Problem(Code.SETTING_UNAPPLIED, "the label tulle.alow of db is unknown")
 
 
@@ -35,7 +37,7 @@ def cluster(own: HostView, *others: HostView | str) -> Report:
     ]
     router = msgspec.structs.replace(report.router, name=peer(1), encryption=True)
     report = msgspec.structs.replace(report, router=router, hosts=hosts, problems=own.problem_reports)
-    return with_cluster(report, {peer(number): each for number, each in enumerate(others, 2)})
+    return with_cluster(report, {peer(number): each for number, each in enumerate(others, 2)}, NOW)
 
 
 def lines(*views: HostView) -> list[str]:
@@ -126,3 +128,14 @@ def test_a_large_cluster_fills_no_pages_and_hides_no_code() -> None:
         " * h9: the disk is full [state-unwritable]",
         " * h7, h8: more such problems; see `tulle status` there [setting-unapplied]",
     ]
+
+
+def test_the_clock_that_differs_from_the_majority_is_reported() -> None:
+    def reported(*offsets: float) -> str:
+        report = cluster(view(), *(HostView(clock=NOW + offset) for offset in offsets))
+        return provoked(Code.CLOCK_DIFFERS, msgspec.to_builtins(report.cluster))
+
+    assert "the clock of h3 (+60 min) differs" in reported(1, 3600)
+    assert "the clock of h1 (+60 min) differs" in reported(-3600, -3601)
+    assert "the clock of h2 (-2 min) differs" in reported(-120)
+    assert lines(view(), HostView(clock=NOW + 5), HostView()) == []

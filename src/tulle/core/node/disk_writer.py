@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
@@ -10,10 +11,13 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.threads import Workers
 from tulle.host.state.store import Change, Store
 from tulle.node.write_ahead import Written
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 5.0
+SLOW_WRITE, SLOW_WRITES, SLOW_FOR = 0.5, 3, 60.0
+"""The seconds that a slow write takes, how many in a row are reported, and for how many seconds."""
 
 
 class DiskWriter:
@@ -25,12 +29,14 @@ class DiskWriter:
         self._written = asyncio.Event()
         self.problem = ""
         """Why the state cannot be written now; "" if it can."""
+        self._durations: tuple[float, ...] = ()  # of the last writes; the thread replaces the tuple
+        self._written_at = 0.0
         self.listeners: list[Callable[[], None]] = []
         self.check = Check("the state directory", self._check_files, CHECK_INTERVAL)
 
     def write(self, records: Sequence[Change], written: Written) -> None:
         """Write a batch in the background, and then call ``written`` with its error, or with None."""
-        writing = self._thread.run(partial(self.store.commit, records))
+        writing = self._thread.run(partial(self._commit, records))
 
         def finished(done: asyncio.Future[None]) -> None:
             written(_error_of(done))
@@ -43,7 +49,22 @@ class DiskWriter:
 
     async def commit(self, changes: Iterable[Change]) -> None:
         """Write these records, and return when they are on the disk. Raises StorageError."""
-        await self._thread.run(partial(self.store.commit, list(changes)))
+        await self._thread.run(partial(self._commit, list(changes)))
+
+    def _commit(self, changes: Sequence[Change]) -> None:
+        began = time.monotonic()
+        self.store.commit(changes)
+        self._written_at = time.monotonic()
+        self._durations = (*self._durations, self._written_at - began)[-SLOW_WRITES:]
+
+    def slow_disk(self) -> list[Problem]:
+        """A problem if the last writes were slow."""
+        slow = [seconds for seconds in self._durations if seconds >= SLOW_WRITE]
+        if len(slow) < SLOW_WRITES or time.monotonic() > self._written_at + SLOW_FOR:
+            return []
+        directory = self.store.path.parent
+        facts = f"each write to {directory} takes at least {min(slow):.1f} s, so containers start slowly"
+        return [Problem(Code.DISK_SLOW, facts, "reduce the load on that disk, or use a faster one")]
 
     async def check_room(self) -> None:
         """Raise StorageError unless the disk has room for a long series of commits."""

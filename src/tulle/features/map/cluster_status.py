@@ -1,21 +1,32 @@
 """Adds the problems of all hosts to this host's report, for ``tulle status``."""
 
+from collections.abc import Mapping
+
 from msgspec import structs
 
 from tulle.features.map.host_view import HostView
 from tulle.features.map.network_map import Views
+from tulle.names.short_names import some_of
+from tulle.problems import Code, Problem
 from tulle.report.cluster_problems import UNKNOWN_HOSTS, merge_problems
+from tulle.report.problem_list import problem_report
 from tulle.report.schema import ClusterReport, ProblemReport, Report, SilentHost, nicknames
+from tulle.trace.diagnosis import CLOCKS_DIFFER
 
 TIMEOUT = 0.8
 """Seconds to wait for other hosts: enough for a round trip around the world, and no long delay if one hangs.
 """
 
 
-def with_cluster(report: Report, views: Views) -> Report:
-    """The report with its field ``cluster``: this host's problems, then the others' by host name."""
+def with_cluster(report: Report, views: Views, clock: float) -> Report:
+    """The report with its field ``cluster``: this host's problems, then the others' by host name.
+
+    ``clock`` is this host's Unix time.
+    """
     names = nicknames(report)
-    by_host, silent = {report.router.name: report.problems}, []
+    clocks = {host: view.clock for host, view in views.items() if isinstance(view, HostView) and view.clock}
+    wrong_clocks = _wrong_clocks({report.router.name: clock, **clocks}, names)
+    by_host, silent = {report.router.name: [*report.problems, *map(problem_report, wrong_clocks)]}, []
     for host in sorted(views, key=lambda host: names.get(host, "")):
         if isinstance(view := views[host], HostView):
             by_host[host] = view.problem_reports or _of_previous_release(view)
@@ -24,6 +35,18 @@ def with_cluster(report: Report, views: Views) -> Report:
     return structs.replace(
         report, cluster=ClusterReport(problems=merge_problems(by_host), no_response=silent)
     )
+
+
+def _wrong_clocks(clocks: Mapping[str, float], names: Mapping[str, str]) -> list[Problem]:
+    """A problem if clocks differ from the median. Of two hosts, the first is taken to be right."""
+    times = sorted(clocks.values())
+    median = times[len(times) // 2] if len(times) > 2 else next(iter(clocks.values()))
+    offsets = {host: clock - median for host, clock in clocks.items() if abs(clock - median) >= CLOCKS_DIFFER}
+    if not offsets:
+        return []
+    hosts = some_of(f"{names.get(host) or host} ({offset / 60:+.0f} min)" for host, offset in offsets.items())
+    facts = f"the clock of {hosts} differs from the others, so applications may reject certificates"
+    return [Problem(Code.CLOCK_DIFFERS, facts, "synchronize all clocks with NTP", hosts=tuple(offsets))]
 
 
 def _of_previous_release(view: HostView) -> list[ProblemReport]:

@@ -138,7 +138,9 @@ class HostViews:
         if body == WITHOUT_TRAFFIC:
             self._user_asked()
             report = await self._report()
-            return msgspec.structs.replace(host_view(report), problem_reports=report.problems)
+            return msgspec.structs.replace(
+                host_view(report), problem_reports=report.problems, clock=time.time()
+            )
         if self._response is None or time.monotonic() >= self._response_until:
             traffic = (await self._traffic.measure(False)).hosts[0]
             before = time.thread_time()

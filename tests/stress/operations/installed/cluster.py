@@ -1,11 +1,13 @@
 """Three installed hosts, and the commands of their histories. Procedures follow the manual."""
 
+import json
 import os
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from lab import run, wait_until
 from lab.address_space import wait_for_address_space
@@ -106,6 +108,11 @@ class InstalledCluster(Cluster):
             start = "tulle up" if host in self.disabled else "systemctl start tulle"
             repairs.append(f"{install}{host} {start}")
         return [*repairs, f"{self.revoked} leave"] if self.revoked else repairs
+
+    def status_of_all(self, host: str) -> Any:
+        if any(map(self.runs_release, self.engines)):
+            return None
+        return json.loads(self.engines[host].sh("tulle status --json").stdout)
 
     def problems(self, host: str) -> dict[str, str]:
         notes = "--ignore host-network-limited,setting-ignored" if self.runs_release(host) else ""

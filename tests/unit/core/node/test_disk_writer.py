@@ -4,20 +4,25 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Sequence
 from ipaddress import IPv4Address
+from types import SimpleNamespace
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from node.world import RANGE, World
 
 from core.node.runner_rig import FakeKernel
+from testlib.problem_codes import provoked
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.kernel import Kernel
+from tulle.core.node import disk_writer
 from tulle.core.node.disk_writer import DiskWriter
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import StorageError, UserError
 from tulle.events import Save
 from tulle.host.state.store import Change, Record, Store
+from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
 
 IP = IPv4Address("10.1.1.1")
@@ -155,3 +160,18 @@ async def test_settings_that_cannot_be_written_never_take_effect(rig: Rig) -> No
     await rig.runner.saved()
     assert [change for change in store.written if change.kind == "setting"] == []
     assert settings.encode_all("weave", now()) == gossiped
+
+
+async def test_several_slow_writes_are_reported_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr(disk_writer, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    writer = DiskWriter(Mock(commit=lambda _: setattr(clock, "now", clock.now + 2)))
+    try:
+        for _ in range(disk_writer.SLOW_WRITES):
+            assert not writer.slow_disk()
+            await writer.commit([])
+        assert "takes at least 2.0 s" in provoked(Code.DISK_SLOW, writer.slow_disk())
+        clock.now += disk_writer.SLOW_FOR + 1
+        assert not writer.slow_disk()
+    finally:
+        writer.close()
