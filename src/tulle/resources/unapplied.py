@@ -21,6 +21,8 @@ class Unapplied(msgspec.Struct, frozen=True, order=True):
     subject: str
     reason: str
     remedy: str
+    topic: str = ""
+    """See ``Problem``."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.reason}; {self.remedy}"
@@ -29,7 +31,8 @@ class Unapplied(msgspec.Struct, frozen=True, order=True):
 def as_problems(unapplied: Sequence[Unapplied]) -> list[Problem]:
     """The problems for ``status`` and the map: the first ``MAX_LINES``, and one that counts the rest."""
     problems = (
-        Problem(Code.SETTING_UNAPPLIED, f"{item.subject} {item.reason}", item.remedy) for item in unapplied
+        Problem(Code.SETTING_UNAPPLIED, f"{item.subject} {item.reason}", item.remedy, topic=item.topic)
+        for item in unapplied
     )
     return limited(problems, MAX_LINES, "labels and settings are not in effect", "`tulle report` lists all")
 

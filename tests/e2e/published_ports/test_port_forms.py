@@ -145,7 +145,7 @@ def test_a_host_notes_that_it_lacks_the_published_addresses_of_another(lab: Lab)
 
     with followed(Code.PORTS_UNRESTRICTED, new.report, first.short) as advice:
         assert "`tulle set --published-addresses 10.99.0.0/16`" in new.tulle("status")
-        assert "--published-addresses" not in first.tulle("status")
+        assert "--published-addresses" not in first.view("status")
         advice.run(restart_with_option, "tulle set")
 
 

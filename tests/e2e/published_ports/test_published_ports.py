@@ -101,7 +101,7 @@ def test_ipv6_clients_reach_only_backends_with_ipv6(hosts: list[Host]) -> None:
             wait_until(lambda: families() == ["IPv4", "IPv6"])
             wait_until(lambda: {ask(client, "fd99::1", 7443) for _ in range(16)} == {f"dual {CLIENT_6}"})
             wait_until(lambda: ask(client, entry.address, 7443) == f"four {CLIENT}")
-            assert "no IPv6 address" not in entry.tulle("status")
+            assert "no IPv6 address" not in entry.view("status")
     for port in ports:
         entry.tulle("port", "rm", port)
 

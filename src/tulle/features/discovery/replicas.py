@@ -53,6 +53,7 @@ def unintended_replicas(
             f"the service {labels.service} of {labels.project}",
             f"also runs on {some_of(sorted(hosts))} and shares its clients, although it has {evidence}",
             f"{remedy}; or give it the label {REPLICATED}=true",
+            topic=f"{labels.project} {labels.service}",
         )
     ]
 
