@@ -20,6 +20,8 @@ class Mode(enum.Flag):
     """Encrypted traffic takes the sleeve on every kernel, because another socket has WireGuard's port."""
     ALWAYS_IPV6 = enum.auto()
     UNAUTHENTICATED = enum.auto()
+    INSECURE_LISTENERS = enum.auto()
+    """As a variable, because the previous release refuses the flag."""
     VXLAN = KERNEL_PATH | NO_WIREGUARD
     BARE = UNAUTHENTICATED | ALWAYS_IPV6
     """No encryption, and IPv6 everywhere: the lab adds nothing to the arguments of ``launch``."""
@@ -29,6 +31,8 @@ class Mode(enum.Flag):
         variables = {}
         if Mode.UNAUTHENTICATED in self:
             variables["TULLE_UNAUTHENTICATED"] = "1"
+        if Mode.INSECURE_LISTENERS in self:
+            variables["TULLE_INSECURE_LISTENERS"] = "1"
         if Mode.ALWAYS_IPV6 in self:
             variables["TULLE_CONTAINER_IPV6"] = "always"
         return variables

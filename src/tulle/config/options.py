@@ -8,7 +8,7 @@ import os
 import re
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Any
 
@@ -107,6 +107,7 @@ class LaunchOptions(ProxyOptions):
     # Users cannot set the rest.
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
     is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
+    closed_http_addr: ListenAddress | None = None  # ``http_addr``, if it needs ``insecure_listeners``
     trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
     given: frozenset[str] = field(default=frozenset(), compare=False)  # the fields that have a flag
     # What the user has set, if anything, because a Kubernetes node replaces the defaults.
@@ -289,7 +290,29 @@ def parse_options(raw: Raw) -> LaunchOptions:
         values["trusts_no_subnet"] = True
     options = LaunchOptions(**values, given=frozenset(given))
     _check_together(options, given)
+    address = options.http_addr
+    if isinstance(address, TcpAddress) and not (address.local_only or options.insecure_listeners):
+        return replace(options, http_addr=None, closed_http_addr=address)
     return options
+
+
+def closed_listeners(options: LaunchOptions) -> list[FlagError]:
+    """The listeners that stay closed, because anybody who reaches them would be root.
+
+    A first start and ``set`` refuse such options. A host that has run starts, and reports them.
+    """
+    closed = []
+    if address := options.closed_http_addr:
+        text = (
+            f"anybody who reaches {address} would control this host; use a loopback address or a unix socket,"
+            " or add --insecure-listeners"
+        )
+        closed.append(FlagError("http_addr", text))
+    is_on_tcp = not options.no_proxy and any(isinstance(one, TcpAddress) for one in options.proxy_listen)
+    if is_on_tcp and options.has_tls_options and not (options.tlscacert or options.may_admit_anybody):
+        text = "every TCP client would be root; add --tlsverify and --tlscacert, or --insecure-listeners"
+        closed.append(FlagError("proxy_listen", text))
+    return closed
 
 
 def is_same(flag: str, first: RawValue | None, second: RawValue | None) -> bool:

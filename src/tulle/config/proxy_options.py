@@ -34,10 +34,16 @@ class ProxyOptions:
     tlscert: str = ""
     tlskey: str = ""
     no_detect_tls: bool = False
+    insecure_listeners: bool = False  # also for ``http_addr``
 
     @property
     def has_tls_options(self) -> bool:
         return any((self.tls, self.tlsverify, self.tlscacert, self.tlscert, self.tlskey))
+
+    @property
+    def may_admit_anybody(self) -> bool:
+        """Whether the user has chosen that TCP clients need no certificate."""
+        return self.insecure_listeners or self.no_detect_tls
 
     @property
     def detect_tls(self) -> bool:

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 import msgspec
 
 from tulle.api.listen import TcpAddress
-from tulle.config.options import LaunchOptions
+from tulle.config.options import LaunchOptions, closed_listeners
 from tulle.daemon.state.saved_targets import has_run
 from tulle.errors import UserError
 from tulle.events import Save
@@ -57,6 +57,15 @@ def missing_addresses(options: LaunchOptions, peers: tuple[str, ...] = ()) -> li
             hosts=peers if flag == "host" else (),
         )
         for flag, address in _missing(options)
+    ]
+
+
+def closed_http_listener(options: LaunchOptions) -> list[Problem]:
+    """An error if ``--http-addr`` stays closed. The API proxy reports its own listeners."""
+    return [
+        Problem(Code.LISTENER_CLOSED, "--http-addr is closed", closed.text)
+        for closed in closed_listeners(options)
+        if closed.flag == "http_addr"
     ]
 
 

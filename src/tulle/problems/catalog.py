@@ -419,6 +419,12 @@ class Code(Enum):
         "tulle's network driver or API proxy for Docker has failed.",
         "Remove the cause in the message. `tulle logs` has the details.",
     )
+    LISTENER_CLOSED = (
+        Severity.ERROR,
+        "`--http-addr` or the API proxy's TCP address is closed, because every client would be root.",
+        "Use a loopback address for `--http-addr`, and `--tlsverify` for the proxy. To accept the risk, set"
+        " `--insecure-listeners`.",
+    )
     PROXY_OPEN = (
         Severity.WARNING,
         "The Docker API proxy listens on TCP and verifies no certificates, so every client is root.",

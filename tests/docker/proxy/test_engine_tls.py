@@ -62,18 +62,18 @@ def test_the_proxy_admits_the_clients_of_the_engine(lab: Lab) -> None:
         (f"--config-file={files}/engine.json", {"certificate"}),
     ):
         engine.options = [f"--host=tcp://127.0.0.1:{ENGINE_PORT}", option]
-        if "config-file" in option:  # a running proxy never gets less strict
-            host.stop()
         engine.start()
-        if option == "--tls=false" or "config-file" in option:
-            host.launch("-H", f"tcp://127.0.0.1:{PROXY_PORT}")
+        if option == "--tls=false":
+            host.launch("-H", f"tcp://127.0.0.1:{PROXY_PORT}", "--insecure-listeners")
         assert admitted(host, ENGINE_PORT, files) == clients
         wait_until(lambda: admitted(host, PROXY_PORT, files), what="the proxy listens")
         assert admitted(host, PROXY_PORT, files) == clients, option
+        if "plaintext" in clients:
+            assert "--tlsverify" in provoked(Code.PROXY_OPEN, host.report())
         engine.stop()
 
 
-def test_a_proxy_that_has_verified_clients_opens_only_on_request(lab: Lab) -> None:
+def test_a_proxy_that_verifies_no_clients_opens_only_on_request(lab: Lab) -> None:
     engine = Engine(lab)
     host, files = engine.host, engine.host.directory
     make_certificates(files, host.address)
@@ -89,8 +89,8 @@ def test_a_proxy_that_has_verified_clients_opens_only_on_request(lab: Lab) -> No
 
     engine.start()
     host.launch(*listen)
-    wait_until(lambda: admitted(host, PROXY_PORT, files) == {"plaintext"})
-    assert "--tlsverify" in provoked(Code.PROXY_OPEN, host.report())
+    assert "--tlsverify" in wait_until(lambda: provoked(Code.LISTENER_CLOSED, host.report()))
+    assert not admitted(host, PROXY_PORT, files)
 
     certificates = (
         f"--tlscacert={files}/ca.pem",
@@ -99,15 +99,11 @@ def test_a_proxy_that_has_verified_clients_opens_only_on_request(lab: Lab) -> No
     )
     restart_engine(f"--host=tcp://127.0.0.1:{ENGINE_PORT}", "--tlsverify", *certificates)
     wait_until(lambda: admitted(host, PROXY_PORT, files) == {"certificate"})
-    assert str(Code.PROXY_OPEN) not in codes()
+    wait_until(lambda: str(Code.LISTENER_CLOSED) not in codes())
 
-    restart_engine()
-    wait_until(lambda: admitted(host, PROXY_PORT, files) == {"certificate"})
-    host.stop()
-    host.relaunch()
-    wait_until(lambda: str(Code.DOCKER_SERVICE_FAILED) in codes() or admitted(host, PROXY_PORT, files))
+    restart_engine()  # an administrator takes Docker off TCP, and removes its TLS options too
+    wait_until(lambda: str(Code.LISTENER_CLOSED) in codes() or admitted(host, PROXY_PORT, files))
     assert not admitted(host, PROXY_PORT, files)
-    assert "less strict" in provoked(Code.DOCKER_SERVICE_FAILED, host.report())
 
     host.stop()
     host.launch(*listen, "--no-detect-tls")

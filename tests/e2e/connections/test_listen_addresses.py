@@ -15,7 +15,12 @@ LISTENERS = {
 
 def test_a_typo_is_refused_but_a_lost_address_is_awaited(lab: Lab) -> None:
     (host,) = lab.make_hosts(1)
-    options = ["--host", ADDRESS, *(word for option in LISTENERS.items() for word in option)]
+    options = [
+        "--host",
+        ADDRESS,
+        "--insecure-listeners",
+        *(word for option in LISTENERS.items() for word in option),
+    ]
 
     def change_addresses(verb: str) -> None:
         host.run("ip", "address", verb, f"{ADDRESS}/32", "dev", "lo")

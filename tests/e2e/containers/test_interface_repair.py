@@ -108,7 +108,7 @@ def test_another_interface_name_is_for_new_containers_only(lab: Lab) -> None:
 
 def test_a_first_start_that_fails_leaves_nothing(lab: Lab) -> None:
     one = lab.host()
-    one.begin_launch("--http-addr", "192.0.2.1:80")
+    one.begin_launch("--status-addr", "192.0.2.1:80")
     status, said = one.wait_for_exit()
     assert status == 1
     assert "cannot listen on 192.0.2.1: this host has no such address" in said

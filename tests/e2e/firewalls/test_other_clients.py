@@ -42,7 +42,9 @@ def arrives(
 
 
 def test_a_bridges_ports_tell_containers_from_machines(lab: Lab) -> None:
-    (host,) = lab.cluster(1, "--metrics-addr", f"0.0.0.0:{METRICS}", "--http-addr", f"0.0.0.0:{API}")
+    (host,) = lab.cluster(
+        1, "--metrics-addr", f"0.0.0.0:{METRICS}", "--http-addr", f"0.0.0.0:{API}", "--insecure-listeners"
+    )
     container, machine = lab.container("container"), lab.container("machine")
     plug(host, container, "apps", "veth1234567", 1)
     plug(host, machine, "br-lan", "eno2", 2)
@@ -60,7 +62,7 @@ def test_a_route_through_a_container_does_not_open_the_api(lab: Lab, destination
     plug(host, container, "br-vpn", "veth1234567", 1)
     plug(host, machine, "br-lan", "eno2", 2)
     host.ip(f"route replace {destination} via 192.168.1.2")
-    host.launch("--http-addr", f"0.0.0.0:{API}")
+    host.launch("--http-addr", f"0.0.0.0:{API}", "--insecure-listeners")
     host.tulle("daemon", "expose")  # only a host that forwards for containers looks for uplinks
     wait_until(lambda: arrives(machine, host, host.address, TCP, API), what="the LAN reaches the API")
     assert not arrives(container, host, host.address, TCP, API)

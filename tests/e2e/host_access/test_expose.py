@@ -28,7 +28,7 @@ def test_an_exposed_host_is_reached_and_reaches(pair: list[Host]) -> None:
 def test_an_exposed_host_does_not_connect_subnets_and_bridges(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--password", "secret")
-    two.launch("--password", "secret", "--http-addr", "0.0.0.0:8081", one)
+    two.launch("--password", "secret", "--http-addr", "0.0.0.0:8081", "--insecure-listeners", one)
     lab.wait_connected([one, two])
     here, there, docker = (one.container(name) for name in ("here", "there", "docker"))
     target = one.attach(there, "net:10.32.5.0/24").ip

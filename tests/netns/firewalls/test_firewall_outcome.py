@@ -219,7 +219,8 @@ def test_a_listener_on_the_port_of_the_tunnel_stays_reachable(
     host: Namespace, run: Run, boxes: Boxes, flag: str
 ) -> None:
     async def start(address: str) -> list[Problem]:
-        firewall = Firewall(kernel_plan(parse_options({flag: address}), PeerName(1)).firewall)
+        options = parse_options({flag: address, "insecure_listeners": True})
+        firewall = Firewall(kernel_plan(options, PeerName(1)).firewall)
         await firewall.start()
         await firewall.differences(complete=True)
         await firewall.stop()

@@ -92,7 +92,7 @@ def _link_over_ipv6(host: Host, other: Host) -> None:
 @contextmanager
 def whole_site() -> Iterator[Iterator[Stage]]:
     """A lab, and its stages. Each stage lasts until the next one is requested."""
-    with Lab(families="46", mode=Mode.VXLAN | Mode.ALWAYS_IPV6) as lab:
+    with Lab(families="46", mode=Mode.VXLAN | Mode.ALWAYS_IPV6 | Mode.INSECURE_LISTENERS) as lab:
         docker = Engine(lab)
         hosts = near, podman, gateway = docker.host, lab.host(kind=NewPodmanHost), lab.host()
         site = Site(lab, hosts)

@@ -66,7 +66,7 @@ def test_the_help_begins_with_ten_options_and_has_all(tulle: Run) -> None:
     assert len(re.findall(r"^  --", first, re.MULTILINE)) == 10
     shown = re.findall(r"^  (?:-\w, )?(--[\w-]+)", "\n".join([first, *others]), re.MULTILINE)
     assert len(shown) == len(set(shown))
-    assert {flag.spelling for flag in FLAGS} | {"--foreground", "--help", "--socket"} <= set(shown)
+    assert {flag.spelling for flag in FLAGS} | {"--foreground", "--help"} <= set(shown)
     assert re.findall(r"^  -.*--", others[-1], re.MULTILINE) == ["  -h, --"], "an option has no topic"
 
 
@@ -299,7 +299,7 @@ def test_the_name_of_the_executable_sets_defaults(tulle: Run, monkeypatch: pytes
 
 @pytest.mark.parametrize(
     ("words", "detects"),
-    [([], True), (["--no-detect-tls"], False), (["--tlscert", "/mine", "--tlskey", "/too"], False)],
+    [([], True), (["--no-detect-tls"], False), (["--tlscert", "/mine", "--tlscacert", "/ca"], False)],
 )
 def test_the_proxy_has_the_tls_of_the_engine_by_default(
     tulle: Run, monkeypatch: pytest.MonkeyPatch, words: list[str], detects: bool
@@ -322,7 +322,7 @@ def test_flags_override_the_environment(tulle: Run, monkeypatch: pytest.MonkeyPa
 def test_an_open_control_port_is_pointed_out(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     flags_of(monkeypatch)
     assert tulle("launch", "--http-addr", "127.0.0.1:6784").err == ""
-    assert "controls this daemon" in tulle("launch", "--http-addr", ":6784").err
+    assert "controls this daemon" in tulle("launch", "--http-addr", ":6784", "--insecure-listeners").err
 
 
 def test_every_flag_arrives(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -350,11 +350,11 @@ def test_every_flag_arrives(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None
     assert {
         name: getattr(seen[0], name)
         for name in LaunchOptions.__slots__
-        if name not in ("socket", "state_dir")
+        if name not in ("socket", "state_dir", "given")
     } == {
         name: getattr(expected, name)
         for name in LaunchOptions.__slots__
-        if name not in ("socket", "state_dir")
+        if name not in ("socket", "state_dir", "given")
     }
 
 

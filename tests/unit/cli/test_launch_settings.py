@@ -12,7 +12,7 @@ from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import daemon_process
 from tulle.cli.program_name import TULLE, WEAVE, Personality
 from tulle.cli.service import systemctl
-from tulle.config.options import LaunchOptions, parse_options
+from tulle.config.options import LaunchOptions, closed_listeners, parse_options
 
 Launch = Callable[..., LaunchOptions]
 PRIVATE = "TULLE_PUBLISHED_ADDRESSES=127.0.0.1"
@@ -125,3 +125,24 @@ def test_a_reference_in_the_environment_is_reported(
     monkeypatch.setenv("TULLE_NICKNAME", "${HOSTNAME}")
     (problem,) = launch("", "--state-dir", f"{tmp_path}/other").settings_problems
     assert "TULLE_NICKNAME" in problem
+
+
+@pytest.mark.parametrize(
+    "options", ["--http-addr :7000", "--http-addr 192.0.2.1:7000", "-H tcp://127.0.0.1:7000 --tls"]
+)
+def test_only_a_first_start_refuses_a_listener_that_makes_everybody_root(
+    launch: Launch, tmp_path: Path, options: str
+) -> None:
+    with pytest.raises(AssertionError, match="--insecure-listeners"):
+        launch("", *options.split())
+    assert not closed_listeners(launch("TULLE_INSECURE_LISTENERS=1", *options.split()))
+    assert not closed_listeners(launch("", *options.split(), personality=WEAVE))
+    (tmp_path / "state").mkdir(exist_ok=True)
+    (tmp_path / "state" / "tulle.db").touch()
+    started = launch("", *options.split())
+    assert (len(closed_listeners(started)), started.http_addr) == (1, None)
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:7000", "[::1]:7000", "/run/api.sock"])
+def test_a_local_listener_needs_no_option(launch: Launch, address: str) -> None:
+    assert str(launch("", "--http-addr", address).http_addr).endswith(address)

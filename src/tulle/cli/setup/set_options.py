@@ -35,6 +35,7 @@ _MOST_USED = (
 )
 _FOR_SPECIAL_CASES = ("name", "resume", "no_pm_qos", "plugin_v2", "bridge", "interface", "ipalloc_init")
 """Options that only the help of ``daemon run`` lists."""
+_TLS = ("tls", "tlsverify", "tlscacert", "tlscert", "tlskey", "no_detect_tls")
 _NOT_OPTIONS = {
     "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
     "invitation": "`tulle join --invitation TOKEN ADDRESS` uses a join token",
@@ -160,7 +161,7 @@ def _spelling(field: str) -> str:
 def _check(changes: Mapping[str, Value | None]) -> None:
     """Raise UsageError if the daemon would refuse the changed options."""
     from tulle.config.option_files import FILES, unreadable_files
-    from tulle.config.options import FlagError, parse_options
+    from tulle.config.options import FlagError, closed_listeners, parse_options
 
     try:
         variables = service_settings.variables()
@@ -170,6 +171,9 @@ def _check(changes: Mapping[str, Value | None]) -> None:
             **changes,
         }
         parsed = parse_options({field: value for field, value in options.items() if value is not None})
+        for closed in closed_listeners(parsed):  # one from before an upgrade must not block other changes
+            if not changes.keys().isdisjoint((closed.flag, "insecure_listeners", *_TLS)):
+                raise closed
     except FlagError as error:
         raise click.UsageError(str(error)) from None
     service.need_root("set")

@@ -28,7 +28,6 @@ from tulle.resources.policy import NOBODY
 from tulle.runtimes.docker.plugin.addresses import former_addresses
 from tulle.runtimes.docker.plugin.containers import container_repair
 from tulle.runtimes.docker.plugin.networks import network_records
-from tulle.runtimes.docker.proxy import memory, tls
 
 log = logging.getLogger(__name__)
 
@@ -70,13 +69,6 @@ KINDS = (
     RecordKind("kubernetes", json_of(msgspec.Raw), "it is read from the API server again"),
     RecordKind("docker", is_text, key="socket"),
     RecordKind(gwbridge_isolation.KIND, lambda record: IPv4Network(record.value.decode())),
-    RecordKind(
-        memory.KIND,
-        lambda record: record.value in tls.LEVELS,
-        "the API proxy listens on TCP only if it verifies clients, or has TLS options",
-        key=memory.TLS,
-        substitute=lambda _: max(tls.LEVELS),
-    ),
     RecordKind(
         network_records.KIND,
         json_of(network_records.NetworkRecord),

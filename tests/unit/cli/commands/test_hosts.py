@@ -21,16 +21,17 @@ from tulle.features.membership.schema import MoveReport
 def test_a_new_host_gets_the_settings_of_the_cluster(daemon: FakeDaemon, tmp_path: Path) -> None:
     daemon.shared_options = ["--mtu", "9000", "--trusted-subnets", "10.0.0.0/8", "--ipalloc-range", ""]
     cluster = Cluster(Client(str(tmp_path / "tulle.sock")), Event())
-    settings = cluster.invite("127.0.0.1", ExitStack(), print)
+    settings = cluster.invite("127.0.0.1", ExitStack())
     assert settings.keys() <= KNOWN
     assert {name: value for name, value in settings.items() if value is not None} == {
         "TULLE_PEERS": "127.0.0.1 192.0.2.1",  # this machine has the first one
+        "TULLE_UNAUTHENTICATED": "1",  # this cluster has no join tokens
         "TULLE_MTU": "9000",
         "TULLE_TRUSTED_SUBNETS": "10.0.0.0/8",
         "TULLE_OPTIONS": "--ipalloc-range ''",
     }
-    assert cluster.invite("203.0.113.1", ExitStack(), print)["TULLE_PEERS"] == "192.0.2.1"
-    assert cluster.invite("", ExitStack(), print)["TULLE_PEERS"] == "192.0.2.1"
+    assert cluster.invite("203.0.113.1", ExitStack())["TULLE_PEERS"] == "192.0.2.1"
+    assert cluster.invite("", ExitStack())["TULLE_PEERS"] == "192.0.2.1"
 
 
 @pytest.mark.parametrize(
@@ -43,7 +44,7 @@ def test_a_host_at_another_site_gets_no_private_address(
     client = Mock(Client)
     client.post.return_value = {"peers": ["10.1.0.2:7000", "192.0.2.3"], "invitation": "", "options": []}
     monkeypatch.setattr(Cluster, "address", lambda _cluster, caller: caller)
-    assert Cluster(client, Event()).invite(own, ExitStack(), print)["TULLE_PEERS"] == f"{own} {others}"
+    assert Cluster(client, Event()).invite(own, ExitStack())["TULLE_PEERS"] == f"{own} {others}"
 
 
 @pytest.mark.parametrize("command", ["add", "upgrade"])

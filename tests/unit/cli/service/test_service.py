@@ -711,6 +711,17 @@ def test_set_shows_the_mistakes_of_the_file(
     assert mistake in capsys.readouterr().err
 
 
+def test_set_refuses_only_a_new_listener_that_would_stay_closed(
+    systemd: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(TULLE, ["set", "--http-addr", ":7000"]) == 2
+    assert "--insecure-listeners" in capsys.readouterr().err
+    service_settings.change_settings({"TULLE_HTTP_ADDR": ":7000"})  # from before an upgrade
+    assert run(TULLE, ["set", "--nickname", "h1"]) == 0
+    assert run(TULLE, ["set", "--insecure-listeners"]) == 0
+    assert run(TULLE, ["set", "--unset", "insecure-listeners"]) == 2
+
+
 def test_set_lists_the_peers(systemd: Path, capsys: pytest.CaptureFixture[str]) -> None:
     service_settings.change_settings({"TULLE_PEERS": "h2 h3"})
     assert run(TULLE, ["set"]) == 0

@@ -6,9 +6,7 @@ from tulle.events import Save
 from tulle.host.state.store import Record
 
 KIND = "docker-proxy"
-TLS = "tls"
-"""The key for how strictly TCP clients were last checked. All other keys are container IDs, with the time of
-the last start at which the proxy attached the container."""
+"""The keys are container IDs, with the time of the last start at which the proxy attached the container."""
 
 
 class ProxyMemory:

@@ -33,8 +33,8 @@ from tulle.runtimes.docker.client import DockerClient, Event, Summary
 from tulle.runtimes.docker.daemon_api import DaemonApi
 from tulle.runtimes.docker.proxy.create_request import JoinOptions, addresses_wanted
 from tulle.runtimes.docker.proxy.handler import Handler
-from tulle.runtimes.docker.proxy.memory import TLS, ProxyMemory
-from tulle.runtimes.docker.proxy.tls import GIVE_TLS, ServerTls
+from tulle.runtimes.docker.proxy.memory import ProxyMemory
+from tulle.runtimes.docker.proxy.tls import GIVE_TLS, ServerTls, Unverified
 from tulle.runtimes.docker.start_gate import StartGate
 
 log = logging.getLogger(__name__)
@@ -52,7 +52,7 @@ class Proxy:
         addresses: Sequence[ListenAddress],
         memory: ProxyMemory,
     ) -> None:
-        self._memory = memory  # stores the TLS settings, and by container ID its last attached start
+        self._memory = memory  # by container ID, its last attached start
         self._daemon = daemon
         self._engine = engine
         self._joining = joining  # how new containers are connected; ``options`` are the proxy's flags
@@ -70,7 +70,7 @@ class Proxy:
     async def start(self) -> None:
         """Open the sockets. At boot, those for TCP may wait for the engine. Raises UserError or OSError."""
         if self._tcp_addresses:
-            self._tls = ServerTls(self._joining.options, self._memory)
+            self._tls = ServerTls(self._joining.options)
             with suppress(UserError):  # reported once the engine responds
                 await self._tls.follow_engine(self._engine.socket)
         await self._gate.start()
@@ -79,7 +79,7 @@ class Proxy:
                 if isinstance(address, UnixAddress):
                     reopen = partial(self._open_again, address)  # if another process removes the file
                     self._tasks.spawn(keep_socket_file(address.path, self._open(address), reopen))
-                elif self._tls is not None and self._tls.is_known():
+                elif self._tls is not None and self._tls.may_serve():
                     self._open(address)
         except BaseException:
             await self.stop()
@@ -103,7 +103,7 @@ class Proxy:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """Docker has listed its containers: forget removed ones, and copy the engine's settings again."""
-        for removed in self._memory.values.keys() - {TLS, *(container.id for container in containers)}:
+        for removed in self._memory.values.keys() - {container.id for container in containers}:
             self._memory.put(removed, None)
         self._open_to_users_of_engine()
         self._tasks.spawn(self._read_userns_remap())
@@ -123,8 +123,10 @@ class Proxy:
             except UserError as error:
                 for listening in self._listeners.keys() & self._tcp_addresses:
                     await self._close(listening)
-                effect += ", so it does not listen on TCP"
-                failures.report("proxy on TCP", Code.DOCKER_SERVICE_FAILED, effect, error, remedy)
+                code, effect = Code.DOCKER_SERVICE_FAILED, f"{effect}, so it does not listen on TCP"
+                if isinstance(error, Unverified):
+                    code, effect = Code.LISTENER_CLOSED, "the Docker API proxy does not listen on TCP"
+                failures.report("proxy on TCP", code, effect, error, remedy)
             else:
                 failures.cured("proxy on TCP")
 

@@ -10,44 +10,51 @@ from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.problems import Code
 from tulle.runtimes.docker.engine_settings import find_engine, start_time, tls_of
-from tulle.runtimes.docker.proxy.memory import TLS, ProxyMemory
 
 GIVE_TLS = (
     "give it --tlsverify, --tlscacert, --tlscert and --tlskey with `tulle set`, or --no-detect-tls to admit"
     " every client as root"
 )
 _WORK = "proxy certificate"
-LEVELS = _OPEN, _ENCRYPTED, _VERIFIED = b"0", b"1", b"2"
-"""How strictly clients are checked, in ascending order."""
+
+
+class Unverified(UserError):
+    """The TLS settings admit every client, and the user has not chosen that."""
 
 
 class ServerTls:
     """The proxy's TLS context, from its own options or the engine's. It is reloaded when its files change.
 
-    Only the proxy's own options can make it less strict. Raises UserError for unusable files.
+    Raises UserError for unusable files.
     """
 
-    def __init__(self, options: ProxyOptions, memory: ProxyMemory) -> None:
-        self._options, self._memory = options, memory  # ``memory`` stores values across restarts
-        self._copies_engine = options.detect_tls
+    def __init__(self, options: ProxyOptions) -> None:
+        self._own = self._options = options
         self._context = server_context(options)
         self._loaded: list[int] = []
         """The change times of the files at the last reload."""
         self._engine: tuple[Path, str] | None = None
         """The dockerd whose options were copied, and its start time."""
-        if not self._copies_engine:
-            self._note_strictness()
 
-    def is_known(self) -> bool:
-        """Whether the TLS options are current. Options copied from dockerd expire with that process."""
-        if not self._copies_engine:
+    def may_serve(self) -> bool:
+        """Whether the TLS options are current, and verify clients unless the user has chosen otherwise."""
+        return self._is_known() and bool(self._options.tlscacert or self._own.may_admit_anybody)
+
+    def _is_known(self) -> bool:
+        """Options copied from dockerd expire with that process."""
+        if not self._own.detect_tls:
             return True
         return self._engine is not None and start_time(self._engine[0]) == self._engine[1]
 
     async def follow_engine(self, engine_socket: str) -> None:
-        """Copy the TLS options of a new engine. Raises UserError if they are unknown or unusable."""
-        if self.is_known():
-            return
+        """Copy the TLS options of a new engine. Raises UserError unless the proxy ``may_serve`` then."""
+        if not self._is_known():
+            await self._copy(engine_socket)
+        if not self.may_serve():
+            whose = "Docker's TLS settings, which it copies," if self._own.detect_tls else "its TLS settings"
+            raise Unverified(f"{whose} verify no certificates, so every client would be root")
+
+    async def _copy(self, engine_socket: str) -> None:
         process = await asyncio.to_thread(find_engine, engine_socket)
         if process is None or (started := start_time(process)) is None:
             raise UserError(f"no dockerd process that serves {engine_socket} was found")
@@ -57,22 +64,10 @@ class ServerTls:
         if "tlsverify" not in copied:  # with `--tlsverify=false`, dockerd ignores its CA
             copied.pop("tlscacert", None)
         options = ProxyOptions(**copied) if has_tls else ProxyOptions()
-        # An administrator who takes Docker off TCP removes its TLS options too. That must not open the proxy.
-        # So the proxy keeps its stricter options. After a restart it knows only their level, and raises an
-        # error. Their paths are not stored, because they can contain a process ID that is reused.
-        required = self._memory.values.get(TLS, _OPEN)
-        if _strictness(options) >= required:
-            self._context, self._options = server_context(options), options
-        elif _strictness(self._options) < required:
-            raise UserError("they are less strict than the proxy's former TLS settings")
-        self._engine = process, started
-        self._note_strictness()
-
-    def _note_strictness(self) -> None:
-        self._memory.put(TLS, _strictness(self._options))
-        if self._options.tlscacert or self._options.no_detect_tls:
+        self._context, self._options, self._engine = server_context(options), options, (process, started)
+        if options.tlscacert or not self._own.may_admit_anybody:
             failures.cured(Code.PROXY_OPEN)
-        else:
+        else:  # the user may rely on Docker's settings
             effect, cause = "every TCP client of the Docker API proxy is root", "it verifies no certificates"
             failures.report(Code.PROXY_OPEN, Code.PROXY_OPEN, effect, cause, GIVE_TLS)
 
@@ -92,12 +87,6 @@ class ServerTls:
                 _WORK, Code.DOCKER_SERVICE_FAILED, effect, error, "correct the files, and connect again"
             )
         return self._context
-
-
-def _strictness(options: ProxyOptions) -> bytes:
-    if options.tlscacert:
-        return _VERIFIED
-    return _ENCRYPTED if options.has_tls_options else _OPEN
 
 
 def server_context(options: ProxyOptions) -> ssl.SSLContext | None:

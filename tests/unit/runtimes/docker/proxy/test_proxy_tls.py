@@ -20,6 +20,7 @@ from tulle.config.proxy_options import ProxyOptions
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
 from tulle.host.sockets.streams import PlainStream, Stream, TlsStream, copy
+from tulle.problems import Code
 from tulle.runtimes.docker.proxy import tls
 from tulle.runtimes.docker.proxy.tls import server_context
 
@@ -182,7 +183,7 @@ async def test_renewed_certificates_apply_without_a_restart(tmp_path: Path, cert
     live.mkdir()
     make_certificates(live, LOCAL)
     files = {"tlscert": str(live / "server.pem"), "tlskey": str(live / "server-key.pem")}
-    async with proxied(tmp_path, proxy_listen=(TcpAddress(LOCAL, port),), **files):
+    async with proxied(tmp_path, proxy_listen=(TcpAddress(LOCAL, port),), insecure_listeners=True, **files):
         for name, authority in (("server.pem", live), ("server-key.pem", certificates)):
             shutil.copy(certificates / name, live)
             (await dialled(port, client_context(authority, None))).close()
@@ -225,8 +226,7 @@ async def test_tls_of_an_engine_that_starts_after_the_proxy(
             await serves_plaintext(port)
         assert not await listens()
         restart_engine("--debug")
-        assert await listens()
-        assert await serves_plaintext(port)
+        assert not await listens()
 
         files = (
             f"--tlscacert={live}/ca.pem",
@@ -234,14 +234,25 @@ async def test_tls_of_an_engine_that_starts_after_the_proxy(
             f"--tlskey={live}/server-key.pem",
         )
         restart_engine("--tls", *files)
-        assert not await serves_plaintext(port)  # even before the daemon has noticed the restart
         assert not await listens()
         shutil.copytree(certificates, live)
-        for flags in (("--tls", *files), ()):  # an engine that drops its TLS does not open the proxy
-            restart_engine(*flags)
-            assert await listens()
-            assert not await serves_plaintext(port)
-            (await dialled(port, client_context(certificates, "client"))).close()
+        assert await listens()
+        assert not await serves_plaintext(port)
+        (await dialled(port, client_context(certificates, "client"))).close()
+
+        restart_engine()
+        assert not await serves_plaintext(port)  # even before the daemon has noticed the restart
+        assert not await listens()
+
+
+async def test_own_tls_options_without_a_ca_open_no_listener(tmp_path: Path, certificates: Path) -> None:
+    port, files = free_port(), {name: str(certificates / file) for name, file in SERVER.items()}
+    async with proxied(tmp_path, proxy_listen=(TcpAddress(LOCAL, port),), **files) as made:
+        assert made.proxy._tls is not None
+        await made.proxy._reconcile_tcp(made.proxy._tls)
+        assert Code.LISTENER_CLOSED in [problem.code for problem in failures.problems()]
+        with pytest.raises(ConnectionRefusedError):
+            await serves_plaintext(port)
 
 
 async def test_plain_tcp_needs_no_engine_if_the_user_asks_for_it(tmp_path: Path) -> None:

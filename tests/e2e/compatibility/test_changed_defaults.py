@@ -1,0 +1,137 @@
+"""Clusters of the previous release that rely on a default which has changed keep their mesh in an upgrade."""
+
+import shlex
+import socket
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from e2e.releases import PASSWORD, ReleasedHost, released_host
+from e2e.weave_lab import THEIR_CONTAINER, dialled, weave_peer
+from lab import Host, Lab, wait_until
+from testlib.problem_codes import provoked
+from tulle.problems import Code
+
+API_PORT = 7003
+
+
+class OldCluster:
+    """Two hosts of the previous release with a container each. The lab adds no option to their commands."""
+
+    def __init__(self, lab: Lab, *options: str) -> None:
+        self.options = options
+        self.hosts = first, second = released_host(lab), released_host(lab)
+        first.tulle("daemon", "run", *options)
+        second.tulle("daemon", "run", *options, first.address)
+        self.boxes = [host.container("box") for host in self.hosts]
+        self.addresses = [host.attach(box).ip for host, box in zip(self.hosts, self.boxes, strict=True)]
+        self.wait_for_mesh()
+
+    def wait_for_mesh(self) -> None:
+        for host in self.hosts:
+            wait_until(lambda host=host: is_connected(host), what="the hosts are connected")
+        wait_until(lambda: self.boxes[0].pings(self.addresses[1]), what="their containers reach each other")
+
+    def upgrade(self, after_each: Callable[[ReleasedHost], None] = lambda _: None) -> None:
+        """Restart one host after the other, with the same command as before."""
+        first, second = self.hosts
+        for host, peers in ((first, ()), (second, (first.address,))):
+            host.tulle("daemon", "stop")
+            host.upgraded = True
+            host.tulle("daemon", "run", *self.options, *peers)
+            self.wait_for_mesh()
+            assert str(Code.OPTIONS_DIFFER) not in codes(host)
+            after_each(host)
+
+
+def is_connected(host: Host) -> bool:
+    connections = host.report()["Router"]["Connections"] or ()
+    return any(connection["State"] == "established" for connection in connections)
+
+
+def codes(host: Host) -> set[str]:
+    return {problem["Code"] for problem in host.report()["Problems"] or ()}
+
+
+def has_ipv6(host: Host) -> bool:
+    box = host.container("new")
+    host.attach(box)
+    return "fd74:" in box.run("ip", "-6", "address").stdout
+
+
+def test_an_unauthenticated_cluster_with_the_default_ipv6(lab: Lab) -> None:
+    cluster = OldCluster(lab, "--mtu", "1300")
+    cluster.upgrade()
+    new = lab.host()
+    new.tulle("join", "--unauthenticated", cluster.hosts[0].address)
+    for host in (*cluster.hosts, new):
+        assert has_ipv6(host)
+        assert not host.report()["Router"]["Encryption"]
+
+
+def test_a_cluster_whose_first_host_is_not_set_up(lab: Lab) -> None:
+    """``test_not_set_up.py`` checks its firewall."""
+    cluster = OldCluster(lab)
+    cluster.upgrade()
+    cluster.hosts[0].tulle("cluster", "encrypt", "--yes")
+    cluster.wait_for_mesh()
+    assert all(host.report()["Router"]["Encryption"] for host in cluster.hosts)
+
+
+@pytest.mark.parametrize("password", ["${CLUSTER_PASSWORD}", "$(cat /etc/secret)"])
+def test_a_password_that_is_a_reference_keeps_its_bytes(lab: Lab, password: str) -> None:
+    cluster = OldCluster(lab, "--password", password)
+    cluster.upgrade()
+    first, new = cluster.hosts[0], lab.host()
+    assert "`tulle cluster rotate`" in provoked(Code.PASSWORD_IS_COMMENT, first.report())
+    assert "join token" in new.refuses("daemon", "run", "--password", password, first.address).stderr
+    new.tulle(*shlex.split(first.tulle("host", "invite"))[1:])
+    first.tulle("cluster", "rotate")
+    assert str(Code.PASSWORD_IS_COMMENT) not in codes(first)
+
+
+def test_open_listeners_close_and_are_reported(lab: Lab) -> None:
+    cluster = OldCluster(lab, "--password", PASSWORD, "--http-addr", f"0.0.0.0:{API_PORT}")
+
+    def listens(host: Host) -> bool:
+        with host.socket(kind=socket.SOCK_STREAM) as client:
+            return not client.connect_ex((str(host.address), API_PORT))
+
+    assert all(map(listens, cluster.hosts))
+    cluster.upgrade()
+    for host in cluster.hosts:
+        assert not listens(host)
+        assert "--insecure-listeners" in provoked(Code.LISTENER_CLOSED, host.report())
+    cluster.options += ("--insecure-listeners",)
+    cluster.upgrade()
+    assert all(listens(host) and str(Code.LISTENER_CLOSED) not in codes(host) for host in cluster.hosts)
+
+
+def test_a_weave_net_peer_still_connects(lab: Lab) -> None:
+    cluster, theirs = OldCluster(lab, "--password", PASSWORD), lab.host()
+
+    def connect(host: Host) -> None:
+        with weave_peer(theirs, PASSWORD) as peer:
+            dialled(peer, theirs, host)
+            wait_until(lambda: cluster.boxes[0].pings(THEIR_CONTAINER), what="its container answers")
+
+    cluster.upgrade(after_each=connect)
+    new = lab.host()
+    new.tulle(*shlex.split(cluster.hosts[0].tulle("host", "invite"))[1:])
+    connect(new)
+
+
+@pytest.mark.parametrize(
+    ("order", "mode"), [(1, "always"), (-1, "on-request")], ids=["new joins old", "old joins new"]
+)
+def test_join_works_between_the_releases(lab: Lab, order: int, mode: str) -> None:
+    hosts: Sequence[Host] = [released_host(lab), lab.host()][::order]
+    first, second = hosts
+    first.tulle("init")
+    second.tulle(*shlex.split(first.tulle("host", "invite"))[1:])
+    box, address = first.container("box"), second.attach(second.container("box")).ip
+    first.attach(box)
+    wait_until(lambda: box.pings(address), what="their containers reach each other")
+    for host in hosts:
+        assert host.report()["ContainerIPv6"] == mode
+        assert str(Code.OPTIONS_DIFFER) not in codes(host)
