@@ -1,6 +1,4 @@
-"""Words the problems that keep a Docker engine's containers from using the cluster's networks, for
-``status``.
-"""
+"""The messages of ``status`` for a Docker engine whose containers cannot use the cluster's networks."""
 
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
@@ -20,15 +18,20 @@ from tulle.runtimes.docker.plugin.socket.responder import NOT_READY
 def renamed_network(name: str, here: str, listed: Collection[ListedNetwork]) -> Problem:
     """The cluster's network ``name`` is called ``here`` in this engine."""
     named, first = {network.name: network for network in listed}, ""
+    facts = f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}."
+    # For a Compose service, `network connect` would add no service name, and last only until its next update.
+    if name in named and (project := compose_project(named[name].labels)):
+        remedy = (
+            f"To move the project {project} to it, set `driver: tulle` in its file, and run"
+            " `docker compose down` and then `docker compose up -d` in its directory"
+        )
+        return Problem(Code.NETWORK_RENAMED, facts, remedy)
     if here in named and named[name].overlaps(named[here]):
         first = (
             f"`docker network disconnect {name} CONTAINER`, because they have the same addresses, and then "
         )
-    return Problem(
-        Code.NETWORK_RENAMED,
-        f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}.",
-        f"To join that, run {first}`docker network connect {here} CONTAINER`",
-    )
+    remedy = f"To join that, run {first}`docker network connect {here} CONTAINER`"
+    return Problem(Code.NETWORK_RENAMED, facts, remedy)
 
 
 def unusable_network(name: str, error: Exception, remedy: str = "") -> Problem:

@@ -300,6 +300,9 @@ async def test_an_engine_keeps_its_own_network_of_that_name(engine: FakeEngine) 
     assert engine.ours.renamed() == {"shop": "shop.tulle"}
     said = provoked_alone(Code.NETWORK_RENAMED, engine.problems())
     assert "docker network connect shop.tulle" in said
+    engine.there["own"]["Labels"] = {"com.docker.compose.project": "shop"}
+    await engine.synchronize()
+    assert "`docker compose down` and then" in provoked_alone(Code.NETWORK_RENAMED, engine.problems())
 
     del engine.there["own"]
     (record,) = engine.known.all()
