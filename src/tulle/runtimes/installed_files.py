@@ -90,6 +90,12 @@ class InstalledFiles:
             )
             for path, reason in self._unreadable.items()
         ]
+        outdated += [
+            Problem(
+                Code.SETTING_IGNORED, f"the option {option} of the Podman network {name} is ignored", advice
+            )
+            for name, option, advice in self._podman.ignored
+        ]
         return outdated + [
             Problem(
                 Code.NETWORK_RENAMED,

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from tulle.networks.network import SHARED, Network
 from tulle.runtimes.engine_files import EngineFiles, names_here, read_networks
+from tulle.runtimes.netavark.networks import changed_settings
 from tulle.runtimes.podman import storage
 
 log = logging.getLogger(__name__)
@@ -48,6 +49,8 @@ class PodmanFiles:
         """The isolated networks that Podman has, by their names there."""
         self.unreadable: dict[Path, str] = {}
         """The files that the last update left as they are, each with the reason."""
+        self.ignored: list[tuple[str, str, str]] = []
+        """The options in these files that have no effect: the network, the option, and what to do instead."""
         self._calls_plugins_cache: dict[tuple[Path, float], bool] = {}
         """Whether netavark calls plugins, by its path and modification time."""
 
@@ -119,6 +122,7 @@ class PodmanFiles:
         installed = {path.stem: description for path, description in described.items()}
         others = {"podman", *(name for name in installed if installed[name].get("driver") != "tulle")}
         ours = installed.keys() - others
+        self.ignored = [(name, *each) for name in sorted(ours) for each in changed_settings(installed[name])]
         wanted = names_here(networks, self._shared, others, ours)
         for name in ours - {self._shared, *wanted}:
             self._files.change(directory / f"{name}.json", None)

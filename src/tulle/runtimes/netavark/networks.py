@@ -1,6 +1,6 @@
 """Translates the networks that users create in Podman. Options that tulle does not support are rejected."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -79,6 +79,15 @@ def is_same(wanted: NetworkRequest, there: Network) -> bool:
         and (not other_options or chosen == [there.mtu, there.multicast, there.closed])
         and options.ipv6(wanted.options, default=there.ipv6) == there.ipv6
     )
+
+
+def changed_settings(description: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """The options without effect that a network's file has got later, each with what to do instead.
+
+    ``podman network update`` changes the file without calling the plugin.
+    """
+    servers, routes = description.get("network_dns_servers"), description.get("routes")
+    return list(_without_effect(CreatedNetwork("", network_dns_servers=servers, routes=routes)))
 
 
 def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
