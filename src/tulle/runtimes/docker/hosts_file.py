@@ -3,10 +3,12 @@
 Docker writes the file whenever the container starts.
 """
 
+import errno
 from collections.abc import Sequence
 from ipaddress import IPv4Interface
 from pathlib import Path
 
+from tulle import remedies
 from tulle.core.containers.attachments import Attachment
 from tulle.host.concurrency import failures
 from tulle.host.containers.etc_hosts import rewrite_hosts
@@ -42,7 +44,8 @@ def write_attached_hosts(found: Inspected, record: Attachment) -> None:
             addresses = [IPv4Interface(address) for host, address in record.extra_hosts if host == name]
             rewrite_hosts(Path(found.hosts_path), [name], addresses)
     except OSError as error:
-        _report(found, error, "restart the container")
+        is_read_only = error.errno == errno.EROFS
+        _report(found, error, remedies.WRITABLE_DATA_ROOT if is_read_only else "restart the container")
     else:
         failures.cured("hosts file", of=found.id)
 

@@ -57,6 +57,12 @@ def test_no_unit_hides_the_python_that_uv_keeps_in_the_home_directory() -> None:
         assert "ProtectHome=tmpfs" not in unit
 
 
+def test_the_daemon_can_write_hosts_files_in_the_usual_data_roots_of_docker() -> None:
+    settings = service.units_for("/opt/pipx/bin/tulle")["tulle.service"].splitlines()
+    assert not [line for line in settings if line.startswith("ProtectHome=")]
+    assert any(line.startswith("ReadWritePaths=") and "-/usr/local" in line.split() for line in settings)
+
+
 def test_other_users_cannot_read_a_join_token(machine: Path) -> None:
     settings = machine / "default"
     settings.touch()

@@ -5,12 +5,14 @@ host name then has no IPv4 address.
 Docker may append to the file at any time, so a line is overwritten in place, with the same length.
 """
 
-import logging
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from tulle import remedies
 from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.host.concurrency import failures
 from tulle.networks.endpoints import Endpoint
+from tulle.problems import Code
 from tulle.runtimes.docker.client import Info
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecords
 
@@ -18,8 +20,7 @@ AFFECTED_VERSIONS = ("28.", "29.0.")
 _MAPPED = "::ffff:"
 _MAX_SIZE = 1 << 18
 """Bytes that are searched: a container can write to its hosts file."""
-
-log = logging.getLogger(__name__)
+_FAILURE = "mapped addresses"
 
 
 class MappedAddresses:
@@ -86,7 +87,11 @@ def _overwrite(path: Path, old: bytes, new: bytes) -> bool:
             if offset >= 0:
                 file.seek(offset)
                 file.write(new)
+                failures.cured(_FAILURE)
             return offset >= 0
+    except FileNotFoundError:
+        return False
     except OSError as error:
-        log.debug("%s was not changed: %s", path, error)
+        effect = "the host names of new Docker containers lack their IPv4 addresses"
+        failures.report(_FAILURE, Code.SETTING_UNAPPLIED, effect, error, remedies.WRITABLE_DATA_ROOT)
         return False
