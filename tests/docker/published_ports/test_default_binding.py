@@ -3,7 +3,7 @@
 import json
 
 from lab import Lab, wait_until
-from lab.engines import Engine, joined_engines
+from lab.engines import IMAGE, Engine, joined_engines
 from testlib.boxes import Box, start
 from tulle.runtimes.docker.engine_settings import HOST_BINDING
 
@@ -22,6 +22,8 @@ def test_open_ports_are_reported_until_their_containers_restart(lab: Lab) -> Non
         host.relaunch()
         wait_until(lambda former=former: f"`ports` of tulle are open at {former}" in host.view("status"))
         assert host.try_tulle("status", "--check").returncode
+        new = engine.docker("run", "-d", "--network", "tulle", "-p", "80", IMAGE, "sleep", "999", check=False)
+        assert f"would be open at {former}" in new.stderr
         engine.docker("restart", "--time=0", box.name)
         assert f"{binding}:" in engine.docker("port", box.name).stdout
 
@@ -29,6 +31,23 @@ def test_open_ports_are_reported_until_their_containers_restart(lab: Lab) -> Non
     assert not box.sees(client)
     engine.run("public", options=["--network", "tulle", "-p", f"{host.address}::80"])
     wait_until(lambda: Box(engine, "public").sees(client, on="tulle"))
+    assert "are open at" not in host.view("status")
+
+
+def test_ports_at_the_default_binding_are_no_problem(lab: Lab) -> None:
+    """The container's bridge has the ports, and docker_gwbridge does not even exist."""
+    engine = Engine(lab)
+    host = engine.host
+    engine.start()
+    settings = {"default-network-opts": {"bridge": {HOST_BINDING: str(host.address)}}}
+    (host.private("/etc/docker") / "daemon.json").write_text(json.dumps(settings))
+    host.launch()
+    engine.wait_network()
+    engine.docker("network", "create", f"--opt={HOST_BINDING}={host.address}", "front")
+    engine.docker("network", "create", "--driver", "tulle", "--internal", "back")
+    engine.run("web", options=["--network", "front", "-p", "8080:80"])
+    engine.docker("network", "connect", "back", "web")
+    wait_until(lambda: "web.back" in host.tulle("status", "dns"), what="tulle has inspected the container")
     assert "are open at" not in host.view("status")
 
 

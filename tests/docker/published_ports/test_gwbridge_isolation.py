@@ -1,6 +1,8 @@
 """docker_gwbridge does not make Docker filter all bridges, and still keeps a later swarm's overlays apart."""
 
+import itertools
 import socket
+import time
 from typing import Any
 
 import pytest
@@ -10,7 +12,7 @@ from lab.engines import Engine
 from lab.namespace import run
 from lab.saved_firewall import assert_loads_at_boot
 from testlib.boxes import Box, exchange, start
-from tulle.runtimes.docker.plugin.containers.gwbridge import LABEL
+from tulle.runtimes.docker.plugin.containers.gwbridge import JOIN_TIME, LABEL
 
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 OPTION = "com.docker.network.bridge."
@@ -148,6 +150,35 @@ def test_the_bridge_of_an_earlier_version_is_replaced_when_it_is_unused(lab: Lab
     wait_until(lambda: box.sees(host))
     assert "enable_icc" not in host.view("status")
     assert filters_bridges(engine), "others may need it"
+
+
+def test_the_bridge_is_not_replaced_while_docker_is_about_to_use_it(lab: Lab) -> None:
+    """Docker connects a container to the bridge only after the driver's ``Join``, which this test calls."""
+    engine = stock_engine(lab)
+    options = "-o", f"{OPTION}name=docker_gwbridge", "-o", f"{OPTION}enable_icc=false"
+    engine.docker("network", "create", "--subnet", "172.16.212.0/22", *options, "docker_gwbridge")
+    former = gwbridge(engine)["Id"]
+    engine.run("user", options=["--network", "docker_gwbridge"])
+    launch(engine)
+    network = engine.api("GET", "/networks/tulle")[1]["Id"]
+
+    def join(number: int) -> None:
+        endpoint = {"NetworkID": network, "EndpointID": str(number) * 64}
+        engine.call_driver(
+            "NetworkDriver.CreateEndpoint", **endpoint, Interface={"Address": f"10.32.9.{number}/12"}
+        )
+        engine.call_driver("NetworkDriver.Join", **endpoint, SandboxKey="")
+
+    for number in itertools.count(1, 2):  # on a slow machine, the first container's time may run out
+        began = time.monotonic()
+        join(number)
+        engine.docker("rm", "--force", "user")
+        join(number + 1)
+        if time.monotonic() < began + JOIN_TIME:
+            break
+        former = gwbridge(engine)["Id"]
+        engine.run("user", options=["--network", "docker_gwbridge"])
+    assert gwbridge(engine)["Id"] == former
 
 
 def test_the_bridge_of_an_administrator_gets_no_rules(lab: Lab) -> None:

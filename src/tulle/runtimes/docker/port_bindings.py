@@ -33,14 +33,14 @@ def public_ports(container: Inspected) -> PortRanges:
     return port_ranges((match[2], int(match[1])) for match in map(_PORT.fullmatch, public) if match)
 
 
-def is_public_by_default(container: Inspected) -> bool:
-    """Whether Docker has opened a port to other machines because the user has specified no address."""
-    requested = container.host_config.port_bindings or {}
-    return any(
-        any(not is_loopback(binding.host_ip) for binding in bindings or ())
-        and any(not binding.host_ip for binding in requested.get(port) or [PortBinding()])
-        for port, bindings in (container.network_settings.ports or {}).items()
-    )
+def default_bindings(container: Inspected) -> tuple[str, ...]:
+    """The addresses, except the loopback, that Docker has chosen because the user specified none."""
+    requested, chosen = container.host_config.port_bindings or {}, set[str]()
+    for port, bindings in (container.network_settings.ports or {}).items():
+        specified = {binding.host_ip for binding in requested.get(port) or [PortBinding()]}
+        if "" in specified:
+            chosen |= {binding.host_ip for binding in bindings or ()} - specified
+    return tuple(sorted(address for address in chosen if not is_loopback(address)))
 
 
 def is_loopback(address: str) -> bool:

@@ -132,7 +132,9 @@ class Plugin:
         )
         self._names = EndpointNames(engine, containers, self._networks, self._ipam, refresh)
         self.gwbridge_isolation = GwbridgeIsolation(records, keep)
-        self._gwbridge = Gwbridge(engine, self._container_subnets, self.gwbridge_isolation)
+        self._gwbridge = Gwbridge(
+            engine, self._container_subnets, self.gwbridge_isolation, containers, self._has_network
+        )
         self._driver = Driver(
             self._networks,
             self._ipam,
@@ -354,11 +356,14 @@ class Plugin:
         elif before is not None and before.lacks_network and not after.lacks_network:
             self._rechecks.request(self._adopt_running)
 
+    def _has_network(self, name: str) -> bool:
+        return any(network.name == name for network in self._reconciler.listed)
+
     def problems(self) -> list[Problem]:
         """What keeps Docker containers from joining networks."""
         problems = self._isolated.problems() if self._isolated is not None else []
         problems += self._reconciler.status.problems() + self.repair.problems()
-        problems += self._gwbridge.problems(self._containers.inventory)
+        problems += self._gwbridge.problems()
         if self._options.no_dns:
             problems += second_addresses(self._networks, self._driver.endpoints())
         listed = self._reconciler.listed

@@ -51,14 +51,18 @@ class StartCheck:
         """Raise UserError if the container that joins with this endpoint must not start."""
         if not any(map(self._may_be_refused, self._inventory)):
             return
-        try:
-            async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
-                container = await self._identify(request)
-        except (UserError, TimeoutError) as error:
-            log.info("a container starts without checks, because it is not identified: %r", error)
-            return
+        container = await self.identify(request)
         if container is not None and (reason := self._refusal(container)):
             raise UserError(reason, 403)
+
+    async def identify(self, request: EndpointReference) -> ContainerInfo | None:
+        """The container that joins with this endpoint; None if Docker does not tell."""
+        try:
+            async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
+                return await self._identify(request)
+        except (UserError, TimeoutError) as error:
+            log.info("a container starts without checks, because it is not identified: %r", error)
+            return None
 
     def _may_be_refused(self, container: ContainerInfo) -> bool:
         if container.runtime is not Runtime.DOCKER:
