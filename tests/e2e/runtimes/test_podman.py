@@ -347,3 +347,27 @@ def test_published_ports_over_both_ip_versions(lab: Lab) -> None:
     one.run("nft", "flush", "ruleset")
     one.relaunch()
     wait_until(lambda: port_answers(two, ipv6, 8080), what="the next daemon publishes the ports again")
+
+
+def test_a_port_answers_while_its_container_routes_through_a_vpn_container(lab: Lab) -> None:
+    one, client = lab.host(kind=NewPodmanHost), lab.host()
+    one.launch()
+    one.start_container(
+        "vpn", "--network", "tulle", "--sysctl", "net.ipv4.ip_forward=0"
+    )  # a closed kill switch
+    one.start_container("app", "--network", "tulle", "--cap-add", "NET_ADMIN", "-p", "8080:80")
+    one.podman("exec", "-d", "app", "sh", "-c", SERVER)
+    (vpn,) = wait_until(lambda: one.knows("vpn"))
+    one.in_container("app", "ip", "route", "replace", "default", "via", str(vpn))
+    wait_until(lambda: port_answers(client, one.address, 8080), what="replies bypass the VPN")
+
+
+def test_a_setting_from_podman_network_update_is_reported(lab: Lab) -> None:
+    """Podman changes the network's file without calling the plugin."""
+    one = lab.host(kind=NewPodmanHost)
+    one.launch()
+    wait_until(lambda: not one.podman("network", "exists", "tulle", check=False).returncode)
+    one.podman("network", "update", "--dns-add", "192.0.2.53", "tulle")
+    wait_until(lambda: "--dns of the Podman network tulle is ignored" in one.view("status"))
+    one.podman("network", "update", "--dns-drop", "192.0.2.53", "tulle")
+    wait_until(lambda: "is ignored" not in one.view("status"))

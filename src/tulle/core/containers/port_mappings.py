@@ -23,6 +23,7 @@ from tulle.host.nftables import nft
 from tulle.host.nftables.owned_table import OwnedTable, Table
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Endpoint
+from tulle.networks.port_ranges import PortRanges, port_ranges
 from tulle.resources.published_ports import Backend, Port
 
 Addresses = dict[int, IPv4Address]
@@ -73,6 +74,7 @@ class PortMappings:
         async with self._changing:
             self._published[endpoint.veth] = wanted
             await uncancelled(self._apply(endpoint.veth))
+        self._veths.exempt_replies(endpoint, _container_side(ports))
 
     async def absent(self, veth: str) -> None:
         """Withdraw the ports of a container. Raises OSError."""
@@ -127,6 +129,15 @@ class PortMappings:
             if endpoint is not None and veth in self._published:  # otherwise it has exited meanwhile
                 self._published[veth] = _Publication(self._reachable(endpoint), self._published[veth].ports)
                 await self._apply(veth)
+
+
+def _container_side(ports: Iterable[Published]) -> PortRanges:
+    return port_ranges(
+        (protocol, port.container_port + offset)
+        for port in ports
+        for protocol in port.protocol.split(",")
+        for offset in range(port.range)
+    )
 
 
 async def _move_udp_clients(ports: Sequence[Published], addresses: Collection[IPv4Address]) -> None:

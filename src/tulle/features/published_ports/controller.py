@@ -18,7 +18,6 @@ from tulle.features.published_ports.local_servers import HostListeners, LocalBac
 from tulle.features.published_ports.planner import Plan, PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause, Obstacle, PortStatus
 from tulle.host.concurrency.checks import Check
-from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.node.node import Node
 from tulle.resources.published_ports import Backend, Port, Service
@@ -30,13 +29,13 @@ CHECK_INTERVAL = 2.0
 
 
 class PublishedPortsController:
-    """``status`` has the result of the last update. ``veths``: the containers of this host."""
+    """``status`` has the result of the last update."""
 
     def __init__(
-        self, node: Node, planner: PortPlanner, published: PublishedPortsTable, veths: Veths
+        self, node: Node, planner: PortPlanner, published: PublishedPortsTable, backends: LocalBackends
     ) -> None:
         self._node, self._planner, self._published = node, planner, published
-        self._listeners, self._local_backends = HostListeners(), LocalBackends(veths)
+        self._listeners, self._local_backends = HostListeners(), backends
         self._flows = BackendFlows()
         self._check = Check("the list of published ports", self._reconcile, debounce=PAUSE)
         self.status: Sequence[PortStatus] = ()

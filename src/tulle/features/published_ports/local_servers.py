@@ -2,13 +2,15 @@
 port, and backends whose replies must be routed through tulle.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.reply_routing import delete_replies_of_server, replies_of_backend
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.system.processes import socket_owners
+from tulle.networks.endpoints import Endpoint
+from tulle.networks.port_ranges import PortRange
 from tulle.resources.published_ports import Port, Service
 
 
@@ -46,13 +48,15 @@ class _Server(NamedTuple):
     port: int
     size: int
     protocol: str
+    may_use_vpn: bool
+    """Only then does it pay for the connection tracking that tells replies from its own connections."""
 
 
 class LocalBackends:
     """Routes the replies of this host's backends through tulle."""
 
-    def __init__(self, veths: Veths) -> None:
-        self._veths = veths
+    def __init__(self, veths: Veths, may_use_vpn: Callable[[Endpoint], bool]) -> None:
+        self._veths, self._may_use_vpn = veths, may_use_vpn
         self._prepared: set[tuple[int, _Server]] = set()
         """The servers with rules, each with the ifindex of its host-side veth."""
 
@@ -67,9 +71,13 @@ class LocalBackends:
         for port, service in found.items():
             for target in service.targets:
                 if (endpoint := here.get(target.address)) is not None:
-                    server = _Server(endpoint.container.reference, target.port, port.size, port.protocol)
+                    reference, may_use_vpn = endpoint.container.reference, self._may_use_vpn(endpoint)
+                    server = _Server(reference, target.port, port.size, port.protocol, may_use_vpn)
                     servers[endpoint.index, server] = endpoint
         for index, server in servers.keys() - self._prepared:
+            if server.may_use_vpn:
+                ports = PortRange(server.protocol, server.port, server.port + server.size - 1)
+                self._veths.exempt_replies(servers[index, server], (ports,))
             rules = replies_of_backend(server.port, server.size, server.protocol)
             await self._veths.send_inside(servers[index, server], *rules)
         # The oldest rule for a UDP port wins, so remove the rules of the container's other interfaces.

@@ -44,6 +44,7 @@ from tulle.host.containers.endpoint_events import EndpointEvents
 from tulle.host.containers.existing_veths import removed_links, take_over
 from tulle.host.containers.interface_requests import InterfaceRequests, MakeRequest
 from tulle.host.containers.reannounce import Announcement
+from tulle.host.containers.reply_exemptions import exempt_replies
 from tulle.host.containers.veth import USUAL, VethConfig, Wiring
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
@@ -53,6 +54,7 @@ from tulle.host.netlink.notifications import LATER, LINKS, PROGRAMS, ROUTING, No
 from tulle.host.netlink.own_interfaces import bridge_index
 from tulle.host.netlink.requests import Rtnl
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
+from tulle.networks.port_ranges import PortRanges
 from tulle.problems import Code
 
 _SETUP_TIMEOUT, _SETUP_PAUSE = 5.0, 0.05
@@ -268,6 +270,22 @@ class Veths:
     async def send_inside(self, endpoint: Endpoint, *requests: MakeRequest) -> None:
         """Send requests inside the container. Failed ones are repeated and reported until it exits."""
         await self._requests.send(endpoint, requests)
+
+    def exempt_replies(self, endpoint: Endpoint, ports: PortRanges) -> None:
+        """Let replies from these published ports bypass the container's VPN, in the background."""
+        self._rechecks.request(self._exempt_replies, endpoint.veth, ports)
+
+    async def _exempt_replies(self, veth_name: str, ports: PortRanges) -> None:
+        endpoint = self.endpoints.at(veth_name)
+        if endpoint is None or not endpoint.container.reference:
+            return
+        try:
+            await netns_lookup.run_with_netlink(
+                endpoint.container, lambda _, inside: exempt_replies(inside, ports)
+            )
+        except UserError as error:
+            if not netns_lookup.means_gone(error):
+                raise
 
     # -- all endpoints -------------------------------------------------------------------------------------
 

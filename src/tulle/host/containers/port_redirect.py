@@ -31,10 +31,11 @@ from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.loader import BpfObject, MapShape, maps_of_programs
 from tulle.host.bpf.map import Layout, Map, fields, number
 from tulle.host.concurrency import failures
-from tulle.host.containers import gwbridge_guard, netns_lookup, reply_routing
+from tulle.host.containers import gwbridge_guard, netns_lookup
 from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_link
 from tulle.host.containers.namespace import enter
 from tulle.host.containers.port_replies import ReplyHook
+from tulle.host.containers.reply_exemptions import TABLE, exempt_replies
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import forget_udp_to
@@ -43,7 +44,7 @@ from tulle.host.netlink.notifications import ROUTES, ROUTING
 from tulle.host.netlink.qdiscs import NO_QDISC
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.nftables import nft
-from tulle.host.nftables.expressions import DROP, connection, field, match, meta, prefix, put
+from tulle.host.nftables.expressions import DROP, field, match, meta, prefix
 from tulle.host.nftables.nfnetlink import FAMILIES, NftSocket, comment_of
 from tulle.host.sockets.readiness import ready_sockets
 from tulle.host.system.kernel_version import kernel_version
@@ -53,11 +54,9 @@ from tulle.networks.mac_address import mac_bytes
 from tulle.networks.port_ranges import PortRanges
 from tulle.problems import Code
 
-TABLE = "tulle-ports"
 _PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
 """After the container's own NAT rules, because a connection is translated only once."""
 _INPUT = nft.Chain("input", "input", "nat", 110)
-_OUTPUT = nft.Chain("output", "output", "route", -140)
 _FIRST_RULE = "other containers"
 """The comment that ``_has_rules`` looks for."""
 _VISIBLE_ADDRESS = "visible address"  # a key for ``failures``
@@ -276,8 +275,7 @@ class _Sandbox:
         self._update_guard(wanted, guard)
         if guard:
             gwbridge_guard.restrict_ipv6_route(self._inside, wanted.gwbridge_if, ports)
-        if not nft.exists(TABLE, "inet"):
-            _exempt_replies(self._inside, ports)
+        exempt_replies(self._inside, ports)
         self._hide_or_report(self._gwbridge, endpoint, hide, needs_address)
         if lacks_arp_programs or former != wanted or not _has_rules():
             _translate(wanted, self._gwbridge.address.network, endpoint, ports)
@@ -519,19 +517,6 @@ def _inbound_rules(
         yield _PREROUTING.name, "Docker's ports", [to_published, *to_port, dnat]
     yield _PREROUTING.name, "other ports", [to_published, DROP]
     yield _PREROUTING.name, "other addresses and groups", [match(meta("iif"), redirect.gwbridge_if), DROP]
-
-
-def _exempt_replies(inside: Rtnl, ports: PortRanges) -> None:
-    """Route replies through the host, even if the container uses a VPN for all else from these ports."""
-    outbound = [match(connection("direction"), "original"), match(meta("mark"), 0)]
-    rules: list[nft.Rule] = []
-    for protocol, first, last in ports:
-        source = [match(meta("l4proto"), protocol), match(field("th", "sport"), {"range": [first, last]})]
-        rules.append(
-            (_OUTPUT.name, "no reply", [*source, *outbound, put(meta("mark"), reply_routing.OUTBOUND)])
-        )
-    inside.send([reply_routing.exempt_replies(version, each) for each in ports for version in (4, 6)])
-    nft.apply_here([nft.table("add", TABLE, "inet"), *nft.contents(TABLE, [_OUTPUT], rules, family="inet")])
 
 
 def _translate(redirect: Redirect, subnet: IPv4Network, endpoint: Endpoint, ports: PortRanges) -> None:
