@@ -136,22 +136,20 @@ def site(shared_site: Site) -> Generator[Site]:
 @pytest.mark.parametrize("publishing", ["--publish={}", "--label=tulle.publish={}"])
 def test_the_kill_switch_stops_all_but_replies(site: Site, network: str, publishing: str) -> None:
     ports = [f"{SERVER_PORT}:{SERVER_PORT}/{protocol}" for protocol in ("tcp", "udp")]
-    app = site.start(
-        "app", network, *map(publishing.format, [",".join(ports)] if "label" in publishing else ports)
-    )
+    options = map(publishing.format, [",".join(ports)] if "label" in publishing else ports)
+    app = site.start("app", network, "--cap-add=NET_ADMIN", *options)
     vpn = site.route_through_vpn(app, network)
     wait_until(lambda: len(site.egress(app)) == 4, what="the VPN container forwards")
     close_kill_switch(vpn)
     assert not site.egress(app)
     assert not site.egress(app, port=6881), "as a torrent client does"
-    if "label" not in publishing:
-        assert not site.egress(app, port=SERVER_PORT), "even if it publishes that port"
     for address in (str(site.engine.host.address), HOST_6):
         for kind in (TCP, UDP):
             wait_until(
                 lambda at=address, kind=kind: responds(site.outside, at, app, SERVER_PORT, kind),
                 what=f"replies over {kind!r} return through {address}",
             )
+    assert not site.egress(app, port=SERVER_PORT), "even if it publishes that port"
 
 
 @pytest.mark.parametrize("network", ["front", "back"])
@@ -165,10 +163,14 @@ def test_either_of_two_networks_can_have_the_vpn_container(site: Site, network: 
     close_kill_switch(vpn)
     assert not site.egress(app)
     assert not site.egress(app, port=6881), "as a torrent client does"
+    bound = [str(address_of(site.engine, "app", name)) for name in ("front", "back")]
+    wait_until(
+        lambda: all(" via 169.254." not in route_from(app, address) for address in bound),
+        what="sockets that bind either address use the VPN",
+    )
     site.engine.docker("network", "connect", "zone", "app")  # tulle updates its rules
     wait_until(lambda: "169.254.53.53 dev eth2" in app.run("ip", "neighbour").stdout)
-    for name in ("front", "back"):
-        assert " via 169.254." not in route_from(app, str(address_of(site.engine, "app", name)))
+    assert all(" via 169.254." not in route_from(app, address) for address in bound)
 
 
 def test_a_router_with_a_tunnel_address_masquerades_to_its_tulle_address(site: Site) -> None:

@@ -3,6 +3,10 @@
 On bridges, multicast uses the default route. tulle gives a route for it to a container's first network, but
 Docker joins networks in random order (``allocateNetwork`` in moby 28's daemon/container_operations.go
 iterates over a map), so the replicas of a service would send to different networks.
+
+The route stays if a bridge has the default route, so that multicast still reaches other hosts. But users add
+a macvlan or ipvlan network to reach their LAN, mostly for discovery by multicast. So the route is removed if
+such a network has the default route.
 """
 
 from collections.abc import Sequence
@@ -11,13 +15,16 @@ from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.veth import MULTICAST
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.links import find_link
+from tulle.host.netlink.links import find_link, link_at
 from tulle.host.netlink.requests import Rtnl
 from tulle.networks.endpoints import Endpoint
 
+_LAN_KINDS = ("macvlan", "ipvlan")
 
-async def follow_default_route(endpoints: Sequence[Endpoint]) -> None:
-    """Move the route between these endpoints of one container. Raises OSError and UserError.
+
+async def follow_default_route(endpoints: Sequence[Endpoint], only_to_lan: bool = False) -> None:
+    """Move the route away from these endpoints of one container: to the one with the default route, unless
+    ``only_to_lan``, or to the LAN. Raises OSError and UserError.
 
     A missing route stays missing: Docker may be about to add it, and refuses duplicates (moby's
     ``setInterfaceRoutes``).
@@ -34,8 +41,12 @@ async def follow_default_route(endpoints: Sequence[Endpoint]) -> None:
             if f"{route.get_attr('RTA_DST')}/{route['dst_len']}" == str(MULTICAST)
             and route.get_attr("RTA_OIF") in links - {target}
         ]
-        if removals and target in links:
+        if not removals or target is None:
+            return
+        if target in links and not only_to_lan:
             inside.send([netlink.on_link_route(target, MULTICAST, yielding=True), *removals])
+        elif (link := link_at(inside, target)) is not None and link.kind in _LAN_KINDS:
+            inside.send(removals)
 
     try:
         await netns_lookup.run_with_netlink(endpoints[0].container, move)

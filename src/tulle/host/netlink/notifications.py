@@ -37,17 +37,25 @@ notifications, and reading each immediately would slow down the thread that conn
 """
 
 
+def new_socket(family: int) -> socket.socket:
+    """A socket for ``Notifications``, in the network namespace of the calling thread."""
+    return socket.socket(
+        socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
+    )
+
+
 class Notifications:
     """A subscription to netlink multicast groups: passes each datagram to ``take``, in the running event
     loop, until it is closed.
 
     ``missed`` is called when notifications were lost because the socket's queue was full. When the queue is
-    empty, it is not read for ``pause`` seconds.
+    empty, it is not read for ``pause`` seconds. ``source`` is a netlink family of this host, or a
+    ``new_socket`` from another network namespace.
     """
 
     def __init__(
         self,
-        family: int,
+        source: int | socket.socket,
         groups: int | Iterable[int],
         take: Callable[[bytes], None],
         missed: Callable[[], None],
@@ -55,9 +63,7 @@ class Notifications:
     ) -> None:
         self._take, self._pause = take, pause
         self._missed = missed
-        self._socket = socket.socket(
-            socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
-        )
+        self._socket = new_socket(source) if isinstance(source, int) else source
         self._socket.bind((0, 0))
         if pause:
             set_buffer_size(self._socket, socket.SO_RCVBUF, _PAUSED_QUEUE_SIZE)

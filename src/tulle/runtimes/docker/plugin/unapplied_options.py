@@ -5,9 +5,9 @@ descriptions: in the requests to a driver, they are mixed with options that Dock
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from tulle.core.containers.inventory import Inventory
+from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.errors import UserError
 from tulle.networks import options as network_options
 from tulle.networks.endpoints import Endpoint
@@ -61,6 +61,10 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             yield Unapplied(
                 f"the gw_priority of {container.shown}", reason, "use the label tulle.publish instead"
             )
+        elif _has_lost_ports(container, endpoints):
+            reason = "has no effect, because Docker publishes no ports beside a macvlan or ipvlan network"
+            remedy = "use the label tulle.publish instead, or connect the container to a bridge network too"
+            yield Unapplied(f"the setting `ports` of {container.shown}", reason, remedy)
         if container.has_port_bindings and len(ours) == len(container.interfaces):
             yield from _of_ports(container.shown, endpoints)
         isolated = {endpoint.veth for endpoint in endpoints if endpoint.network.isolated}
@@ -74,6 +78,19 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             if not name.startswith(_DOCKER_PREFIX):
                 subject = _subject("driver option", name, container.shown)
                 yield _no_effect(subject, name, "connect the container again without it")
+
+
+def _has_lost_ports(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> bool:
+    """Whether Docker publishes none of its ``ports``, but would if its first-ranked network were a bridge.
+
+    Docker uses docker_gwbridge only if no network has a gateway (``needDefaultGW`` in moby 28's
+    libnetwork/default_gateway.go). Macvlan and ipvlan networks have one, but cannot publish ports.
+    """
+    if not container.runs or not container.has_port_bindings or container.bound_ports:
+        return False
+    first = min(container.interfaces, key=lambda one: (-one.gw_priority, one.network_name), default=None)
+    routed = {endpoint.veth for endpoint in endpoints if endpoint.has_egress}
+    return first is not None and first.veth in routed and len(container.interfaces) > len(endpoints)
 
 
 def _of_ports(container: str, endpoints: Iterable[Endpoint]) -> Iterator[Unapplied]:

@@ -17,10 +17,10 @@ from tulle.host.concurrency.checks import RETRY_DELAY
 from tulle.host.containers import multicast_route, netns_lookup, veth
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.mac_change import change_mac
-from tulle.host.containers.reply_routing import follow_own_routes
 from tulle.host.netlink.requests import on_link_route, prepend_route
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.ranking import ranked
+from tulle.runtimes.docker.plugin.containers.default_routes import DefaultRoutes
 from tulle.runtimes.docker.plugin.containers.interface_naming import InterfaceNaming
 from tulle.runtimes.docker.plugin.containers.mapped_addresses import MappedAddresses
 from tulle.runtimes.docker.plugin.containers.port_redirects import PortRedirects
@@ -48,7 +48,8 @@ class Finisher:
         self.shared_routes: dict[str, IPv4Network] = {}
         """Routes to the host that ``finish_interface`` adds, as Docker would refuse duplicates; by veth."""
         self._rechecks = Rechecks("the interface at")  # in messages, the veth's name follows
-        containers.inventory.listeners.append(lambda _before, after: self.finish_container(after))
+        self._default_routes = DefaultRoutes(containers)
+        containers.inventory.listeners.append(self._container_changed)
         containers.veths.events.disturbed.subscribe(
             Subscriber.DOCKER_FINISHER,
             lambda endpoint: self._rechecks.request(self._restore_gateway_route, endpoint.veth),
@@ -56,6 +57,7 @@ class Finisher:
 
     async def stop(self) -> None:
         await self.ports.stop()
+        await self._default_routes.stop()
         await self._rechecks.stop()
 
     async def finish_interface(self, endpoint: Endpoint) -> None:
@@ -67,12 +69,13 @@ class Finisher:
             await self._veths.send_inside(endpoint, partial(on_link_route, network=route, yielding=True))
 
     async def before_first_process(self, endpoint: Endpoint) -> None:
-        """Finish the hosts file, the interface name and the ports while Docker waits for the driver.
+        """Finish the hosts file, interface name, ports and multicast route while Docker waits for the driver.
         Docker 28 has set up the interface by now; earlier engines have not moved it yet.
         """
         self.hosts_files.correct(endpoint)
         await self.naming.finish(endpoint)
         await self.ports.wait_for(endpoint)
+        await self._leave_multicast_to_lan(endpoint.veth)  # applications join their groups only once
 
     async def default_route_moved(self, endpoint: Endpoint) -> None:
         """Move the multicast route to the interface that now has the default route. This happens at no
@@ -83,9 +86,19 @@ class Finisher:
             for sibling in self._veths.endpoints.beside(endpoint.container)
             if (record := self._networks.find(sibling.engine_network)) is not None and record.multicast
         ]
-        self._rechecks.request(self._follow_own_routes, endpoint.veth)
+        self._default_routes.request_check(endpoint.veth)
         if len(siblings) > 1:
             await multicast_route.follow_default_route(siblings)
+
+    def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
+        self.finish_container(after)
+        if (
+            after is not None
+            and len(after.interfaces) > 1
+            and (before and before.interfaces) != after.interfaces
+        ):
+            for endpoint in self._containers.inventory.endpoints_of(after):
+                self._rechecks.request(self._leave_multicast_to_lan, endpoint.veth)
 
     def finish_container(self, container: ContainerInfo | None) -> None:
         """Apply Docker's description. The first DNS query may be waiting for it, so the steps that enter the
@@ -99,19 +112,12 @@ class Finisher:
         self.hosts_files.correct_container(container)
         self.ports.follow(container.id)
         for endpoint in self._containers.inventory.endpoints_of(container)[:1]:  # once for the namespace
-            self._rechecks.request(self._follow_own_routes, endpoint.veth)
+            self._default_routes.request_check(endpoint.veth)
 
-    async def _follow_own_routes(self, veth_name: str) -> None:
-        """Docker may have moved the default route, even for a network of another driver."""
+    async def _leave_multicast_to_lan(self, veth_name: str) -> None:
         endpoint = self._veths.endpoints.at(veth_name)
-        try:
-            if endpoint is not None and endpoint.container.reference:
-                await netns_lookup.run_with_netlink(
-                    endpoint.container, lambda _, inside: follow_own_routes(inside)
-                )
-        except UserError as error:
-            if not netns_lookup.means_gone(error):
-                raise
+        if endpoint is not None and endpoint.container.namespace:
+            await multicast_route.follow_default_route([endpoint], only_to_lan=True)
 
     async def _restore_gateway_route(self, veth_name: str) -> None:
         """Make a container's first-ranked network its route to the gateway again, after that link was
