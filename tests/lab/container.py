@@ -118,7 +118,7 @@ class Container(Namespace):
 class PingStream:
     """Twenty pings a second until stopped, to see whether traffic is interrupted."""
 
-    def __init__(self, container: Container, address: object, log: Path, marker: bytes = b"") -> None:
+    def __init__(self, container: Namespace, address: object, log: Path, marker: bytes = b"") -> None:
         self._log = log
         self._output = log.open("w")
         pattern = ["-p", marker.hex()] if marker else []

@@ -44,6 +44,7 @@ def kernel_plan(
                 for address in (options.http_addr, options.status_addr, options.metrics_addr)
             ),
             api_port=api.port if isinstance(api, TcpAddress) and not api.local_only else None,
+            has_host_access=not options.no_host_access and options.ipalloc_range is not None,
             mtu=options.mtu,
             has_public_dns=str(options.dns_listen_address) in ("0.0.0.0:53", f"{resolver}:53"),
         ),

@@ -7,6 +7,7 @@ import pytest
 from e2e.large_cluster import FLAGS, SIZE, Cluster, is_direct
 from e2e.releases import PASSWORD, released_host
 from lab import Host, Lab, wait_until
+from lab.container import PingStream
 
 
 @pytest.mark.parametrize("size", [2, pytest.param(SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
@@ -35,6 +36,29 @@ def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, size: i
             wait_until(lambda host=host: cluster.containers[host].resolve("web") == replicas, 60)
     counts = {client: stream.stop() for client, stream in streams.items()}
     assert {client: sent - replies for client, (sent, replies) in counts.items() if replies != sent} == {}
+
+
+def test_the_hosts_own_connections_lose_no_packet(lab: Lab) -> None:
+    """The releases have the rules for them in different nftables tables."""
+    host = released_host(lab)
+    host.launch(*FLAGS)
+    address = host.attach(host.container("web"), "--hostname", "web").ip
+    wait_until(lambda: host.run("ping", "-c1", "-W1", str(address), check=False).returncode == 0)
+
+    def ruleset() -> list[str]:
+        listed = host.run("nft", "--stateless", "list", "ruleset").stdout.splitlines()
+        return sorted(line for line in listed if line.strip().startswith(("table", "chain", "set")))
+
+    before = ruleset()
+    stream = PingStream(host, address, lab.directory / "pings")
+    for upgraded, end in ((True, host.stop), (True, host.kill), (True, host.stop), (False, host.stop)):
+        end()
+        host.upgraded = upgraded
+        host.relaunch()
+        assert host.run("dig", "+tries=1", "+short", "@127.0.53.53", "web.tulle.internal").stdout.strip()
+    sent, replies = stream.stop()
+    assert replies == sent
+    wait_until(lambda: ruleset() == before, what="no table or chain of the new release is left")
 
 
 def test_members_stay_while_hosts_are_upgraded_one_by_one(lab: Lab) -> None:

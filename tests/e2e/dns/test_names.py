@@ -148,8 +148,8 @@ def test_queries_are_refused_immediately_without_a_daemon(lab: Lab) -> None:
     """So that clients turn to their next server without a timeout."""
     (host,) = lab.cluster(1)
     host.kill()
-    saved = host.run("nft", "list table inet tulle-resolver").stdout
-    host.nft(f"delete table inet tulle-resolver\n{saved}")  # users save and load their ruleset
+    saved = host.run("nft", "list table inet tulle").stdout
+    host.nft(f"delete table inet tulle\n{saved}")  # users save and load their ruleset
     with host.socket() as client:
         client.connect(("127.0.53.53", 53))
         client.send(b"?")
@@ -203,7 +203,7 @@ def test_no_name_is_denied_during_a_restart(lab: Lab, end: str) -> None:
         host.start(*on_host, *lookup, output=subprocess.PIPE),
     )
     wait_until(lambda: "expires" in web.run("nft", "list set inet tulle-dns grace").stdout)
-    wait_until(lambda: "expires" in host.run("nft", "list set inet tulle-resolver grace").stdout)
+    wait_until(lambda: "expires" in host.run("nft", "list set inet tulle grace").stdout)
     assert str(machine) in host.run(*on_host, "getent", "ahostsv4", "www.example").stdout
     host.relaunch()
     for client in clients:

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
 TABLES = {
     "inet tulle": ("input", ""),
     "inet tulle-host": ("chosen", "containers"),
-    "inet tulle-resolver": ("queries", ""),
+    "inet tulle-resolver": ("local", ""),
     "inet tulle-clients": ("passing", ""),
     "inet tulle-published": ("ports", ""),
     "ip tulle-no-router": ("forward", "links"),

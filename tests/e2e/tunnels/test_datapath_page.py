@@ -13,7 +13,6 @@ CONDITIONAL = {
     "tulle answers",
     "tulle output",
     "tulle postrouting",
-    "tulle sent",
     "tulle-no-router forward",
 }
 """These depend on the kernel, its sysctls, another firewall or a container engine."""

@@ -42,11 +42,15 @@ PORTS = [
     Published(20_000, 20_000, range=10_000, protocol="udp"),
 ]
 REPLICAS = frozenset(Backend(IPv4Address("10.32.0.1") + number, 80 + number // 2) for number in range(3))
+PORTS_OF_DNS = {str(DEFAULT_RESOLVER): 6753}
 MODES = {
     "plain": (PLAIN, Wanted()),
     "gateway": (GATEWAY, Wanted(routed=NETWORKS, uplinks=("br0", "br1"), others=OTHERS)),
     "exposed": (GATEWAY, Wanted(EXPOSED, uplinks=("br0",), others=OTHERS)),
-    "wireguard": (replace(GATEWAY, wireguard="tulle-wg"), Wanted(EXPOSED, NETWORKS, drops_output=True)),
+    "wireguard": (
+        replace(GATEWAY, wireguard="tulle-wg", has_host_access=True),
+        Wanted(EXPOSED, NETWORKS, drops_output=True),
+    ),
 }
 
 
@@ -60,7 +64,11 @@ def test_the_rules_are_those_that_nft_makes(
     forwards = [Forward(Port("tcp", 443), REPLICAS, ANY[4])]
     forwards += [Forward(Port(protocol, 53), ipv4_only, ANY[4]) for protocol in ("tcp", "udp")]
     commands = [
-        *whole_table(config, PEERS, replace(wanted, can_reject=True, can_clamp=True)),
+        *whole_table(
+            config,
+            PEERS,
+            replace(wanted, can_reject=True, can_clamp=True, can_rewrite=True, resolver_ports=PORTS_OF_DNS),
+        ),
         *(
             command
             for version in checkpoints.FAMILIES

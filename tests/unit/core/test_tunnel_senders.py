@@ -13,6 +13,7 @@ from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
 from tulle.errors import UserError
 from tulle.host.concurrency import checks
 from tulle.host.firewall.default_gateway import Routed
+from tulle.host.firewall.tables import OwnTables
 
 
 @dataclass
@@ -33,6 +34,13 @@ class Firewall:
     allowed: list[frozenset[str]] = field(default_factory=list)
     errors: list[Exception] = field(default_factory=list)
     routed = Routed()
+    tables = OwnTables()
+
+    async def set_resolver_ports(self, ports: Any) -> None:
+        raise AssertionError("these tests have no DNS server")
+
+    async def prepare_downgrade(self) -> None:
+        pass
 
     async def set_peers(self, addresses: Any) -> None:
         if self.errors:

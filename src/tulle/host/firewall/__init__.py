@@ -2,8 +2,9 @@
 
 - The main table: ``table`` loads the ``ruleset``, which has the rules of ``default_gateway``, ``after_dnat``,
   ``other_clients``, ``missing_routes``, ``lost_marks``, ``mss_clamping``, ``wireguard_rules`` and ``pods``.
-- A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``host_access``, ``resolver_port``,
-  ``forwarding``, ``gwbridge_isolation``, ``overlaps`` and ``vpn``.
+- Rules there, and a table for NAT: ``host_access`` with ``host_access_rules``, and ``resolver_port``.
+- A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``forwarding``,
+  ``gwbridge_isolation``, ``overlaps`` and ``vpn``.
 - For all of them: their declarations in ``tables``, the packet ``marks``, and the ``other_bridges``.
 
 ``foreign`` adapts to the host's other firewalls, and ``kubernetes`` enforces network policies on a node. Of

@@ -1,18 +1,21 @@
 """Serves DNS on port 53 of tulle's addresses without binding that port.
 
 A socket on port 53 of any one address keeps every other process from binding the wildcard address: Docker's
-``-p 53:53``, Pi-hole, dnsmasq. So the DNS server binds a private port, and this nftables table rewrites the
+``-p 53:53``, Pi-hole, dnsmasq. So the DNS server binds a private port, and nftables rewrites the
 port of queries and replies.
 
 The rewrite is stateless, and happens after all input filters and before all output filters. Firewalls and
-conntrack therefore see port 53 in both directions.
+conntrack therefore see port 53 in both directions. Its ``rules`` are in the main table, because each base
+chain slows all of the host's traffic. ``tulle-resolver`` has only NAT chains, which see first packets.
 
 Without a daemon, the kernel refuses queries, and the host's processes ask their next server, which does not
 know containers' names. So the first refusal begins a grace period in which NXDOMAIN replies are dropped, and
 these clients ask again. Names that exist are not delayed.
 """
 
-from collections.abc import Iterator
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
 from tulle.host.firewall.tables import RESOLVER, OwnTables
 from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
@@ -21,6 +24,7 @@ from tulle.host.nftables.expressions import (
     DROP,
     HAS_SOCKET,
     RETURN,
+    TCP_UDP,
     Expression,
     bits,
     field,
@@ -45,63 +49,71 @@ _REFUSING = nft.Set("refusing", "inet_service", (), _EXPIRING | {"timeout": 24 *
 """Has port 53 after the first refusal, so there is one grace period until a daemon replaces the table."""
 _IS_NXDOMAIN = match(bits(transport(88, 8), 15), 3)  # the RCODE: in byte 3 after the UDP header
 _NO_QUERY = match(field("th", "dport"), _DNS, "!=")
+SETS = _GRACE, _REFUSING
 _CHAINS = (
-    nft.Chain("dns"),  # "queries" sends all arriving packets to or from port 53 here
     nft.Chain("arriving", "prerouting", "nat", -110),  # before the port mappings of Docker and of tulle
     nft.Chain("local", "output", "nat", -110),
-    nft.Chain("queries", "input", "filter", 1000),
-    nft.Chain("replies", "output", "filter", -1000),
 )
-_OTHER_TRAFFIC: tuple[nft.Rule, ...] = (
-    *((chain, "other traffic", [_NO_QUERY, RETURN]) for chain in ("arriving", "local")),
-    *(("queries", "", [match(field("th", port), _DNS), goto("dns")]) for port in ("dport", "sport")),
-    ("dns", "ask again", [match(field("udp", "sport"), f"@{_GRACE.name}"), _IS_NXDOMAIN, DROP]),
-    ("dns", "other replies", [_NO_QUERY, RETURN]),
-)
-"""All of the host's packets pass these chains, so for speed all but DNS leave them early."""
+_REPLY_COMMENT = re.compile(r"DNS replies of ([\d.]+):(\d+) over udp")
+
+PrivatePorts = Mapping[str, int]
+"""The port of the DNS server's socket at each address."""
 
 
 class ResolverPort:
-    """All methods raise OSError."""
+    """``set_ports`` changes the main table. All methods raise OSError and UserError."""
 
-    def __init__(self, own_tables: OwnTables) -> None:
-        self._table = own_tables.own(RESOLVER)
-        self._checks_socket = True
-        self._private_ports: dict[str, int] = {}  # by address
+    def __init__(self, own_tables: OwnTables, set_ports: Callable[[PrivatePorts], Awaitable[None]]) -> None:
+        self._table, self._set_ports = own_tables.own(RESOLVER), set_ports
+        self._private_ports: PrivatePorts = {}
 
-    async def forward(self, address: str, private_port: int) -> None:
-        """Deliver queries for port 53 of this address to the socket at ``private_port``."""
-        self._private_ports[address] = private_port
-        await self._load()
+    async def forward(self, address: str, private_port: int) -> bool:
+        """Deliver queries for port 53 of this address to the socket at ``private_port``. Returns False if
+        the kernel does not allow that."""
+        can_rewrite = await asyncio.to_thread(nft.can_rewrite)
+        await self._write({**self._private_ports, address: private_port} if can_rewrite else {})
+        return can_rewrite
 
     async def leave(self, is_needed: bool) -> None:
-        """Remove the table when the daemon stops, unless it ``is_needed``: the host's resolv.conf needs the
-        grace period, or a socket waits for the next daemon. Without ``nft_socket``, it is always removed,
+        """Remove the rules when the daemon stops, unless they are needed: the host's resolv.conf needs the
+        grace period, or a socket waits for the next daemon. Without ``nft_socket``, they are always removed,
         because clients would not recognize the kernel's refusals (see ``_rules``)."""
-        if self._private_ports and not (is_needed and self._checks_socket):
-            await self.remove()
+        if self._private_ports and not (is_needed and await asyncio.to_thread(nft.can_find_sockets)):
+            await self._write({})
 
-    async def remove(self) -> None:
-        """Remove the table, also one of a previous daemon."""
-        self._private_ports.clear()
-        await self._table.want([])
+    async def _write(self, private_ports: PrivatePorts) -> None:
+        self._private_ports = private_ports
+        await self._set_ports(private_ports)
+        await self._table.want(RESOLVER.commands(_CHAINS, _nat_rules(private_ports)) if private_ports else [])
 
-    async def _load(self) -> None:
-        try:
-            await self._write(checks_socket=True)
-        except FileNotFoundError:  # this kernel lacks nft_socket
-            await self._write(checks_socket=False)
 
-    async def _write(self, checks_socket: bool) -> None:
-        rules = [
-            rule
-            for address, private_port in self._private_ports.items()
-            for rule in _rules(address, private_port, checks_socket)
-        ]
-        sets = _GRACE, _REFUSING
-        commands = RESOLVER.commands(_CHAINS, [*_OTHER_TRAFFIC, *rules, *_begin_grace_period()], sets)
-        await self._table.want(commands)
-        self._checks_socket = checks_socket
+def _nat_rules(addresses: Iterable[str]) -> Iterator[nft.Rule]:
+    """The first NAT rule that matches decides, so a translation that changes nothing keeps others away."""
+    yield from ((chain.name, "other traffic", [_NO_QUERY, RETURN]) for chain in _CHAINS)
+    for address in addresses:
+        query = [match(field("ip", "daddr"), address), TCP_UDP]
+        unchanged = {"dnat": {"family": "ip", "addr": address}}
+        if address == str(DEFAULT_RESOLVER):
+            yield "arriving", "no port mapping of others", [*query, unchanged]
+        yield "local", "no port mapping of others", [*query, unchanged]
+
+
+def rules(private_ports: PrivatePorts, checks_socket: bool) -> Iterator[nft.Rule]:
+    """The rules for the main table. They must be the last in "delivered"."""
+    if not private_ports:
+        return
+    for end in ("dport", "sport"):
+        yield "delivered", f"DNS by its {end}", [match(field("th", end), _DNS), goto("dns")]
+    yield "dns", "ask again", [match(field("udp", "sport"), f"@{_GRACE.name}"), _IS_NXDOMAIN, DROP]
+    yield "dns", "other replies", [_NO_QUERY, RETURN]
+    for address, private_port in private_ports.items():
+        yield from _rules(address, private_port, checks_socket)
+    yield from _begin_grace_period()
+
+
+def parse_ports(comments: Iterable[str]) -> PrivatePorts:
+    """The argument of ``rules``, from the comments of a previous daemon's rules."""
+    return {found[1]: int(found[2]) for comment in comments if (found := _REPLY_COMMENT.fullmatch(comment))}
 
 
 def _rules(address: str, private_port: int, checks_socket: bool) -> Iterator[nft.Rule]:
@@ -111,17 +123,16 @@ def _rules(address: str, private_port: int, checks_socket: bool) -> Iterator[nft
     for protocol in ("udp", "tcp"):
         source, destination = field(protocol, "sport"), field(protocol, "dport")
         query, rewritten = ([to_server, match(destination, port)] for port in (_DNS, private_port))
-        # The first NAT rule that matches decides, so a translation that changes nothing keeps others away.
-        unchanged = {"dnat": {"family": "ip", "addr": address}}
-        if address == str(DEFAULT_RESOLVER):
-            yield "arriving", "no port mapping of others", [*query, unchanged]
-        yield "local", "no port mapping of others", [*query, unchanged]
         yield from _rewrite("to the private port", query, protocol, private_port)
         if checks_socket:
             yield "dns", "the daemon listens", [*rewritten, HAS_SOCKET, RETURN]
             yield from _rewrite("no daemon", rewritten, protocol, _DNS)
         reply = [match(field("th", "sport"), private_port), from_server, match(meta("l4proto"), protocol)]
-        yield "replies", "from port 53", [*reply, put(source, _DNS)]
+        yield (
+            "untracked",
+            f"DNS replies of {address}:{private_port} over {protocol}",
+            [*reply, put(source, _DNS)],
+        )
 
 
 def _begin_grace_period() -> Iterator[nft.Rule]:

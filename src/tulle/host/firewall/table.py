@@ -10,6 +10,7 @@ through D-Bus instead. The firewall ``check`` counts packets, to notice losses t
 
 import asyncio
 import errno
+import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -39,12 +40,14 @@ from tulle.host.firewall.foreign.firewalld_state import FirewalldState, port_opt
 from tulle.host.firewall.foreign.foreign_rules import ForeignRule
 from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
 from tulle.host.firewall.foreign.protected_tables import ProtectedTable
+from tulle.host.firewall.host_access_rules import ADMITTED, MACHINES
 from tulle.host.firewall.other_bridges import (
     concerns_bridges,
     forget_other_bridges,
     machine_bridges,
     route_to_other_bridges,
 )
+from tulle.host.firewall.resolver_port import PrivatePorts, parse_ports
 from tulle.host.firewall.ruleset import ATTACHED, PEERS, Exposed, FirewallConfig, OtherHosts, Wanted
 from tulle.host.firewall.tables import OwnTables
 from tulle.host.netlink import sysctl
@@ -55,6 +58,8 @@ from tulle.host.nftables.nfnetlink import FAMILIES, key_of
 from tulle.host.nftables.nft import parse_networks
 from tulle.host.reconcile.reconciler import Difference
 from tulle.problems import Problem
+
+log = logging.getLogger(__name__)
 
 _KIND = "firewall"
 _NO_EXPRESSION = frozenset({errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL})
@@ -82,6 +87,7 @@ class Firewall:
         self._wanted = Wanted()
         self._peers: frozenset[str] = frozenset()  # the addresses from which tunnelled packets are accepted
         self._attached: frozenset[str] = frozenset()  # containers that reach only DNS and ping on this host
+        self.admitted: frozenset[str] = frozenset()  # see ``set_admitted``
         self._is_outdated = False  # the kernel has refused the last change of the table
         self._routes: Notifications | None = None
         self._routes_changed = False
@@ -124,6 +130,11 @@ class Firewall:
                     self._written_accepts[str(chain)] = [rule for rule in chain.actual if rule.is_ours]
                 can_reject = await asyncio.to_thread(nft.can_reject)
                 can_clamp = await asyncio.to_thread(mss_clamping.is_supported)
+                can_rewrite = await asyncio.to_thread(nft.can_rewrite)
+                can_find_sockets = await asyncio.to_thread(nft.can_find_sockets)
+                admitted = await asyncio.to_thread(_host_access_members, ADMITTED)
+                self.admitted = frozenset(str(ip_address(key_of(member))) for member in admitted)
+                comments = await asyncio.to_thread(self._table.comments) if self.config.resolver else ()
                 can_count = await asyncio.to_thread(nft.can_count)
             self._docker_ports = await asyncio.to_thread(tables.DOCKER_PORTS[4].exists)
             self._wanted = Wanted(
@@ -133,6 +144,9 @@ class Firewall:
                 has_clients=await asyncio.to_thread(tables.CLIENTS.exists),
                 can_reject=can_reject,
                 can_clamp=can_clamp,
+                can_rewrite=can_rewrite,
+                can_find_sockets=can_find_sockets,
+                resolver_ports=parse_ports(comments),
             )
             await self._load()
         if can_count and self.config.gateway is not None and not self.config.has_pods:
@@ -145,6 +159,15 @@ class Firewall:
         if self._routes is not None:
             self._routes.close()
         await self.check.stop()
+
+    async def prepare_downgrade(self) -> None:
+        """Call this once when the daemon stops: see ``ruleset.copies_for_downgrade``."""
+        for table, commands in rules.copies_for_downgrade(self.config, self._wanted, self.admitted).items():
+            try:
+                if await asyncio.to_thread(self.tables.own(table).is_in_use):
+                    await asyncio.to_thread(nft.apply_here, commands)
+            except OSError as error:
+                log.warning("a downgrade would lose packets, because %s cannot be changed: %s", table, error)
 
     async def remove(self) -> None:
         """Remove the table, and tulle's rules in chains of other processes."""
@@ -174,6 +197,21 @@ class Firewall:
         async with self._lock:
             before, self._attached = self._attached, frozenset(addresses)
             await self._change_sets(ATTACHED, before, self._attached)
+
+    async def set_admitted(self, addresses: Collection[str]) -> None:
+        """Let exactly these IPv4 addresses of containers reach this host at their default gateway."""
+        async with self._lock:
+            before, self.admitted = self.admitted, frozenset(addresses)
+            await self._change_sets({4: ADMITTED}, before, self.admitted)
+
+    async def set_resolver_ports(self, ports: PrivatePorts) -> None:
+        """Rewrite port 53 of these addresses: see ``resolver_port``."""
+        async with self._lock:
+            self._wanted = replace(self._wanted, resolver_ports=ports)
+            is_outdated, self._is_outdated = self._is_outdated, True
+            with _as_user_error():
+                await asyncio.to_thread(self._write)
+            self._is_outdated = is_outdated
 
     async def _change_sets(
         self, names: Mapping[int, str], before: frozenset[str], after: frozenset[str]
@@ -462,10 +500,13 @@ class Firewall:
             for _, missing in await self._missing_accepts():  # first, so that no packet is dropped meanwhile
                 with suppress(UserError, OSError):  # the reconciler reports it
                     await missing.restore()
-            await asyncio.to_thread(
-                self._table.write, rules.whole_table(self.config, self._peers, self._wanted, self._attached)
-            )
+            await asyncio.to_thread(self._write)
         self._is_outdated = False
+
+    def _write(self) -> None:
+        machines = {key_of(member): member for member in _host_access_members(MACHINES)}
+        sets = self._attached, self.admitted, list(map(nft.expiring_address, machines.values()))
+        self._table.write(rules.whole_table(self.config, self._peers, self._wanted, *sets))
 
     async def _uplinks(self) -> Sequence[str]:
         """The bridges that connect to the underlay; none if nothing is routed. It also copies the routes to
@@ -488,6 +529,11 @@ class Firewall:
 
     def _notifications_lost(self) -> None:
         self._routes_changed = True
+
+
+def _host_access_members(name: str) -> list[bytes]:
+    """The elements of a set of ``host_access``. In 0.15, it was in that module's table. Blocking."""
+    return [*tables.HOST_ACCESS.members(name), *tables.MAIN.members(name)]
 
 
 def _plain(address: str) -> str:

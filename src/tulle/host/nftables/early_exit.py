@@ -11,16 +11,16 @@ meaning.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from fnmatch import fnmatchcase
 from itertools import takewhile
 
-from tulle.host.nftables.expressions import ACCEPT, RETURN, Expression, any_of, field, goto, match
+from tulle.host.nftables.expressions import ACCEPT, RETURN, Expression, field, goto, match
 from tulle.host.nftables.nft import Rule
 
 SUFFIX = "_rules"
-_MAX_COMPARED_PORTS = 6
-"""More ports become a set, whose lookup takes as long as about ten comparisons."""
-_PORT = field("th", "dport")
-_DESTINATION_PORTS = [_PORT, field("tcp", "dport"), field("udp", "dport")]
+_MAX_PORT_GAP = 32
+"""Ports that are closer share one range, because a lookup in a set takes as long as about ten comparisons."""
+_ENDS = {"dport": "to", "sport": "from"}
 
 
 def with_early_exits(
@@ -28,8 +28,8 @@ def with_early_exits(
 ) -> list[Rule]:
     """Move each of these base chains' rules behind its selectors, where that saves comparisons.
 
-    ``selectors``: conditions that other traffic rarely meets, by the comment for their rule. Destination
-    ports are always used as such.
+    ``selectors``: conditions that other traffic rarely meets, by the comment for their rule. Ports are
+    always used as such.
     """
     result = list(rules)  # each is (chain, comment, expressions)
     for chain in chains:
@@ -44,29 +44,56 @@ def with_early_exits(
 
 def _covering(rules: Iterable[Rule], selectors: Mapping[str, Expression]) -> dict[str, Expression]:
     """The selectors that together cover all these rules; empty if a rule has no selector."""
-    used: set[str] = set()
-    ports: set[int] = set()
-    for conditions in map(_conditions, rules):
-        if found := [name for name, selector in selectors.items() if _is_implied(selector, conditions)]:
-            used.add(found[0])
-        elif rule_ports := _destination_ports(conditions):
-            ports.update(rule_ports)
-        else:
-            return {}
+    # Each rule's choices, as the sets of names or ports that would cover it. Rules with few choices decide.
+    choices = sorted((_choices(_conditions(rule), selectors) for rule in rules), key=len)
+    if not all(choices):
+        return {}
+    used: set[str | tuple[str, int]] = set()
+    for options in choices:
+        if not any(option <= used for option in options):
+            used |= options[0]
     needed = {name: selector for name, selector in selectors.items() if name in used}
-    if len(ports) > _MAX_COMPARED_PORTS:
-        return needed | {"to tulle's ports": match(_PORT, any_of(sorted(ports)))}
-    return needed | {f"to port {port}": match(_PORT, port) for port in sorted(ports)}
+    for end, word in _ENDS.items():
+        ports = sorted(each[1] for each in used if isinstance(each, tuple) and each[0] == end)
+        for first, last in _ranges(ports):
+            if first == last:
+                needed[f"{word} port {first}"] = match(field("th", end), first)
+            else:
+                needed[f"{word} ports {first}-{last}"] = match(field("th", end), {"range": [first, last]})
+    return needed
 
 
-def _is_implied(selector: Expression, conditions: Iterable[Expression]) -> bool:
-    """Whether every packet that meets the conditions meets the selector: "mark == 5" implies "mark != 0"."""
-    for condition in conditions:
-        parts = condition["match"]
-        excludes_zero = parts["op"] == "==" and isinstance(parts["right"], int) and parts["right"] != 0
-        if condition == selector or (excludes_zero and selector == match(parts["left"], 0, "!=")):
-            return True
-    return False
+def _choices(
+    conditions: Sequence[Expression], selectors: Mapping[str, Expression]
+) -> list[set[str | tuple[str, int]]]:
+    found: list[set[str | tuple[str, int]]] = [
+        {name} for name, selector in selectors.items() if any(_implies(each, selector) for each in conditions)
+    ]
+    return found + [{(end, port) for port in ports} for end in _ENDS if (ports := _ports(conditions, end))]
+
+
+def _ranges(ports: Iterable[int]) -> list[tuple[int, int]]:
+    ranges: list[tuple[int, int]] = []
+    for port in ports:
+        is_near = ranges and port - ranges[-1][1] <= _MAX_PORT_GAP
+        ranges.append((ranges.pop()[0] if is_near else port, port))
+    return ranges
+
+
+def _implies(condition: Expression, selector: Expression) -> bool:
+    """Whether every packet that meets the condition meets the selector."""
+    match condition["match"], selector["match"]:
+        case {"op": "==", "left": left, "right": str(name)}, {"op": "==", "right": str(start)} as wide:
+            return left == wide["left"] and fnmatchcase(name, start)  # "tulle-wg" implies "tull*"
+        case {"op": "==", "left": left, "right": int(value)}, {"op": "!=", "left": wide_left, "right": 0}:
+            (where, _), (wide_where, mask) = _masked(left), _masked(wide_left)
+            return where == wide_where and bool(value & mask)  # "mark & 7 == 5" implies "mark & 12 != 0"
+    return condition == selector
+
+
+def _masked(left: Expression) -> tuple[Expression, int]:
+    where, mask = left.get("&", (left, -1))
+    return where, mask
 
 
 def _conditions(rule: Rule) -> list[Expression]:
@@ -79,12 +106,13 @@ def _has_effect(rule: Rule) -> bool:
     return rule[2][len(_conditions(rule)) :] not in ([ACCEPT], [RETURN])
 
 
-def _destination_ports(conditions: Iterable[Expression]) -> Sequence[int]:
+def _ports(conditions: Iterable[Expression], end: str) -> Sequence[int]:
     """The ports to which these conditions limit a rule; empty if they do not list any."""
+    fields = [field(protocol, end) for protocol in ("th", "tcp", "udp")]
     for condition in conditions:
         match condition["match"]:
-            case {"op": "==", "left": left, "right": int(port)} if left in _DESTINATION_PORTS:
+            case {"op": "==", "left": left, "right": int(port)} if left in fields:
                 return [port]
-            case {"op": "==", "left": left, "right": {"set": list(ports)}} if left in _DESTINATION_PORTS:
+            case {"op": "==", "left": left, "right": {"set": list(ports)}} if left in fields:
                 return ports
     return []

@@ -125,6 +125,7 @@ IS_FIRST = match(bits(connection("status"), 1 << 3), 0)
 """Match the first packet of a connection: the kernel has not confirmed it yet."""
 _SOURCE_REPLACED, _DESTINATION_REPLACED = 1 << 4, 1 << 5
 HAS_SNAT = match(bits(connection("status"), _SOURCE_REPLACED), _SOURCE_REPLACED)
+HAS_NAT = match(bits(connection("status"), _SOURCE_REPLACED | _DESTINATION_REPLACED), 0, "!=")
 HAS_NO_SNAT = match(bits(connection("status"), _SOURCE_REPLACED), 0)
 TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
 """Match connections with DNAT."""

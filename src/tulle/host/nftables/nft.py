@@ -10,7 +10,7 @@ import itertools
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network, summarize_address_range
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network, summarize_address_range
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -29,7 +29,7 @@ from tulle.host.nftables.encoder import (
     number,
     text,
 )
-from tulle.host.nftables.expressions import Expression
+from tulle.host.nftables.expressions import HAS_SOCKET, Expression, field, put
 from tulle.host.nftables.nfnetlink import (
     APPEND,
     COUNTER_OBJECT,
@@ -86,7 +86,7 @@ _MAX_COMMENT_LENGTH = 127
 _ANONYMOUS = 3
 """The flags of a set without a name, whose elements never change."""
 _MAP = 8
-_VALUE, _FLAGS, _TIMEOUT, _ELEMENT_USERDATA = 2, 3, 4, 6
+_VALUE, _FLAGS, _TIMEOUT, _EXPIRATION, _ELEMENT_USERDATA = 2, 3, 4, 5, 6
 """Attributes of an element."""
 _ENDS = number(_FLAGS, 1)
 """This element is the first value behind an interval."""
@@ -136,6 +136,18 @@ def exists(name: str, family: str = "inet") -> bool:
 def can_reject() -> bool:
     """Whether the kernel has ``nft_reject_inet``. Blocking. Raises OSError."""
     return supports({"reject": {"type": "icmpx", "expr": "no-route"}})
+
+
+@cache
+def can_rewrite() -> bool:
+    """Recent kernels let nftables rewrite no headers in a user namespace. Blocking. Raises OSError."""
+    return supports(put(field("udp", "dport"), 1))
+
+
+@cache
+def can_find_sockets() -> bool:
+    """Whether the kernel has ``nft_socket``. Blocking. Raises OSError."""
+    return supports(HAS_SOCKET)
 
 
 @cache
@@ -273,8 +285,14 @@ class _Encoder:
             return _intervals(_network(member) for member in content["elem"])
         kind = _TYPES[the_set["type"]]
         if "timeout" in the_set:
-            timeout = attribute(_TIMEOUT, (the_set["timeout"] * 1000).to_bytes(8, "big"))
-            return [element(kind.encode(member, kind.length)) + timeout for member in content["elem"]]
+            members: Iterable[Any] = (
+                each["elem"] if isinstance(each, dict) else {"val": each} for each in content["elem"]
+            )
+            return [
+                element(kind.encode(member["val"], kind.length))
+                + attribute(_TIMEOUT, (member.get("timeout", the_set["timeout"]) * 1000).to_bytes(8, "big"))
+                for member in members
+            ]
         return [element(kind.encode(member, kind.length)) for member in content["elem"]]
 
     def _rule(self, family: int, place: bytes, content: Command) -> bytes:
@@ -349,6 +367,12 @@ def _network(member: Any) -> IPv4Network | IPv6Network:
 def limit_of(member: bytes) -> tuple[int, bool]:
     """The value of a set element, and False if that element only marks the end of an interval."""
     return int.from_bytes(key_of(member), "big"), _FLAGS not in dict(attributes(member))
+
+
+def expiring_address(member: bytes) -> Expression:
+    """The kernel's element of a set with a timeout, for a new set in which it expires at the same time."""
+    milliseconds = int.from_bytes(dict(attributes(member)).get(_EXPIRATION, b""))
+    return {"elem": {"val": str(ip_address(key_of(member))), "timeout": milliseconds // 1000 + 1}}
 
 
 def parse_networks(members: Iterable[bytes]) -> frozenset[IPv4Network]:

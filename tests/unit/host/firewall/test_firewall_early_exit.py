@@ -48,6 +48,8 @@ def holds(condition: Expression, device: str, port: int, mark: int) -> bool:
     match condition["right"]:
         case {"set": members}:
             is_equal = value in members
+        case {"range": [first, last]}:
+            is_equal = first <= value <= last
         case other:
             is_equal = value == other
     return bool(is_equal == (condition["op"] == "=="))

@@ -1,0 +1,147 @@
+"""The nftables rules of ``host_access``.
+
+The table ``tulle-host`` has the addresses of all containers, and only NAT chains, which see nothing but the
+first packet of a connection. The rules for every packet are in the main table, because each base chain slows
+all of the host's traffic.
+
+``gateway.inside`` is the containers' range. ``gateway.address`` and ``RESOLVER_6`` are their default gateway,
+which is also the DNS server's address.
+"""
+
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
+
+from tulle.host.firewall import marks
+from tulle.host.firewall.default_gateway import HOST_SOURCES, HOST_SOURCES_6, Gateway, neighbour_rule
+from tulle.host.firewall.tables import HOST_ACCESS
+from tulle.host.netlink.own_interfaces import RESOLVER_6
+from tulle.host.nftables import nft
+from tulle.host.nftables.expressions import (
+    HAS_SNAT,
+    IS_REPLY,
+    IS_REQUEST,
+    NOT_TRANSLATED,
+    RETURN,
+    TCP_UDP,
+    Expression,
+    any_of,
+    bits,
+    connection,
+    field,
+    jump,
+    match,
+    meta,
+    prefix,
+    put,
+    span,
+    tracked_destination,
+)
+from tulle.networks.ipv6 import link_local_address
+
+CONTAINERS = {4: "containers", 6: "containers6"}
+"""The sets of ``tulle-host``, by IP version."""
+ADMITTED, MACHINES = "admitted", "machines"
+"""The sets in the main table."""
+_MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
+_TCP_RESET = 0x04
+_NAT = 0x30
+"""The status bits of connections with SNAT or DNAT."""
+_CHAINS = nft.Chain("chosen", "output", "nat", -110), nft.Chain("source", "postrouting", "nat", 98)
+_OF_HOST, _NOT_OF_HOST = (marks.has(marks.CONNECTION, marks.OF_HOST, op) for op in ("==", "!="))
+_SET_OF_HOST, _SET_ROUTED = (
+    marks.give(marks.CONNECTION, marks.OF_HOST),
+    marks.give(marks.PACKET, marks.ROUTED),
+)
+
+
+def table(gateway: Gateway, port: int, addresses: Sequence[IPv4Address | IPv6Address]) -> list[nft.Command]:
+    """The commands that replace ``tulle-host``. Connections to the mesh ``port`` are for other hosts."""
+    host_number = zlib.crc32(gateway.mac.encode()) % HOST_SOURCES.num_addresses
+    tunnels = [match(field("th", "dport"), {"range": [port, port + 1]}), TCP_UDP]
+    rules: list[nft.Rule] = [
+        ("chosen", "other hosts", [*tunnels, RETURN]),
+        ("source", "other traffic", [_NOT_OF_HOST, RETURN]),
+    ]
+    for protocol, sources, shared in (
+        ("ip", HOST_SOURCES, gateway.address),
+        ("ip6", HOST_SOURCES_6, RESOLVER_6),
+    ):
+        to_container = match(field(protocol, "daddr"), f"@{CONTAINERS[sources.version]}")
+        is_unrouted = match(meta("oifname"), gateway.bridge, "!=")
+        rules.append(("chosen", "to containers", [to_container, is_unrouted, _SET_OF_HOST]))
+        for source, only in ((sources[host_number], [match(meta("l4proto"), "tcp")]), (shared, [])):
+            replaced = {"snat": {"family": protocol, "addr": str(source)}}
+            rules.append(("source", "the address of this host", [to_container, *only, replaced]))
+    sets = [
+        nft.Set(name, f"ipv{version}_addr", [str(ip) for ip in addresses if ip.version == version])
+        for version, name in CONTAINERS.items()
+    ]
+    return HOST_ACCESS.commands(_CHAINS, rules, sets)
+
+
+def sets(admitted: Iterable[str], machines: Sequence[Expression]) -> list[nft.Set]:
+    """The sets that ``rules`` need. ``machines``: see ``nft.expiring_address``."""
+    return [
+        nft.Set(ADMITTED, "ipv4_addr", sorted(admitted)),
+        nft.Set(MACHINES, "ipv4_addr", machines, _MACHINE_OPTIONS),
+    ]
+
+
+def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iterator[nft.Rule]:
+    """The rules for the main table. They must be the first in their chains."""
+    # If another firewall has overwritten a connection's mark, the SNAT address still identifies it.
+    yield "sent", "lost marks", [HAS_SNAT, _NOT_OF_HOST, jump("lost_host_marks")]
+    for protocol, sources, shared in (
+        ("ip", HOST_SOURCES, gateway.address),
+        ("ip6", HOST_SOURCES_6, RESOLVER_6),
+    ):
+        seen_as = tracked_destination(protocol, "reply")
+        yield "lost_host_marks", f"TCP over {protocol}", [match(seen_as, span(sources)), _SET_OF_HOST]
+        from_gateway = [match(seen_as, str(shared)), NOT_TRANSLATED]
+        yield "lost_host_marks", f"other protocols over {protocol}", [*from_gateway, _SET_OF_HOST]
+    yield "sent", "connections to containers", [*marks.SENT_BY_HOST, _SET_ROUTED]
+    # A neighbour solicitation has the source of the waiting packet (``ndisc_solicit`` in Linux 6.12). Every
+    # host has ``RESOLVER_6``, so a remote container would send the advertisement to its own host.
+    sender, to_bridge = field("ip6", "saddr"), match(meta("oifname"), gateway.bridge)
+    solicits = [
+        to_bridge,
+        match(sender, str(RESOLVER_6)),
+        match(field("icmpv6", "type"), "nd-neighbor-solicit"),
+    ]
+    if can_rewrite:
+        yield "leaving", "neighbours", [*solicits, put(sender, str(link_local_address(gateway.mac)))]
+    yield neighbour_rule(gateway)
+    arriving = match(meta("iifname"), gateway.bridge)
+    yield "marked", "for reverse path filters", [_OF_HOST, arriving, _SET_ROUTED]
+    to_service = [
+        match(field("ip", "daddr"), str(gateway.address)),
+        arriving,
+        match(field("ip", "saddr"), f"@{ADMITTED}"),
+        IS_REQUEST,
+        TCP_UDP,
+        match(field("th", "dport"), any_of(dns_ports), "!="),
+    ]
+    routed = marks.give(marks.CONNECTION, marks.ROUTED), _SET_ROUTED
+    yield "marked", "to services of this host", [*to_service, *routed]
+    if gateway.inside is not None:
+        yield from _machine_rules(gateway.bridge, gateway.inside)
+
+
+def from_range(container_range: IPv4Network) -> Expression:
+    return match(field("ip", "saddr"), prefix(container_range))
+
+
+def _machine_rules(bridge: str, container_range: IPv4Network) -> Iterator[nft.Rule]:
+    """Only replies count: other packets with such a source can be forged, or come from routed containers."""
+    reply = [
+        from_range(container_range),
+        match(meta("iifname"), any_of([bridge, "lo"]), "!="),
+        IS_REPLY,
+        match(bits(connection("status"), _NAT), 0),
+    ]
+    is_reset = match(bits(field("tcp", "flags"), _TCP_RESET), _TCP_RESET)
+    remember = {"set": {"op": "update", "elem": field("ip", "saddr"), "set": f"@{MACHINES}"}}
+    yield "input", "replies from the range of the containers", [*reply, jump("from_range")]
+    yield "from_range", "firewalls reject in the name of absent machines", [is_reset, RETURN]
+    yield "from_range", "machines in the range of the containers", [remember]
