@@ -32,7 +32,7 @@ def site() -> Iterator[Site]:
     with Lab(mode=Mode.BARE) as lab:
         host, other = lab.make_hosts(2)
         host.launch("--published-addresses", f"{host.address},fd99::/64")
-        other.launch(host)
+        other.launch("--published-addresses", "", host)
         lab.wait_connected([host, other])
         host.ip(f"address add {SECOND}/32 dev eth0", "address add fd99::1/64 dev eth0 nodad")
         yield Site(
