@@ -21,6 +21,7 @@ from shop_services import (
 from e2e.releases import PREVIOUS_RELEASE
 from lab import Lab, wait_until
 from lab.engines import Engine, engines, joined_engines
+from testlib.advice import followed
 from testlib.health import assert_healthy
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -105,7 +106,8 @@ def test_a_move_needs_no_owner_and_cuts_off_its_copy(lab: Lab) -> None:
 
     old.host.relaunch()
     lab.wait_connected(lab.hosts)
-    old.host.tulle("project", "claim", "shop", "db")
+    with followed(Code.SECOND_COPY, old.host.report) as advice:
+        advice.run(old.host, "tulle project claim")
     wait_served_by(both, "shop", old)
     assert REFUSED in try_db(new, "shop").stderr
     assert_healthy(old.host, new.host)
@@ -183,9 +185,13 @@ def test_a_joining_host_loses_to_an_existing_claim(lab: Lab) -> None:
         create_network("shop", engine)
         start_db(engine, "shop")
         wait_owners([engine], "shop", engine)
+    create_network("blog", joining)
+    start_db(joining, "blog")
+    joining.docker("stop", "blog-db-1")
     joining.host.tulle("join", member.host.address, timeout=120)
     wait_until(lambda: provoked(Code.SECOND_COPY, joining.host.report()))
     wait_owners(both, "shop", member)
+    wait_owners(both, "blog", joining)
 
 
 def test_hosts_that_shared_a_service_keep_it_after_the_upgrade(

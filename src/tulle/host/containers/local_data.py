@@ -70,9 +70,11 @@ def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[D
         )
         if not is_own and (mount.path in _SYSTEM_DIRECTORIES or _SYSTEM_TREES.match(mount.path)):
             continue
+        if _is_shared("", mount.path):  # first, because a look at it hangs while its server is down
+            continue
         root, status = _find(mount.path)
         is_directory = status is None or stat.S_ISDIR(status.st_mode)
-        if is_directory and not _SHARED_FILE_SYSTEMS.fullmatch(_file_system(root, mount.path)[1]):
+        if is_directory and not _is_shared(root, _resolved(root, mount.path)):
             found.add(mount)
     return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
 
@@ -100,7 +102,7 @@ def locate(path: str) -> Location | None:
     # Hosts from one image have equal inode numbers, so only the birth time tells them apart.
     born = _birth_time(root + path)
     fingerprint = hashlib.sha256(repr((path, status.st_ino, born)).encode()).hexdigest()[:16] if born else ""
-    return Location(path, _file_system(root, path)[0], fingerprint)
+    return Location(path, _file_system(root, _resolved(root, path))[0], fingerprint)
 
 
 def is_deleted(location: Location) -> bool:
@@ -129,9 +131,18 @@ def _find(path: str) -> tuple[str, os.stat_result | None]:
     return "", None
 
 
+def _resolved(root: str, path: str) -> str:
+    """Without symbolic links, as far as the daemon's own view of the path shows them."""
+    return path if root else os.path.realpath(path)
+
+
+def _is_shared(root: str, path: str) -> bool:
+    return bool(_SHARED_FILE_SYSTEMS.fullmatch(_file_system(root, path)[1]))
+
+
 def _file_system(root: str, path: str) -> tuple[str, str]:
     """The mount point and the type of the file system that has a path."""
-    mounts, real = _mounts(root), PurePath(path if root else os.path.realpath(path))
+    mounts, real = _mounts(root), PurePath(path)
     mount_point = next((str(above) for above in (real, *real.parents) if str(above) in mounts), "/")
     return mount_point, mounts.get(mount_point, "")
 

@@ -217,6 +217,7 @@ class Mount(msgspec.Struct, frozen=True, rename="pascal"):
     name: str = ""
     source: str = ""
     destination: str = ""
+    driver: str = ""
     writable: bool = msgspec.field(name="RW", default=True)
 
 
@@ -398,10 +399,8 @@ class DockerClient:
         return await unless_missing(self.inspect(container))
 
     async def find_volume(self, name: str) -> Volume | None:
-        """None if there is no such volume, or its plugin fails."""
-        with suppress(EngineRefused):
-            return await self.get(f"/volumes/{quote(name, safe='')}", Volume)
-        return None
+        """None if there is no such volume."""
+        return await unless_missing(self.get(f"/volumes/{quote(name, safe='')}", Volume))
 
     async def info(self) -> Info:
         """This is slow, above all on a swarm manager whose leader is unreachable."""

@@ -42,11 +42,11 @@ class HurriedGenerator(Generator):
         hosts = self._cluster.present
         host, owner = self._pick(hosts), self._model.databases[project].owner
         file, up = self._file(host, project), self._up(host, project)
-        yield 10, up
+        yield 6, up
         if "same-file" in self._habits:  # as Ansible does
-            yield 4, CONCURRENTLY.join(f"{self._file(each, project)} up -d" for each in hosts)
+            yield 3, CONCURRENTLY.join(f"{self._file(each, project)} up -d" for each in hosts)
         if owner in hosts:
-            yield 4, self._up(owner, project)
+            yield 2, self._up(owner, project)
         if any((one.host, one.project) == (host, project) for one in self._model.containers):
             yield 3, f"{file} down{THEN}{up}"
             yield 2, f"{file} down"

@@ -4,7 +4,6 @@ import asyncio
 import re
 from collections.abc import Callable, Iterable
 
-from lab.wait import SLOWNESS
 from stress.operations.history import CONCURRENTLY
 from stress.operations.hurried import checks
 from stress.operations.hurried.cluster import HurriedCluster
@@ -13,7 +12,7 @@ from stress.operations.hurried.workloads import PROJECTS
 from stress.operations.model import Checks
 from stress.operations.player import Player
 
-GRACE = 5 * SLOWNESS
+GRACE = 5.0
 """Seconds after hosts have reconnected for which a copy that could not know of the claim may serve."""
 _SPREADS = re.compile(r" (heal|returns|join|remove|claim|daemon start|reboot|engine|down -v)\b| & ")
 """After these steps, hosts may have news for each other."""
@@ -59,7 +58,9 @@ class HurriedPlayer(Player):
         model = self.model
         model.refresh()
         has_rivals = all(model.running(project, "web") for project in PROJECTS) or any(
-            len(database.holders) > 1 for database in model.databases.values()
+            db.host != database.owner
+            for project, database in model.databases.items()
+            for db in model.running(project, "db")
         )
         if _SPREADS.search(self._step):
             self.cluster.wait_connected()
