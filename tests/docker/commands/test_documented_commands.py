@@ -11,7 +11,7 @@ from string import Template
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import CommandFailed, Host, Lab, wait_until
 from lab.engine_image import DNSMASQ, image_archive
 from lab.engines import Engine, EngineHost, engines
 from lab.host import tulle_program
@@ -39,7 +39,10 @@ STAND_INS = {
 IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}
 """With the port on which the stand-in listens."""
 REFUSED = "tulle trace web db:22"
-OWN_SERVICES = "services:\n  db: {image: 'postgres:17'}\n  web: {image: adminer, depends_on: [db]}\n"
+OWN_SERVICES = """services:
+  db: {image: "postgres:17", volumes: ["./data:/data"]}
+  web: {image: adminer, depends_on: [db]}
+"""
 """The project of the README's reader, who adds only the network."""
 
 
@@ -161,6 +164,8 @@ def test_every_command_works_as_typed(
         ((trace, shown),) = re.findall(r"# (tulle trace .*?)\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
         printed = hosts[1].run("sh", "-c", trace, env=named(hosts[1])).stdout
         assert normalized(printed) == normalized(shown), printed
+        with pytest.raises(CommandFailed, match="has its data on"):
+            run(hosts[1], "docker-compose up -d", hosts[1].directory / "shop")
     else:
         for host in hosts:
             wait_until(partial(accepts, host, "127.0.0.1"), what="the console is open on the loopback")

@@ -53,10 +53,8 @@ def copy_project(engine: Engine) -> None:
         image.import_image(engine, name, script)
 
 
-def up(engine: Engine, setting: str) -> None:
-    with (engine.host.directory / ".env").open("a") as file:
-        print(setting, file=file)
-    image.compose(engine, engine.host.directory, "up", "-d")
+def up(engine: Engine, *services: str) -> None:
+    image.compose(engine, engine.host.directory, "up", "-d", *services)
 
 
 def shows_table(browser: Browser) -> bool:
@@ -105,12 +103,12 @@ def test_a_login_works_with_two_replicas_and_after_a_reboot(lab: Lab) -> None:
         copy_project(engine)
     lab.form_cluster(lab.hosts)
 
-    up(first, "DB_REPLICAS=1")
-    up(second, "WEB_REPLICAS=1")
+    up(first, "db")
+    up(second, "web")
     wait_until(lambda: first.inside("shop-db-1", "psql", "-Upostgres", "-c", "create table orders ()"), 60)
     log_in_at(engines)
 
-    up(first, "WEB_REPLICAS=1")
+    up(first)
     wait_replicas(engines, 2)
     log_in_at(engines)
 

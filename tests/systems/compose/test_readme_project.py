@@ -1,10 +1,11 @@
 """The quick start's project on the README's cluster. ``make test-kernels`` runs it with kernel WireGuard."""
 
-import re
 import shlex
 from pathlib import Path
 
-from lab import Lab, machine, run, wait_until
+import pytest
+
+from lab import CommandFailed, Lab, machine, run, wait_until
 from lab.engine_image import image_archive
 from lab.engines import Engine, EngineHost
 from lab.wait import SLOWNESS
@@ -41,11 +42,10 @@ def compose_up(engine: Engine, service: str) -> None:
     for image, port in PORTS.items():
         server = f'CMD ["httpd", "-f", "-p", "{port}", "-h", "/etc"]'
         engine.docker("import", "--change", server, image_archive(), image)
-    typed = quick_start.command(f"echo {service.upper()}_REPLICAS")
-    ((setting, arguments),) = re.findall(r"^echo (\S+) >>.env && docker compose (.*)", typed)
+    arguments = quick_start.command(f"docker compose up -d {service}").removeprefix("docker compose")
     directory = engine.host.directory  # its name differs between the hosts
     (directory / "compose.yaml").write_text(quick_start.COMPOSE_FILE)
-    (directory / ".env").write_text(f"DB_PASSWORD=unused\n{setting}\n")
+    (directory / ".env").write_text("DB_PASSWORD=unused\n")
     compose = run([ROOT / "scripts/docker-compose"], timeout=600).stdout.strip()
     command = compose, "--project-directory", directory, *shlex.split(arguments)
     engine.host.run(*command, env=engine.host.environment(), timeout=60 * SLOWNESS)
@@ -69,7 +69,8 @@ def test_the_readmes_project_runs_on_two_hosts(lab: Lab) -> None:
     compose_up(first, "db")
     second.wait_network("shop_default")
     compose_up(second, "web")
-    assert second.api("GET", "/containers/shop-db-1/json")[0] == 404
+    with pytest.raises(CommandFailed, match="has its data on"):
+        compose_up(second, "db")
 
     db_name = first.inspect("shop-db-1")["Config"]["Hostname"]
     web_name = second.inspect("shop-web-1")["Config"]["Hostname"]

@@ -40,17 +40,17 @@ class Stack:
             engine.docker("tag", "my-application", "postgres:17")
         self.first.docker("network", "create", "-d", "tulle", "proxy")
         self.compose(self.first, "proxy", "up -d")
-        self.compose(self.first, "shop", "up -d", DB_REPLICAS="1")
+        self.compose(self.first, "shop", "up -d")
         for network in ("proxy", "shop_default"):
             self.second.wait_network(network)
-        self.compose(self.second, "shop", "up -d")
+        self.compose(self.second, "shop", "up -d --scale db=0")
         self._pages = {engine: engine.inspect("shop-web-1")["Config"]["Hostname"] for engine in self.engines}
 
-    def compose(self, engine: Engine, project: str, command: str, **variables: str) -> None:
+    def compose(self, engine: Engine, project: str, command: str) -> None:
         text = guide.AFTER[project].replace("/var/lib/tulle", str(engine.host.state))
         text = text.replace("interval: 5s", "interval: 1s")
         text = text.replace("- acme:/acme", f"- acme:/acme\n      - {self.program_mount}")
-        environment = engine.host.environment() | {"DB_PASSWORD": "unused", **variables}
+        environment = engine.host.environment() | {"DB_PASSWORD": "unused"}
         engine.host.run(self._compose, "-f", "-", *command.split(), text=text, env=environment, timeout=120)
 
     def expect(self, *engines: Engine) -> None:

@@ -42,12 +42,12 @@ class Project:
         self.first.sh("rm -r build")
         self.is_installed = True
         self._run_on_both("docker import busybox.tar postgres:17; docker tag postgres:17 adminer")
-        for machine, service in ((self.first, "DB"), (self.second, "WEB")):
+        for machine, service in ((self.first, "db"), (self.second, "web")):
             machine.write("shop/compose.yaml", quick_start.COMPOSE_FILE.encode())
             machine.write("shop/.env", f"DB_PASSWORD=unused\nPROBE_PAUSE={PROBE_PAUSE}\n".encode())
             for name in ("compose.override.yaml", "services.sh"):
                 machine.write(f"shop/{name}", Path(__file__).with_name(name).read_bytes())
-            machine.sh(f"cd shop; {quick_start.command(f'echo {service}_REPLICAS')}; sync")
+            machine.sh(f"cd shop; {quick_start.command(f'docker compose up -d {service}')} intruder; sync")
         self.check()
 
     def purge(self) -> None:
