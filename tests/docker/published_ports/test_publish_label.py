@@ -130,7 +130,7 @@ def test_the_port_of_an_attached_container_follows_its_health_and_name(pair: lis
     one, two = pair
     check = ("--health-cmd", "test ! -e /ill", "--health-interval", "1s", "--health-retries", "1")
     one.docker("run", "-d", "--name", "old", "--label", f"{LABEL}=8400:8080", *check, IMAGE, *page("mine"))
-    listed = f"{one.host.tulle('attach', 'old').strip()}:8080"
+    listed = f"{one.host.tulle('container', 'attach', 'old').strip()}:8080"
     wait_until(lambda: read(two.host, two.host, 8400) == "mine")
     one.docker("exec", "old", "touch", "/ill")
     wait_until(lambda: listed not in two.host.tulle("port", "ls"))

@@ -43,7 +43,7 @@ def test_containers_get_out_over_ipv6(lab: Lab) -> None:
         one.attach(box)
     assert source_seen(attached, world) == str(one.address)
     assert "default" not in closed.run("ip", "-6", "route").stdout, "it has no way out over IPv4 either"
-    closed.ip(f"route add default via {one.tulle('expose').split()[0].partition('/')[0]}")
+    closed.ip(f"route add default via {one.tulle('daemon', 'expose').split()[0].partition('/')[0]}")
     one.attach(closed)
     assert source_seen(closed, world) == str(one.address)
     one.tulle("daemon", "hide")
