@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
+from testlib.advice import followed
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
@@ -106,10 +107,10 @@ def test_a_handover_has_no_gap_and_can_be_rolled_back(joined: list[Engine]) -> N
         two.inside("green-web-1", "touch", "/ready")
         wait_served(joined, 8002, "green")
         assert reply(established) == "blue"
-        one.host.tulle("project", "claim", "blue", "--port", "8002")
+        with followed(Code.PORT_CONFLICT, one.host.report, "belongs to the project green") as advice:
+            advice.run(one.host, "tulle project claim blue")
         wait_served(joined, 8002, "blue")
     assert "" not in replies
-    assert "belongs to the project blue" in provoked(Code.PORT_CONFLICT, two.host.report())
 
 
 def test_a_project_that_started_in_a_partition_does_not_serve_during_a_deployment(lab: Lab) -> None:

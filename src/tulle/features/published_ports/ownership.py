@@ -5,7 +5,8 @@ asks for the port is refused. If such a container runs anyway, as after a partit
 new connections, even while the owner has no backend.
 
 A claim ends ``KEPT_SECONDS`` after its host's last container with that port was removed. A claim that has
-lost ends when the winner has a ready backend. Until then the loser still serves, so a handover has no gap.
+lost ends immediately, except in a handover by ``tulle project claim``: that has no gap, because the previous
+project serves until the new owner has a ready backend.
 """
 
 from collections.abc import Set
@@ -179,9 +180,9 @@ class PortOwnership:
         if owner is not None:
             if owner.project == claim.project:
                 self._channel.claim(_with_rank(claim, owner))
-        elif first_project(self._queue(port)) == project_label(claim.project) and self._knows_rivals(
-            has_queued
-        ):
+            return
+        is_first = first_project(self._queue(port)) == project_label(claim.project)
+        if is_first and self._knows_rivals(has_queued):
             self._channel.claim(claim)
         else:
             self._awaits_names = True
@@ -196,11 +197,12 @@ class PortOwnership:
     def _follow_owner(self, port: Port, claim: Claim, owner: Claim) -> None:
         """End a claim that has lost. Raise the rank of one that wins, so that a newcomer cannot beat it."""
         if owner.project != claim.project:
-            label = project_label(owner.project)
-            if any(entry.is_ready and entry.project == label for entry in self._queue(port)):
-                self._channel.release(claim)
-            else:
+            is_handover = owner.generation > claim.generation >= FIRST
+            label, queue = project_label(owner.project), self._queue(port)
+            if is_handover and not any(entry.is_ready and entry.project == label for entry in queue):
                 self._awaits_names = True
+            else:
+                self._channel.release(claim)
             return
         ranked = _with_rank(claim, owner)
         if ranked.tenure < MAX_TENURE or ranked.generation < FIRST:

@@ -147,12 +147,11 @@ def test_the_previous_project_serves_until_the_new_owner_is_ready(site: Site) ->
     assert (site.served_by(), bool(site.refusal("old"))) == ("", True)
 
 
-def test_an_established_claim_beats_a_newcomer(site: Site) -> None:
+def test_a_newcomer_stops_serving_even_while_the_established_project_has_no_backend(site: Site) -> None:
     site.run(web("staging"))
     site.hear_claim("shop", tenure=1)
-    assert "project shop" in site.refusal("third")
-    site.wait(3600)
-    assert "project shop" in site.refusal("third"), "a claim that loses does not age"
+    assert (site.served_by(), site.claims()) == ("", [])
+    assert "project shop" in site.refusal("staging")
 
 
 def test_a_winning_claim_ages_and_then_rests(site: Site) -> None:
