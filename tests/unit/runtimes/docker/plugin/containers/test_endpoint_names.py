@@ -259,6 +259,20 @@ def test_the_names_on_an_isolated_network_are_those_of_a_bridge(domainname: str,
     assert found == ("shop-db-1", "sql", "db", "a" * 12, *more)
 
 
+@pytest.mark.parametrize(("hostname", "more"), [("a" * 12, []), ("b827eb0a1b2c", ["b827eb0a1b2c"])])
+def test_names_that_look_like_the_id_of_another_container_resolve(hostname: str, more: list[str]) -> None:
+    networks = NetworkSettings({"tulle": EndpointSettings(address="10.32.0.1", aliases=["a" * 12, "c" * 12])})
+    found = Inspected("a" * 64, "/web", State(), Config(hostname=hostname), network_settings=networks)
+    container = describe(found, Labels())
+    assert names.names_of(container, container.interfaces[0], DOMAIN, DOMAIN) == (
+        "web",
+        "c" * 12,
+        *more,
+        "a" * 12,
+    )
+    assert container.hostname == "", "replicas whose host names were copied are not members with own names"
+
+
 async def test_only_a_healthy_container_is_ready(watched: Watched, engine: FakeEngine) -> None:
     for health in ("starting", "healthy", "unhealthy", "healthy"):
         engine.health = health
