@@ -202,7 +202,7 @@ def add_common_options(command: click.Command, fields: Iterable[str]) -> None:
     known = {param.name for param in command.params}
     for field in fields:
         if field not in known:
-            command.params.append(common_option(field, None))
+            command.params.append(common_option(field, None, hidden=True))  # the top-level help has it
 
 
 class _Excess(click.Argument):
@@ -223,10 +223,8 @@ class _Excess(click.Argument):
             raise excess(ctx, words[0])
 
 
-def common_option(field: str, personality: Personality | None) -> click.Option:
-    """``--socket`` or ``--state-dir``. With a personality, it is the option before the command: only that one
-    is in the help, and has an environment variable.
-    """
+def common_option(field: str, personality: Personality | None, hidden: bool = False) -> click.Option:
+    """``--socket`` or ``--state-dir``. Only with a personality, environment variables can set it."""
     help_text = {
         "socket": f"Control socket of the daemon.  [default: {DEFAULT_SOCKET}]",
         "state_dir": f"Directory of the daemon's state and log.  [default: {DEFAULT_STATE_DIR}]",
@@ -236,8 +234,8 @@ def common_option(field: str, personality: Personality | None) -> click.Option:
         metavar="PATH",
         help=help_text,
         envvar=f"{personality.environment}_{field.upper()}" if personality else None,
-        show_envvar=True,
-        hidden=personality is None,
+        show_envvar=personality is not None,
+        hidden=hidden,
         expose_value=False,
         callback=_remember,
     )
