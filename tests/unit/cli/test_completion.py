@@ -40,7 +40,7 @@ def complete(*words: str) -> list[str]:
 
 @pytest.mark.slow
 def test_commands_and_views_are_completed() -> None:
-    assert complete("p") == ["port", "policy", "ps", "proxy"]
+    assert complete("p") == ["project", "port", "policy", "ps", "proxy"]
     assert complete("gateway", "") == ["ls", "add", "rm"]
     assert complete("port", "add", "--ne") == ["--network"]
     assert complete("status", "") == ["targets", "connections", "peers", "dns", "ipam", "groups", "members"]
