@@ -14,6 +14,7 @@ UPGRADE = "run `tulle host upgrade root@HOST`"
 
 START = "`tulle up`, or without systemd with your `tulle daemon run` command"
 """How to start the daemon of another host."""
+
 WRITABLE_DATA_ROOT = (
     "add Docker's data root to ReadWritePaths (`systemctl edit tulle`), and restart tulle and the container"
 )
