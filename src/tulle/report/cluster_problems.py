@@ -34,7 +34,9 @@ UNKNOWN_HOSTS = ["unknown"]
 
 
 def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[ClusterProblem]:
-    """One list from the problems of each peer ID. Of a repeated problem, the first host's words are kept."""
+    """One list from the problems of each peer ID. Of a repeated problem, the first host's words are kept,
+    unless another host knows more.
+    """
     merged: list[ClusterProblem] = []
     index_of: dict[Hashable, int] = {}  # for each subject, the first problem in ``merged`` that has it
     for host, problems in by_host.items():
@@ -52,7 +54,10 @@ def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[Clust
                 new_subjects = dict.fromkeys([*subjects, _kind(problem)], repeated[0]) | new_subjects
             indexes.append(repeated[0])
             for index in repeated:
-                if host not in merged[index].reported_by:
+                if _is_more_specific(problem, merged[index]):
+                    reported_by = list(dict.fromkeys([host, *merged[index].reported_by]))
+                    merged[index] = structs.replace(_listed(problem), reported_by=reported_by)
+                elif host not in merged[index].reported_by:
                     merged[index].reported_by.append(host)
         index_of = new_subjects | index_of
         for problem, index in zip(problems, indexes, strict=True):
@@ -64,6 +69,12 @@ def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[Clust
 def _listed(problem: ProblemReport) -> ClusterProblem:
     hosts = [] if problem.hosts == UNKNOWN_HOSTS else problem.hosts
     return ClusterProblem(**structs.asdict(structs.replace(problem, hosts=hosts, cause=None)), reported_by=[])
+
+
+def _is_more_specific(problem: ProblemReport, listed: ProblemReport) -> bool:
+    """Only the hosts that dial a failed host find out that its machine responds."""
+    is_about_daemon = problem.code in (str(Code.DAEMON_UNREACHABLE), str(Code.DAEMON_HUNG))
+    return is_about_daemon and listed.code == str(Code.HOST_UNREACHABLE) and listed.hosts == problem.hosts
 
 
 def _kind(problem: ProblemReport) -> str:

@@ -13,7 +13,7 @@ from testlib.advice import enter
 
 REPORTED_AS: dict[type, set[str]] = {
     faults.Partition: {"host-unreachable"},
-    faults.Killed: {"daemon-unreachable"},
+    faults.Killed: {"daemon-unreachable", "host-unreachable"},  # the second if no host dials it
     faults.Frozen: {"daemon-hung"},
     faults.FewFiles: set(),
     faults.SlowDisk: {"disk-slow"},
@@ -26,7 +26,7 @@ REPORTED_AS: dict[type, set[str]] = {
 ABSORBED_FOR = 10.0
 """Seconds for which such a fault lasts before the status is read."""
 _COMMAND = re.compile(r"`((?:tulle|systemctl) [^`]+)`")
-_DESTRUCTIVE = re.compile(r"host (rm|forget|revoke)|cluster leave")
+_DESTRUCTIVE = re.compile(r"host (rm|forget|revoke)|cluster leave|port rm")
 
 
 def follow_remedies(cluster: Cluster, kind: type, rng: random.Random) -> None:
@@ -50,7 +50,7 @@ def follow_remedies(cluster: Cluster, kind: type, rng: random.Random) -> None:
         until = time.monotonic() + (0 if REPORTED_AS[kind] else ABSORBED_FOR)
         while time.monotonic() < until:
             cluster.use(victim)
-        (found,) = wait_until(problems, 120, f"{observer.short} reports the fault", interval=1)
+        (found,) = wait_until(problems, 60, f"{observer.short} reports the fault", interval=1)
         print(observer.tulle("status").partition("Version:")[0].rstrip(), flush=True)
         for problem in found:
             assert problem["Remedy"], problem

@@ -71,6 +71,13 @@ def test_a_failed_host_is_listed_once_whatever_each_host_calls_it() -> None:
     ]
 
 
+def test_the_host_that_knows_most_about_a_failure_describes_it() -> None:
+    vague = view(about(Code.HOST_UNREACHABLE, "h9 is unreachable", 9))
+    assert lines(vague, view(about(Code.DAEMON_UNREACHABLE, "h9 has no daemon", 9)), vague) == [
+        " * h2, h1, h3: h9 has no daemon [daemon-unreachable]"
+    ]
+
+
 def test_both_ends_of_a_path_share_a_line_but_other_paths_do_not() -> None:
     assert lines(
         view(about(Code.PATH_BLOCKED, "nothing reaches h2", 2)),

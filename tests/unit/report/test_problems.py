@@ -193,7 +193,7 @@ def test_one_line_says_all_about_a_missing_host() -> None:
     router = msgspec.structs.replace(report.router, connections=[down])
     report = msgspec.structs.replace(report, router=router)
     line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(report))
-    assert "25.0% of the addresses (no route to host); check that h3 is powered on" in line
+    assert "25.0% of the addresses (no route to host); check that h3 is on" in line
     assert "Only if it is gone for good, run `tulle host rm" in line
     member = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="revoked")
     line = provoked_alone(
@@ -244,7 +244,7 @@ def test_a_host_that_may_be_restarting_is_not_removed() -> None:
     report = msgspec.structs.replace(report, router=router)
     line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(report))
     assert "(h3) has been unreachable for a short time and owns 25.0% of the addresses" in line
-    assert "check that h3 is powered on and runs tulle, and that TCP and UDP port 6783 pass" in line
+    assert "check that h3 is on and runs tulle (`tulle up` starts the service), and that TCP" in line
     assert "host rm" not in line
     assert "host rm" not in ipam_status(report)
 

@@ -109,10 +109,11 @@ def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, doma
         name, port = name_of(setting), port_of(setting)
         if not catalog.named(f"{name}.{domain}"):
             reason = f"has no backend, because no running container is called {name}"
-            remedy = f"start one, or run `tulle port rm {port}`"
+            remedy = "start one, or bring its host back if that is unreachable"
             if "." not in name:
                 reason += " on the shared network"
                 remedy += "; for another network, add the port with --network"
+            remedy += f". Only if the port is no longer needed, run `tulle port rm {port}`"
             found.append(Unapplied(f"port {port}", reason, remedy))
     return found
 
