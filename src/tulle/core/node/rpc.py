@@ -6,7 +6,8 @@ take ``MAX_SECONDS``.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Generic, TypeVar, cast
+from contextlib import nullcontext
+from typing import Generic, TypeVar
 
 import msgspec
 
@@ -50,13 +51,19 @@ class Rpc:
         runner.subscribe(RpcRequest, lambda request: runner.spawn(self._respond(request)))
 
     def serve(
-        self, subject: Subject[Request, Response] | str, handler: Callable[[Request], Awaitable[Response]]
+        self,
+        subject: Subject[Request, Response],
+        handler: Callable[[Request], Awaitable[Response]],
+        limit: asyncio.Semaphore | None = None,
     ) -> None:
         """Handle these requests, including this host's own. A UserError of the handler goes to the caller."""
-        name, kind = (
-            (subject, cast(Any, object)) if isinstance(subject, str) else (subject.name, subject.request)
-        )
-        self._handlers[name] = lambda body: handler(msgspec.convert(body, kind))
+
+        async def handle(body: object) -> Response:
+            request = msgspec.convert(body, subject.request)
+            async with limit or nullcontext():
+                return await handler(request)
+
+        self._handlers[subject.name] = handle
 
     async def call(
         self,

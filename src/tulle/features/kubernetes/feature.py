@@ -36,6 +36,7 @@ from tulle.features.policy.schema import (
     DeniedQuery,
     DeniedScope,
 )
+from tulle.features.trace import requests
 from tulle.host.concurrency.checks import Check
 from tulle.host.firewall.kubernetes import node_routes
 from tulle.host.firewall.kubernetes.pods_policy import probe_kernel
@@ -111,9 +112,9 @@ class Kubernetes(Feature):
             self._migration.address_pool,
         )
         self._runtime = Runtime(core, self._policies.local_pods if self._policies else tuple)
-        core.rpc.serve("trace-policy", self._policy_verdict)
-        core.rpc.serve("trace-host-network", self._node_of_host_network_pod)
-        core.rpc.serve("trace-service", self._local_api_server)
+        core.rpc.serve(requests.POLICY, self._policy_verdict)
+        core.rpc.serve(requests.HOST_NETWORK, self._node_of_host_network_pod)
+        core.rpc.serve(requests.SERVICE, self._local_api_server)
         core.rpc.serve(DENIED_SUBJECT, self._denied)
         core.rpc.serve(SCOPE_SUBJECT, self._denied_scope)
 
@@ -235,9 +236,8 @@ class Kubernetes(Feature):
             raise UserError("this node has not reached another node yet", 503)
         return text("ready\n")
 
-    async def _policy_verdict(self, body: object) -> PolicyVerdict:
+    async def _policy_verdict(self, query: PolicyQuery) -> PolicyVerdict:
         """For ``tulle trace``: what the policies on this node do with a connection."""
-        query = msgspec.convert(body, PolicyQuery)
         ruleset = self._policies.ruleset if self._policies is not None else None
         if ruleset is None:
             raise UserError("this node does not know the network policies", 503)
@@ -251,12 +251,12 @@ class Kubernetes(Feature):
         )
         return PolicyVerdict(allowed=verdict.allowed, policies=list(verdict.policies))
 
-    async def _node_of_host_network_pod(self, body: object) -> str:
+    async def _node_of_host_network_pod(self, key: str) -> str:
         """For ``tulle trace``; "" if there is no such pod with ``hostNetwork``."""
-        pod = self._policies.pod(msgspec.convert(body, str)) if self._policies is not None else None
+        pod = self._policies.pod(key) if self._policies is not None else None
         return pod.spec.node_name if pod is not None and pod.spec.host_network else ""
 
-    async def _local_api_server(self, _: object) -> tuple[str, int, bool] | None:
+    async def _local_api_server(self, _: None) -> tuple[str, int, bool] | None:
         """For ``tulle trace``: the address and port of this node's API server, and whether it is blocked."""
         found = await asyncio.to_thread(self._api_server.local)
         return found and (str(found[0]), found[1], bool(await asyncio.to_thread(self._api_server.problems)))

@@ -8,12 +8,11 @@ import socket
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
-import msgspec
-
 from tulle.core.kernel import Kernel
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.published_ports.controller import PublishedPortsController
+from tulle.features.trace import requests
 from tulle.features.trace.probes import Probes
 from tulle.features.trace.requests import ExitQuery, InterfaceQuery, ReachRequest, ipv4
 from tulle.features.trace.sources import ContainerSource, Sources
@@ -52,12 +51,12 @@ class ExternalProbes:
     ) -> None:
         self._host_reaches = host_reaches  # whether this host's processes reach a container's address
         self._node, self._kernel, self._ports, self._sources = node, kernel, ports, sources
-        rpc.serve("trace-entrance", self.ingress)
-        rpc.serve("trace-reach", probes.limited(ReachRequest, self.reach))
-        rpc.serve("trace-exit", probes.limited(ExitQuery, self.exit))
-        rpc.serve("trace-egress", self.egress)
+        rpc.serve(requests.INGRESS, self.ingress)
+        rpc.serve(requests.REACH, self.reach, probes.limit)
+        rpc.serve(requests.EXIT, self.exit, probes.limit)
+        rpc.serve(requests.EGRESS, self.egress)
 
-    async def egress(self, _: object) -> list[Dropped]:
+    async def egress(self, _: None) -> list[Dropped]:
         """Where containers' connections to external networks have stopped on this host."""
         return await self._dropped(Traffic.EGRESS)
 
@@ -76,13 +75,13 @@ class ExternalProbes:
             for loss in firewall.losses(*traffic, seen=seen, versions=[version])
         ]
 
-    async def ingress(self, body: object) -> IngressState:
+    async def ingress(self, request: tuple[str, str, int]) -> IngressState:
         """Whether a client with this address could use a published port on this host.
 
         Finds a local address at which the port is open for that client, connects to it from this host, and
         reports what firewalls have dropped. The first step that fails is the ``problem``.
         """
-        client, protocol, number = msgspec.convert(body, tuple[str, str, int])
+        client, protocol, number = request
         source = await asyncio.to_thread(_source_for, client)
         asked = Port(protocol, number)
         covering = [status for status in self._ports.status if status.port.overlaps(asked)]

@@ -12,6 +12,7 @@ import msgspec
 
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
+from tulle.features.trace import requests
 from tulle.host.concurrency.threads import run_in_new_thread
 from tulle.host.firewall.foreign.drops import find_drops
 from tulle.host.probes import packets
@@ -32,23 +33,21 @@ SECONDS = 1.0
 
 
 class Hops:
-    """Serves the RPC subjects ``trace-hop`` and ``trace-host``, whose body is the other host's peer ID, and
-    ``trace-drops``.
-    """
+    """Serves the requests about the path to another host, and about dropped packets."""
 
     def __init__(self, rpc: Rpc, hosts: Hosts, report: Callable[[], Awaitable[Report]]) -> None:
         self._hosts = hosts
         self._report = report
-        rpc.serve("trace-hop", self.hop)
-        rpc.serve("trace-host", self.host)
-        rpc.serve("trace-drops", self.drops)
+        rpc.serve(requests.HOP, self.hop)
+        rpc.serve(requests.HOST, self.host)
+        rpc.serve(requests.DROPS, self.drops)
 
-    async def hop(self, body: object) -> Hop:
-        """The next hop from here to the host in ``body``, or why there is none.
+    async def hop(self, peer_id: str) -> Hop:
+        """The next hop from here to this host, or why there is none.
 
         In this order: its connection, a direct path, or a route through another host.
         """
-        peer, report = _peer_in(body), await self._report()
+        peer, report = _parsed(peer_id), await self._report()
         router, names = report.router, nicknames(report)
         here, there = router.nick_name, names.get(peer) or peer
         # The first entry of a host is its connection, and later ones are failed dials to its other addresses.
@@ -83,15 +82,15 @@ class Hops:
             return msgspec.structs.replace(hop, on_demand=True)
         return msgspec.structs.replace(hop, advice=advice)
 
-    async def host(self, body: object) -> Hop:
+    async def host(self, peer_id: str) -> Hop:
         """Why a neighbour does not respond to RPCs. For any other host, the result states no problem."""
-        peer, report = _peer_in(body), await self._report()
+        peer, report = _parsed(peer_id), await self._report()
         there = nicknames(report).get(peer) or peer
         if not _is_connected(report, peer):
             return Hop(at=report.router.nick_name, to=there)
         return await self._unreachable(report, peer, there, "")
 
-    async def drops(self, _: object) -> list[str]:
+    async def drops(self, _: None) -> list[str]:
         """The chains of other processes on this host that may drop packets now."""
         return await run_in_new_thread(lambda: find_drops(SECONDS))
 
@@ -180,10 +179,10 @@ def _is_connected(report: Report, peer: str) -> bool:
     )
 
 
-def _peer_in(body: object) -> str:
+def _parsed(peer_id: str) -> str:
     """The peer ID in a request. Raises UserError."""
     try:
-        return format_name(parse_name(msgspec.convert(body, str)))
+        return format_name(parse_name(peer_id))
     except ValueError as error:
         raise UserError(str(error)) from None
 

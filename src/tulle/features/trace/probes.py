@@ -6,9 +6,7 @@ its node and to the API server. DNS queries go to the container's resolver and t
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, ip_address
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -17,6 +15,7 @@ from tulle.core.dns.schema import DnsService
 from tulle.core.kernel import Kernel
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
+from tulle.features.trace import requests
 from tulle.features.trace.requests import InterfaceQuery, NameQuery, SendRequest, WatchRequest, ipv4
 from tulle.features.trace.sources import Source, Sources
 from tulle.host.concurrency.threads import run_in_new_thread
@@ -27,9 +26,6 @@ from tulle.names.hostname import of_container
 from tulle.networks.ipv6 import in_version, with_prefix
 from tulle.node.node import Node
 from tulle.trace.facts import DnsAnswer, Interface, PortAnswer, Replies, Sightings
-
-T = TypeVar("T")
-Request = TypeVar("Request")
 
 MAX_CONCURRENT = 8
 """Requests to handle concurrently, as most need threads."""
@@ -56,23 +52,11 @@ class Probes:
         self._sources = sources
         self._dns = dns
         self._dns_server = dns_server
-        self._limit = asyncio.Semaphore(MAX_CONCURRENT)
-        rpc.serve("trace-interface", self.limited(InterfaceQuery, self.interface))
-        rpc.serve("trace-send", self.limited(SendRequest, self.send))
-        rpc.serve("trace-names", self.limited(NameQuery, self.names))
-        rpc.serve("trace-watch", self.limited(WatchRequest, self.watch))
-
-    def limited(
-        self, kind: type[Request], work: Callable[[Request], Awaitable[T]]
-    ) -> Callable[[object], Awaitable[T]]:
-        """An RPC handler that converts requests, and limits how many run concurrently."""
-
-        async def answer(body: object) -> T:
-            request = msgspec.convert(body, kind)
-            async with self._limit:
-                return await work(request)
-
-        return answer
+        self.limit = asyncio.Semaphore(MAX_CONCURRENT)
+        rpc.serve(requests.INTERFACE, self.interface, self.limit)
+        rpc.serve(requests.SEND, self.send, self.limit)
+        rpc.serve(requests.NAMES, self.names, self.limit)
+        rpc.serve(requests.WATCH, self.watch, self.limit)
 
     async def interface(self, query: InterfaceQuery) -> Interface:
         """The state of a container's interface, or of the bridge if the host itself has the address."""

@@ -1,23 +1,37 @@
-"""The bodies of the trace's requests about one address of the responding host.
+"""The trace's RPC subjects, and the bodies of those about one address of the responding host.
 
 ``address`` is that address, and ``other`` the other end of the path. Both are IPv4, even if the trace tests
 IPv6 (``version``). New fields need a default, because hosts may run different versions.
 """
 
 from ipaddress import IPv4Address
-from typing import Annotated, Literal
+from types import NoneType
+from typing import Annotated, Any, Literal, cast
 
 import msgspec
 
+from tulle.core.node.rpc import Subject
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.trace.facts import (
+    DnsAnswer,
+    Dropped,
+    EgressChoice,
+    Hop,
+    IngressState,
+    Interface,
+    PolicyQuery,
+    PolicyVerdict,
+    Replies,
+    Sightings,
+)
 
 PortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, le=5)]
 
 
 class InterfaceQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """For ``trace-interface``: how the interface treats the other end, and what listens on ``port``."""
+    """How the interface treats the other end, and what listens on ``port``."""
 
     address: str
     other: str
@@ -27,7 +41,7 @@ class InterfaceQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SendRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """For ``trace-send``: ping the other end, and try its port."""
+    """Ping the other end, and try its port."""
 
     address: str
     other: str
@@ -40,7 +54,7 @@ class SendRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NameQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """For ``trace-names``: look up a DNS name. A name outside the cluster ends with a dot."""
+    """Look up a DNS name. A name outside the cluster ends with a dot."""
 
     address: str
     seconds: Seconds = 2.0
@@ -48,7 +62,7 @@ class NameQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WatchRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """For ``trace-watch``: capture the packets between the two ends."""
+    """Capture the packets between the two ends."""
 
     address: str
     other: str
@@ -57,7 +71,7 @@ class WatchRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReachRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """For ``trace-reach``: send packets from a process on the host to ``address``."""
+    """Send packets from a process on the host to ``address``."""
 
     address: str
     port: PortNumber | None = None
@@ -66,10 +80,27 @@ class ReachRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExitQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """For ``trace-exit``: the egress gateway for packets to the external address ``other``."""
+    """The egress gateway for packets to the external address ``other``."""
 
     address: str
     other: str
+
+
+INTERFACE = Subject("trace-interface", InterfaceQuery, Interface)
+SEND = Subject("trace-send", SendRequest, Replies)
+NAMES = Subject("trace-names", NameQuery, DnsAnswer)
+WATCH = Subject("trace-watch", WatchRequest, Sightings)
+REACH = Subject("trace-reach", ReachRequest, Replies)
+EXIT = Subject[ExitQuery, EgressChoice | None]("trace-exit", ExitQuery, cast(Any, EgressChoice | None))
+INGRESS = Subject("trace-entrance", tuple[str, str, int], IngressState)  # client, protocol and port
+EGRESS = Subject("trace-egress", NoneType, list[Dropped])
+HOP, HOST = Subject("trace-hop", str, Hop), Subject("trace-host", str, Hop)  # about the host with a peer ID
+DROPS = Subject("trace-drops", NoneType, list[str])
+# Only Kubernetes nodes serve these.
+POLICY = Subject("trace-policy", PolicyQuery, PolicyVerdict)
+HOST_NETWORK = Subject("trace-host-network", str, str)
+_ApiServer = tuple[str, int, bool] | None
+SERVICE = Subject[None, _ApiServer]("trace-service", NoneType, cast(Any, _ApiServer))
 
 
 def ipv4(text: str) -> IPv4Address:

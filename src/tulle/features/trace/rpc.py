@@ -1,4 +1,4 @@
-"""Calls the RPC subjects ``trace-*`` of other hosts, and decodes their replies."""
+"""Calls the RPC subjects of a trace on other hosts."""
 
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
@@ -9,6 +9,7 @@ from tulle.mesh.peername import parse_name
 from tulle.node.node import Node
 from tulle.resources.containers.record import ContainerRecord
 
+Request = TypeVar("Request")
 T = TypeVar("T")
 
 QUERY_TIMEOUT = 1.5
@@ -16,9 +17,7 @@ QUERY_TIMEOUT = 1.5
 
 
 class TraceRpc:
-    """An RPC client for traces, with their short timeout. ``peer`` is a host's peer ID as text, and ``kind``
-    the type of the response.
-    """
+    """An RPC client for traces, with their short timeout. ``peer`` is a host's peer ID as text."""
 
     def __init__(self, rpc: Rpc, node: Node) -> None:
         self._rpc, self._node, self.hosts = rpc, node, node.hosts
@@ -38,18 +37,16 @@ class TraceRpc:
         return networks is not None and any(address in subnet for subnet in networks.subnets)
 
     async def call(
-        self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT
+        self, peer: str, subject: Subject[Request, T], request: Request, seconds: float = QUERY_TIMEOUT
     ) -> T:
         """The response of a host. Raises UserError if there is none, with the reason."""
-        return await self._rpc.call(
-            parse_name(peer), Subject(f"trace-{subject}", object, kind), body, seconds
-        )
+        return await self._rpc.call(parse_name(peer), subject, request, seconds)
 
     async def try_call(
-        self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT
+        self, peer: str, subject: Subject[Request, T], request: Request, seconds: float = QUERY_TIMEOUT
     ) -> tuple[T | None, UserError | None]:
         """The response, or None and the error."""
         try:
-            return await self.call(peer, subject, body, kind, seconds), None
+            return await self.call(peer, subject, request, seconds), None
         except UserError as error:
             return None, error

@@ -17,8 +17,9 @@ from typing import Literal
 import msgspec
 
 from tulle.api.validation import parse_port
-from tulle.core.containers.lookup import has_name
+from tulle.core.containers.lookup import FIND, has_name
 from tulle.errors import UserError
+from tulle.features.trace import requests
 from tulle.features.trace.rpc import TraceRpc
 from tulle.host.containers import netns_lookup
 from tulle.kubernetes_remedies import DAEMON_PODS
@@ -86,7 +87,7 @@ class Search:
         """
         report, me = self._report, self._report.router.name
         everybody = {peer.name for peer in report.router.peers}
-        if (own := await self._rpc.call(me, "find", text, Found)).locations:
+        if (own := await self._rpc.call(me, FIND, text)).locations:
             return own
         if named := _locations_from_dns(report, text):
             found = await self._first_match({location.peer for location in named}, text, {})
@@ -125,7 +126,7 @@ class Search:
         """
 
         async def confirm(location: Location) -> list[Location]:
-            found, _ = await self._rpc.try_call(location.peer, "find", location.address, Found)
+            found, _ = await self._rpc.try_call(location.peer, FIND, location.address)
             return [location] if found is None else found.locations
 
         connected = {peer.name for peer in self._report.router.peers}
@@ -143,13 +144,13 @@ class Search:
     async def everywhere(self, text: str) -> list[Location]:
         """The matching containers on all hosts that reply."""
         peers = sorted(peer.name for peer in self._report.router.peers)
-        replies = await asyncio.gather(*(self._rpc.try_call(peer, "find", text, Found) for peer in peers))
+        replies = await asyncio.gather(*(self._rpc.try_call(peer, FIND, text) for peer in peers))
         return [location for found, _ in replies if found is not None for location in found.locations]
 
     async def with_other_networks(self, locations: Sequence[Location]) -> list[Location]:
         """These locations, then their containers' locations on other networks, which an alias may miss."""
         containers = sorted({(location.peer, location.container) for location in locations})
-        asked = (self._rpc.try_call(peer, "find", container, Found) for peer, container in containers)
+        asked = (self._rpc.try_call(peer, FIND, container) for peer, container in containers)
         replies = [found for found, _ in await asyncio.gather(*asked) if found is not None]
         return [
             *locations,
@@ -162,7 +163,7 @@ class Search:
         """The first response that has such a container. Earlier responses are added to ``denials``."""
 
         async def ask(peer: str) -> tuple[str, Found | None]:
-            return peer, (await self._rpc.try_call(peer, "find", text, Found))[0]
+            return peer, (await self._rpc.try_call(peer, FIND, text))[0]
 
         asked = [asyncio.ensure_future(ask(peer)) for peer in sorted(peers)]
         try:
@@ -216,7 +217,7 @@ class Search:
         known = {*owners, *(member.name for member in report.members)}
         absent = sorted(known - {peer.name for peer in report.router.peers})[:_MAX_ABSENT]
         me = report.router.name
-        asked = (self._rpc.call(me, "hop", peer, Hop, _DIAGNOSIS_TIMEOUT) for peer in absent)
+        asked = (self._rpc.call(me, requests.HOP, peer, _DIAGNOSIS_TIMEOUT) for peer in absent)
         found = [*await asyncio.gather(*asked), *_refused_hops(report)[:_MAX_ABSENT]]
         return found if found or len(report.router.peers) > 1 else [_only_host_hop(report)]
 

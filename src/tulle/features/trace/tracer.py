@@ -22,10 +22,11 @@ from typing import Literal
 
 import msgspec
 
-from tulle.core.containers.lookup import begins_name
+from tulle.core.containers.lookup import JOIN, begins_name
 from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.published_ports.port_status import PortStatus
+from tulle.features.trace import requests
 from tulle.features.trace.external_tracer import ExternalTracer
 from tulle.features.trace.probes import api_service
 from tulle.features.trace.requests import InterfaceQuery, NameQuery, SendRequest, WatchRequest
@@ -51,7 +52,6 @@ from tulle.trace.facts import (
     DnsAnswer,
     Found,
     Hop,
-    Interface,
     Location,
     PolicyQuery,
     PolicyVerdict,
@@ -105,7 +105,7 @@ class Tracer:
         """The node of a pod with ``hostNetwork``; "" for anything else."""
         if "/" not in text:
             return ""
-        return (await self._rpc.try_call(report.router.name, "host-network", text, str))[0] or ""
+        return (await self._rpc.try_call(report.router.name, requests.HOST_NETWORK, text))[0] or ""
 
     async def _trace(
         self, report: Report, start: str, end: str, port: int | None, udp: bool, version: Literal[4, 6]
@@ -198,7 +198,7 @@ class Tracer:
         Only a connection to the ClusterIP shows that it works: firewalld accepts it because of the DNAT. But
         a blocked backend is tested directly, because other backends would hide it.
         """
-        backend, _ = await self._rpc.try_call(start.peer, "service", None, tuple[str, int, bool])
+        backend, _ = await self._rpc.try_call(start.peer, requests.SERVICE, None)
         if backend is None or ":" in backend[0]:  # a probe's addresses are IPv4
             return None
         address, port, is_blocked = backend
@@ -213,7 +213,7 @@ class Tracer:
         if start.is_host:
             return search.nearest_replica(plain, start.peer) or plain
         query = NameQuery(address=start.address, name=name)
-        found, _ = await self._rpc.try_call(start.peer, "names", query, DnsAnswer, _LOOKUP_TIMEOUT)
+        found, _ = await self._rpc.try_call(start.peer, requests.NAMES, query, _LOOKUP_TIMEOUT)
         addresses = found.addresses if found is not None else []
         return min(addresses, key=lambda address: (address == start.address, address), default=plain)
 
@@ -281,8 +281,8 @@ class Tracer:
         """Add the advice how to connect a Docker container to the network of the other end."""
         if not (found.peer and others.locations):
             return found
-        body = [text, others.locations[0].network]
-        command, _ = await self._rpc.try_call(found.peer, "join", body, str)
+        body = text, others.locations[0].network
+        command, _ = await self._rpc.try_call(found.peer, JOIN, body)
         host = nicknames(report).get(found.peer) or found.peer
         return msgspec.structs.replace(found, advice=f"on {host}: run `{command}`") if command else found
 
@@ -291,15 +291,15 @@ class Tracer:
         joins, network = path.joining  # the end to connect, and the other end's network
         if path.on_one_network or joins.engine != "docker":
             return ""
-        body = [joins.own_name, network]
-        return (await self._rpc.try_call(joins.location.peer, "join", body, str))[0] or ""
+        body = joins.own_name, network
+        return (await self._rpc.try_call(joins.location.peer, JOIN, body))[0] or ""
 
     async def _look_up(self, report: Report, start: Location, name: str) -> Trace:
         """Look up a name that is outside the cluster, and the gateway for it."""
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         query = NameQuery(address=start.address, name=f"{name.rstrip('.')}.")
-        found = await self._rpc.call(start.peer, "names", query, DnsAnswer, _LOOKUP_TIMEOUT)
+        found = await self._rpc.call(start.peer, requests.NAMES, query, _LOOKUP_TIMEOUT)
         return outside(
             start, name, found, await self._egress_steps(report, [start], min(found.addresses, default=""))
         )
@@ -312,8 +312,8 @@ class Tracer:
         there = InterfaceQuery(address=start.address, other=end.address, port=path.port, udp=path.udp)
         back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
         (at_start, start_error), (at_end, end_error) = await asyncio.gather(
-            self._rpc.try_call(start.peer, "interface", there, Interface),
-            self._rpc.try_call(end.peer, "interface", back, Interface),
+            self._rpc.try_call(start.peer, requests.INTERFACE, there),
+            self._rpc.try_call(end.peer, requests.INTERFACE, back),
         )
         egress, ingress = await asyncio.gather(self._verdict(path, "Egress"), self._verdict(path, "Ingress"))
         path = replace(
@@ -348,14 +348,14 @@ class Tracer:
             protocol=protocol if path.port else "icmp",
             port=path.port or 0,
         )
-        return (await self._rpc.try_call(pod.peer, "policy", query, PolicyVerdict))[0]
+        return (await self._rpc.try_call(pod.peer, requests.POLICY, query))[0]
 
     async def _why_silent(self, me: str, location: Location, error: UserError | None) -> Silence | None:
         """Why the host of an end did not respond, after this error; None without an error."""
         if error is None:
             return None
         if error.kind is Kind.SILENT:
-            hop, _ = await self._rpc.try_call(me, "host", location.peer, Hop, FOLLOW_UP_TIMEOUT)
+            hop, _ = await self._rpc.try_call(me, requests.HOST, location.peer, FOLLOW_UP_TIMEOUT)
             if hop is not None and hop.problem:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
         return Silence(str(error).replace(location.peer, location.host))
@@ -401,14 +401,14 @@ class Tracer:
     async def _watch(self, location: Location, other: Location, version: Literal[4, 6]) -> Sightings | None:
         """Where the host of one end sees further packets."""
         watch = WatchRequest(address=location.address, other=other.address, seconds=WATCHING, version=version)
-        seen, _ = await self._rpc.try_call(location.peer, "watch", watch, Sightings, WATCHING + QUERY_TIMEOUT)
+        seen, _ = await self._rpc.try_call(location.peer, requests.WATCH, watch, WATCHING + QUERY_TIMEOUT)
         return seen
 
     async def _replies(self, location: Location, request: SendRequest, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
         await asyncio.sleep(after)
         timeout = request.seconds + FOLLOW_UP_TIMEOUT
-        return (await self._rpc.try_call(location.peer, "send", request, Replies, timeout))[0]
+        return (await self._rpc.try_call(location.peer, requests.SEND, request, timeout))[0]
 
     async def _dns_answer(self, path: TracedPath) -> DnsAnswer | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""
@@ -417,7 +417,7 @@ class Tracer:
         if not name or start.is_host:
             return None
         query = NameQuery(address=start.address, name=name)
-        return (await self._rpc.try_call(start.peer, "names", query, DnsAnswer, _LOOKUP_TIMEOUT))[0]
+        return (await self._rpc.try_call(start.peer, requests.NAMES, query, _LOOKUP_TIMEOUT))[0]
 
     async def _namesakes(self, path: TracedPath, there: SendRequest) -> dict[str, Replies]:
         """The replies of other containers to which the name of the end resolves."""
@@ -437,9 +437,7 @@ class Tracer:
         if not any(hop.problem or (hop.via and not hop.on_demand) for hop in hops):
             return hops, {}
         peers = {location.host: location.peer for location in (start, end)}
-        calls = (
-            self._rpc.try_call(peer, "drops", None, list[str], FOLLOW_UP_TIMEOUT) for peer in peers.values()
-        )
+        calls = (self._rpc.try_call(peer, requests.DROPS, None, FOLLOW_UP_TIMEOUT) for peer in peers.values())
         found = [chains for chains, _ in await asyncio.gather(*calls)]
         return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
 
@@ -448,14 +446,14 @@ class Tracer:
         hops: list[Hop] = []
         at = start.peer if start.peer != end.peer else ""
         while at and len(hops) < MAX_HOPS:
-            hop, _ = await self._rpc.try_call(at, "hop", end.peer, Hop, FOLLOW_UP_TIMEOUT)
+            hop, _ = await self._rpc.try_call(at, requests.HOP, end.peer, FOLLOW_UP_TIMEOUT)
             if hop is None:
                 break
             hops.append(hop)
             at = hop.via_peer
         if hops or start.peer == me:
             return hops
-        hop, _ = await self._rpc.try_call(me, "hop", start.peer, Hop, FOLLOW_UP_TIMEOUT)
+        hop, _ = await self._rpc.try_call(me, requests.HOP, start.peer, FOLLOW_UP_TIMEOUT)
         return [hop] if hop is not None and (hop.problem or end.peer == me) else []
 
 
