@@ -113,7 +113,7 @@ class SlowLoop:
 
 
 def notify_failure(reason: str) -> None:
-    """Tell systemd why the daemon exits; ``tulle enable`` and ``systemctl status`` show it."""
+    """Tell systemd why the daemon exits; ``tulle up`` and ``systemctl status`` show it."""
     notify(f"STATUS={' '.join(reason.split())}")
 
 
