@@ -95,6 +95,8 @@ def _at_machine(client: Place, arrival: Arrival) -> str:
 
 def _at_container(client: Place, server: Place, arrival: Arrival, places: Mapping[Namespace, Place]) -> str:
     is_public = arrival.probe.target.port == server.published and arrival.port == SERVICE
+    if server.allowed is not None and arrival.port == SERVICE and (is_public or client is server.host):
+        return "the clients of `ports` are outside, which these allow rules do not list"
     if is_public and client.kind is not Kind.INTERNAL:
         return ""
     if client is server.host and (server.kind is Kind.BRIDGED or _is_published(server, arrival)):

@@ -1,6 +1,7 @@
 """Hosts with each kind of container, a machine on their LAN, and the matrix between all of them."""
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -161,6 +162,24 @@ class Site:
             yield Matrix(list(self.places.values()), observer, self._host_ports)
 
 
+def _without_route(client: Namespace, arrivals: Iterable[Arrival]) -> set[Arrival]:
+    """The IPv4 datagrams from sockets that were bound to an interface with no route to their target.
+
+    Linux then takes the target for a neighbour (``ip_route_output_key_hash_rcu`` in net/ipv4/route.c). Such a
+    datagram arrives if the client has overheard an ARP request from that address, which depends on the timing
+    of the other probes.
+    """
+    by_lookup: dict[str, list[Arrival]] = defaultdict(list)
+    for arrival in arrivals:
+        (ip, protocol, _), interface = arrival.probe.target, arrival.probe.interface
+        if interface and protocol == UDP and ip.version == 4 and not (ip.is_multicast or ip.is_reserved):
+            by_lookup[f"route get fibmatch {ip} oif {interface}\n"].append(arrival)
+    lookups = list(by_lookup)
+    errors = client.run("ip", "-force", "-batch", "-", text="".join(lookups), check=False).stderr
+    failed = (lookups[int(line) - 1] for line in re.findall(r"Command failed -:(\d+)", errors))
+    return {arrival for lookup in failed for arrival in by_lookup[lookup]}
+
+
 class Matrix:
     def __init__(self, places: list[Place], observer: Observer, host_ports: set[int]) -> None:
         self._places = {place.namespace: place for place in places}
@@ -174,9 +193,11 @@ class Matrix:
         return list(self._violations(self._arrivals(working, self._probes(clients))))
 
     def connections(self, working: Iterable[Path], clients: Iterable[str] = ()) -> set[Connection]:
-        """Probe like ``violations``, and return what has arrived."""
-        probes = self._probes(clients)
-        return self._described(Roles(self._places.values()), self._arrivals(working, probes))
+        """Probe like ``violations``, and return what has arrived, unless it has by chance."""
+        arrivals = self._arrivals(working, self._probes(clients))
+        for namespace in self._places:
+            arrivals -= _without_route(namespace, [each for each in arrivals if each.client is namespace])
+        return self._described(Roles(self._places.values()), arrivals)
 
     def missing(
         self, expected: set[Connection], working: Iterable[Path], clients: Iterable[str] = ()

@@ -7,13 +7,17 @@ from typing import NamedTuple
 from lab import Host, Lab, Mode, wait_until
 from lab.engines import Engine
 from lab.podman import NewPodmanHost
-from testlib.isolation.promises import API, INTERNET, METRICS, SERVICE, Kind
+from testlib.isolation.promises import API, INTERNET, LOCAL_SERVICE, METRICS, SERVICE, Kind
 from testlib.isolation.site import LISTENERS, Matrix, Path, Site
 
+VAULT_PORT = 8110
+"""The host port of the Docker container that has both `ports` and allow rules."""
 WITHOUT_DAEMONS: list[Path] = [
     *((client, "web", SERVICE) for client in ("lan", "guest", "db", "worker", "hermit", "legacy", "h1")),
     *((client, "lan", SERVICE) for client in ("web", "worker", "guest", "mixed", "podman-bridged")),
     ("web", "db", SERVICE),
+    ("web", "vault", SERVICE),
+    ("h1", "vault", LOCAL_SERVICE),
     ("inner", "podman-inner", SERVICE),
     ("guest", "loner", SERVICE),
     ("lan", "worker", SERVICE),
@@ -54,6 +58,7 @@ def _populate(site: Site, docker: Engine, podman: NewPodmanHost, gateway: Host) 
     near.tulle("gateway", "add", f"{INTERNET}/32", gateway.short, "--network", "shop")
     on_shop = [
         site.run(docker, "web", Kind.CONTAINER, "shop", published=8080),
+        site.run(docker, "vault", Kind.CONTAINER, "shop", published=VAULT_PORT, allowed={"web"}),
         site.run(podman, "db", Kind.CONTAINER, "shop", allowed={"web"}),
         site.run(podman, "worker", Kind.CONTAINER, "shop", published=8100),
     ]
