@@ -53,7 +53,12 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
     gateway = parse_ip(subnets[0].gateway) if subnets and subnets[0].gateway else None
     if subnet is not None and gateway == subnet.network_address + 1:
         gateway = None  # the usual one, which stands for the host
-    chosen = dict(_options(asked.options or {}))
+    # Podman's API for Docker drops all options but the MTU, and keeps labels (``CreateNetwork`` in its
+    # pkg/api/handlers/compat).
+    as_label = {name: value for name, value in (asked.labels or {}).items() if name == options.CLOSED}
+    chosen = as_label | dict(_options(asked.options or {}))
+    if options.closed(as_label) and not options.closed(chosen):
+        raise UserError(f"the label and the option {options.CLOSED} differ; give them the same value")
     options.check(chosen)
     if asked.ipv6_enabled and not options.specifies_ipv6(chosen):
         chosen[options.IPV6[0]] = "true"
@@ -106,7 +111,7 @@ def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
         yield "--dns", "set DNS servers with `podman run --dns`"
     if asked.network_interface:
         yield "--interface-name", "all networks share one bridge"
-    for label in filter(is_for_tulle, asked.labels or {}):
+    for label in filter(is_for_tulle, sorted((asked.labels or {}).keys() - {options.CLOSED})):
         yield f"--label {label[:80]!r}", "set network options with --opt, and labels on containers"
     if asked.routes:
         yield "--route", "leave it out"

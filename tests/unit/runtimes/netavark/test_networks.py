@@ -35,6 +35,10 @@ def test_options_that_work() -> None:
     )
 
 
+def test_default_deny_is_also_a_label_because_podman_compose_drops_options() -> None:
+    assert request(labels={"tulle.closed": "true"}).options == {"tulle.closed": "true"}
+
+
 def test_another_machine_as_gateway() -> None:
     asked = request(subnets=[{"subnet": "10.9.0.0/24", "gateway": "10.9.0.7"}])
     assert asked.gateway == "10.9.0.7"
@@ -52,7 +56,8 @@ def test_another_machine_as_gateway() -> None:
         ({"network_interface": "br7"}, "--interface-name"),
         ({"routes": [{"destination": "10.8.0.0/24", "gateway": "10.9.0.2"}]}, "--route"),
         ({"options": {"tulle.Closed": "true"}}, "did you mean tulle.closed"),
-        ({"labels": {"tulle.closed": "true"}}, "--label 'tulle.closed'"),
+        ({"labels": {"tulle.Closed": "true"}}, "--label 'tulle.Closed'"),
+        ({"labels": {"tulle.closed": "true"}, "options": {"tulle.closed": "false"}}, "differ"),
         ({"labels": {"tule.allow": "web"}}, "--label 'tule.allow'"),
         ({"options": {"vlan": "7"}}, "vlan=7"),
         ({"options": {"isolate": "false"}}, "isolate=false"),
