@@ -34,7 +34,7 @@ BUGS = {
         "name", "core/containers/inventory.py", "None if self.healthy else Reason.HEALTH_CHECK", "None"
     ),
     "allow-label-is-ignored": Bug(
-        "policy", "features/policy/effective_rules.py", '_parsed(labels.own[LABEL], "label")', "OPEN"
+        "policy", "features/policy/effective_rules.py", '_parsed(applied[LABEL], "label")', "OPEN"
     ),
     "drain-is-not-reported": Bug("status", "features/drain/feature.py", "self._drains.problems()", "[]"),
 }
