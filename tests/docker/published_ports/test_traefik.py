@@ -11,7 +11,6 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from lab import Host, Lab, Mode, wait_until
@@ -115,7 +114,6 @@ def test_sites_follow_their_containers() -> None:
         assert_healthy(host, two.host)
 
 
-@pytest.mark.slow
 def test_constraints_select_sites_and_only_root_reads_passwords(lab: Lab) -> None:
     one, two = joined_engines(lab, 2, "--status-addr", "127.0.0.1:6780")
     host, url = one.host, "http://127.0.0.1:6780/proxy/traefik"
