@@ -78,6 +78,8 @@ def test_a_move_needs_no_owner_and_cuts_off_its_copy(lab: Lab) -> None:
     assert "specify the services of shop" in new.host.refuses("project", "claim", "shop").stderr
     assert "no host has data of bd" in new.host.refuses("project", "claim", "shop", "bd").stderr
     lab.partition([old.host], [new.host])
+    new.host.stop()
+    new.host.relaunch()  # only its disk has the claim now
     assert REFUSED in try_db(new, "shop").stderr
     new.host.tulle("project", "claim", "shop", "db")
     start_db(new, "shop")

@@ -51,7 +51,7 @@ class Inheritance:
             for claim in claims
             if claim.host != hosts.me and claim.kind is ClaimKind.DATA
         }
-        examined &= foreign.keys()
+        examined.intersection_update(foreign)
         due = [  # a disk may have been mounted since the first look
             (host, subject)
             for host, subject in foreign
