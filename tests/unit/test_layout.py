@@ -28,3 +28,9 @@ def test_one_module_creates_the_nftables_tables_of_the_host() -> None:
     """``OwnTables`` would take a table that another module writes for stale."""
     creators = [path for path in SOURCE.rglob("*.py") if re.search(r"\bOwnedTable\(", path.read_text())]
     assert creators == [SOURCE / "host" / "firewall" / "tables.py"]
+
+
+def test_only_the_netlink_package_reads_raw_attributes() -> None:
+    """All others get the typed values of ``host/netlink/values.py``."""
+    readers = {path.parent for path in SOURCE.rglob("*.py") if re.search(r"\bget_attr\b", path.read_text())}
+    assert readers == {SOURCE / "host" / "netlink"}

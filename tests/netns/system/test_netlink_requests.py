@@ -26,7 +26,7 @@ def exchange(host: Namespace, *requests: Request) -> None:
 def addresses(host: Namespace) -> list[IPv4Interface]:
     def work() -> list[IPv4Interface]:
         with Rtnl() as rtnl:
-            return [netlink.address_of(one) for one in rtnl.dump(netlink.list_addresses(LOOPBACK))]
+            return rtnl.ipv4_addresses(LOOPBACK)
 
     return host.inside(work)
 
@@ -65,8 +65,8 @@ def test_links_are_found_by_name(host: Namespace) -> None:
     def work() -> None:
         with Rtnl() as rtnl:
             found = rtnl.get(netlink.get_link("lo"))
-            assert found["index"] == LOOPBACK
-            assert netlink.is_up(found)
+            assert found.index == LOOPBACK
+            assert found.is_up
             assert rtnl.get(netlink.get_link("nothing")) is None
 
     host.inside(work)

@@ -11,11 +11,11 @@ from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from tulle.features.kubernetes.cni_files import NETWORKS, network_files
-from tulle.host.containers.bridge import ports_of
 from tulle.host.firewall.kubernetes import pods_iptables
 from tulle.host.firewall.kubernetes.pods_iptables import IptablesChain
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.links import bridge_ports
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.nftables import nft
 from tulle.names.short_names import some_of
@@ -147,7 +147,7 @@ def flannel_pods() -> int:
     if (index := interfaces.index_of(FLANNEL_BRIDGE)) is None:
         return 0
     with Rtnl() as rtnl:
-        return len(ports_of(rtnl, index))
+        return len(bridge_ports(rtnl, index))
 
 
 def remove(leftovers: Leftovers) -> None:
@@ -170,9 +170,9 @@ def _routes_into(pod_range: IPv4Network, links: dict[int, str]) -> list[_Route]:
         listed = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE))
     routes = []
     for route in listed:
-        destination = IPv4Network((route.get_attr("RTA_DST") or 0, route["dst_len"]))
+        destination = route.ipv4_network
         if destination.subnet_of(pod_range):
-            routes.append(_Route(destination, links.get(route.get_attr("RTA_OIF"), ""), route["proto"]))
+            routes.append(_Route(destination, links.get(route.link, ""), route.protocol))
     return routes
 
 

@@ -15,8 +15,9 @@ from tulle.host.containers import netns_lookup
 from tulle.host.containers.hidden_address import find_gwbridge_link
 from tulle.host.containers.veth import waiting_name
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.links import Link, find_link, list_links
+from tulle.host.netlink.links import find_link, list_links
 from tulle.host.netlink.requests import KernelRefused, Rtnl
+from tulle.host.netlink.values import Link
 from tulle.networks.endpoints import Container
 
 _LENDER = "gw"  # begins the temporary name of a lender
@@ -77,8 +78,8 @@ def lent_name(link: Link) -> str:
 def _has_other_gateway(host: Rtnl, inside: Rtnl) -> bool:
     """Whether the container is on docker_gwbridge, but has a default route through another gateway."""
     gwbridge, routes = find_gwbridge_link(host, inside), inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
-    gateways = {route.get_attr("RTA_GATEWAY") for route in routes if not route["dst_len"]}
-    return gwbridge is not None and bool(gateways - {None, str(gwbridge.gateway)})
+    gateways = {route.gateway for route in routes if route.is_default}
+    return gwbridge is not None and bool(gateways - {"", str(gwbridge.gateway)})
 
 
 def _lender_name(veth: str) -> str:
@@ -95,5 +96,5 @@ def _rename(inside: Rtnl, index: int, name: str, alias: str = "") -> None:
         # Before Linux 6.2, the link must be down (``dev_change_name``), which deletes its routes.
         routes = inside.dump(netlink.list_routes(netlink.MAIN_TABLE, index))
         down, up = netlink.set_link(index, up=False), netlink.set_link(index, up=True)
-        direct_first = sorted(routes, key=lambda route: bool(route.get_attr("RTA_GATEWAY")))
+        direct_first = sorted(routes, key=lambda route: bool(route.gateway))
         inside.send([down, renaming, up, *map(netlink.append_route, direct_first)])

@@ -49,10 +49,11 @@ from tulle.host.containers.veth import USUAL, VethConfig, Wiring
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.arp import Announcer
-from tulle.host.netlink.links import Link, list_links
+from tulle.host.netlink.links import list_links
 from tulle.host.netlink.notifications import LATER, LINKS, PROGRAMS, ROUTING, Notifications
 from tulle.host.netlink.own_interfaces import bridge_index
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Link
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
 from tulle.networks.port_ranges import PortRanges
 from tulle.problems import Code

@@ -11,7 +11,7 @@ import os
 import re
 import socket
 from collections.abc import Callable, Collection
-from ipaddress import IPv4Network, IPv6Network, ip_network
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -26,6 +26,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Route
 
 ROUTES_TIMEOUT, PAUSE = 15.0, 0.02
 """Seconds to wait until Docker has added its routes, and between two checks."""
@@ -60,8 +61,8 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
         await _inside(self.sandbox, lambda rtnl: rtnl.send(requests), otherwise=None)
 
     def _is_replaced(self, rtnl: Rtnl) -> bool:
-        there = [_network(route) for route in _link_routes(rtnl)]
-        return all(_network(route) in there for route in self.routes)
+        there = [route.network for route in _link_routes(rtnl)]
+        return all(route.network in there for route in self.routes)
 
 
 async def look(sandbox: str) -> Sandbox:
@@ -69,8 +70,8 @@ async def look(sandbox: str) -> Sandbox:
 
     def work(rtnl: Rtnl) -> Sandbox:
         routes = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE))
-        gateways = frozenset(route.get_attr("RTA_GATEWAY") or "" for route in routes if not route["dst_len"])
-        destinations = frozenset(_network(route) for route in routes if route["dst_len"])
+        gateways = frozenset(route.gateway for route in routes if route.is_default)
+        destinations = frozenset(route.network for route in routes if not route.is_default)
         return Sandbox(identity_here(), gateways, destinations)
 
     return await _inside(sandbox, work, otherwise=Sandbox(""))
@@ -92,17 +93,14 @@ async def remove_conflicting_routes(
 
     def work(rtnl: Rtnl) -> RemovedRoutes | None:
         name = re.compile(re.escape(prefix) + r"[0-9]+")
-        links = [
-            link for link in rtnl.dump(netlink.list_links()) if name.fullmatch(link.get_attr("IFLA_IFNAME"))
-        ]
-        attached = frozenset(link["index"] for link in links if link.get_attr("IFLA_ADDRESS") not in own)
+        links = [link for link in rtnl.dump(netlink.list_links()) if name.fullmatch(link.name)]
+        attached = frozenset(link.index for link in links if link.mac not in own)
         if not attached:
             return None
         routes = [
             route
             for route in _link_routes(rtnl)
-            if route.get_attr("RTA_OIF") in attached
-            and any(_network(route).overlaps(subnet) for subnet in destinations)
+            if route.link in attached and any(route.network.overlaps(subnet) for subnet in destinations)
         ]
         sysctl.write(OWN_ADDRESSES)  # the container gets several interfaces, so restrict ARP replies
         rtnl.send([netlink.delete_route(route) for route in routes])
@@ -130,15 +128,11 @@ async def _inside(sandbox: str, work: Callable[[Rtnl], Result], otherwise: Resul
         return otherwise
 
 
-def _link_routes(rtnl: Rtnl) -> list[Any]:
+def _link_routes(rtnl: Rtnl) -> list[Route]:
     """The routes to directly connected networks. IPv6 routes have no scope."""
     routes = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE))
-    found = [route for route in routes if route["scope"] == netlink.SCOPE_LINK]
+    found = [route for route in routes if route.scope == netlink.SCOPE_LINK]
     if has_ipv6():
         routes = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE, family=socket.AF_INET6))
-        found += [route for route in routes if route.get_attr("RTA_GATEWAY") is None]
-    return [route for route in found if route["dst_len"]]
-
-
-def _network(route: Any) -> IPv4Network | IPv6Network:
-    return ip_network((route.get_attr("RTA_DST"), route["dst_len"]))
+        found += [route for route in routes if not route.gateway]
+    return [route for route in found if not route.is_default]

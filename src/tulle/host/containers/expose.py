@@ -132,9 +132,9 @@ def _exposed(bridge: Bridge) -> list[Exposed]:
     with Rtnl() as rtnl:
         responses = rtnl.dump(netlink.list_addresses(bridge.index))
     return sorted(
-        Exposed(netlink.address_of(response), response.get_attr("IFA_LABEL") != _label(bridge, False))
+        Exposed(response.ipv4, response.label != _label(bridge, False))
         for response in responses
-        if response["scope"] == netlink.SCOPE_GLOBAL
+        if response.scope == netlink.SCOPE_GLOBAL
     )
 
 

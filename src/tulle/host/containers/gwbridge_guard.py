@@ -60,6 +60,6 @@ def restrict_ipv6_route(inside: Rtnl, index: int, ports: PortRanges) -> None:
     """
     listing = netlink.list_routes(netlink.MAIN_TABLE, index, netlink.FAMILY[6])
     for route in inside.dump(listing) if has_ipv6() else ():
-        if not route["dst_len"] and (gateway := route.get_attr("RTA_GATEWAY")):
+        if route.is_default and (gateway := route.gateway):
             inside.send(reply_routing.replies_of_ports(index, IPv6Address(gateway), ports))
             inside.send([netlink.delete_route(route)])  # only if replies have their route

@@ -16,7 +16,6 @@ import logging
 import re
 from collections.abc import Callable, Collection
 from itertools import count
-from typing import Any
 
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
@@ -26,6 +25,7 @@ from tulle.host.containers.veth import MAX_INTERFACES, waiting_name
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.links import find_link, list_links
 from tulle.host.netlink.requests import KernelRefused, Rtnl
+from tulle.host.netlink.values import Link
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.problems import Code
 
@@ -55,7 +55,7 @@ async def next_docker_name(container: Container) -> str:
     def work(_host: Rtnl, inside: Rtnl) -> str:
         known = set()
         for link in list_links(inside):
-            altname = _altname(inside, link.index)
+            altname = inside.link(link.index).altname
             is_renamed = altname and not altname.startswith(DEFAULT_PREFIX)
             known.add(altname if is_renamed else borrowed_names.lent_name(link) or link.name)
         candidates = (f"{DOCKER_PREFIX}{number}" for number in count())
@@ -64,21 +64,16 @@ async def next_docker_name(container: Container) -> str:
     return await netns_lookup.run_with_netlink(container, work)
 
 
-def _altname(inside: Rtnl, index: int) -> str:
-    properties = inside.get(netlink.existing_link(index)).get_attr("IFLA_PROP_LIST")
-    return str(properties.get_attr("IFLA_ALT_IFNAME")) if properties is not None else ""
-
-
 async def add_altname(endpoint: Endpoint, prefix: str) -> bool:
     """Give an interface the first free name with this prefix as its altname.
 
     Returns False if it is not in its container yet. Raises OSError and UserError.
     """
 
-    def add(inside: Rtnl, link: Any) -> bool:
+    def add(inside: Rtnl, link: Link) -> bool:
         for number in range(MAX_INTERFACES):
             try:
-                inside.send([netlink.add_altname(link["index"], f"{prefix}{number}")])
+                inside.send([netlink.add_altname(link.index, f"{prefix}{number}")])
                 break
             except KernelRefused as error:
                 if error.errno != errno.EEXIST:
@@ -91,10 +86,10 @@ async def add_altname(endpoint: Endpoint, prefix: str) -> bool:
 async def rename(endpoint: Endpoint, name: str) -> bool:
     """Rename an interface. Returns False until Docker has set it up. Raises OSError and UserError."""
 
-    def change(inside: Rtnl, link: Any) -> bool:
-        if not netlink.is_up(link):
+    def change(inside: Rtnl, link: Link) -> bool:
+        if not link.is_up:
             return False
-        index, former = link["index"], link.get_attr("IFLA_IFNAME")
+        index, former = link.index, link.name
         try:
             inside.send([netlink.set_link(index, [("IFLA_IFNAME", name)])])
         except KernelRefused as error:
@@ -119,7 +114,7 @@ async def release(endpoint: Endpoint) -> None:
     def work(host: Rtnl, inside: Rtnl) -> None:
         veth = find_link(host, endpoint.veth)
         if veth is not None and veth.peer_namespace is not None:
-            name = _altname(inside, veth.peer)
+            name = inside.link(veth.peer).altname
             if name and not name.startswith(waiting_name(endpoint.veth)):
                 inside.send([netlink.delete_altname(veth.peer, name)])
         borrowed_names.give_back(host, inside, endpoint.veth)
@@ -130,13 +125,13 @@ async def release(endpoint: Endpoint) -> None:
 async def has_name(endpoint: Endpoint, names: Collection[str]) -> bool:
     """Whether an interface is in a running container, and has one of these names."""
     try:
-        return await _change(endpoint, lambda _, link: link.get_attr("IFLA_IFNAME") in names)
+        return await _change(endpoint, lambda _, link: link.name in names)
     except (OSError, UserError) as error:
         log.debug("the interface of the container at %s is gone: %s", endpoint.veth, error)
         return False
 
 
-async def _change(endpoint: Endpoint, change: Callable[[Rtnl, Any], bool]) -> bool:
+async def _change(endpoint: Endpoint, change: Callable[[Rtnl, Link], bool]) -> bool:
     """Call ``change`` in the container, with the link there. False if the link is not in the container."""
 
     def work() -> bool:
@@ -145,6 +140,6 @@ async def _change(endpoint: Endpoint, change: Callable[[Rtnl, Any], bool]) -> bo
         if veth is None or veth.peer_namespace is None:
             return False
         with netns_lookup.inside(endpoint.container), Rtnl() as inside:
-            return change(inside, inside.get(netlink.existing_link(veth.peer)))
+            return change(inside, inside.link(veth.peer))
 
     return await run_in_new_thread(work)

@@ -13,11 +13,12 @@ from ipaddress import IPv4Interface, IPv6Network
 from tulle.host.containers import reply_routing
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
-from tulle.host.netlink.links import Link, find_link
+from tulle.host.netlink.links import find_link
 from tulle.host.netlink.netlink_socket import DUMP, attribute
 from tulle.host.netlink.notifications import attributes
 from tulle.host.netlink.own_interfaces import RESOLVER_6
 from tulle.host.netlink.requests import GONE, Request, Rtnl
+from tulle.host.netlink.values import Link
 from tulle.networks.endpoints import Endpoint, Engine
 from tulle.networks.ipv6 import PREFIX, interface_with_prefix, with_prefix
 from tulle.networks.network import Network
@@ -114,7 +115,7 @@ def _gateway(index: int, mac: str) -> list[Request]:
 def has_gateway(inside: Rtnl, index: int) -> bool:
     """Whether a link has the permanent neighbour entry of its gateway. Raises OSError."""
     found = inside.get(netlink.find_neighbour(index, RESOLVER_6))
-    return bool(found and netlink.same_neighbour(found))
+    return bool(found and found.is_permanent)
 
 
 def has_external_route() -> bool:

@@ -19,7 +19,7 @@ def narrow(rtnl: Rtnl, index: int, endpoint: Endpoint, gateway: IPv4Address) -> 
 
     Each /32 is added before its /16 is deleted, so processes can bind the address at any time.
     """
-    present = map(netlink.address_of, rtnl.dump(netlink.list_addresses(index)))
+    present = rtnl.ipv4_addresses(index)
     wide = [
         address for address in present if gateway in address.network and address not in endpoint.addresses
     ]

@@ -5,7 +5,7 @@ IPv4 connections continue, as they depend on IP addresses only.
 
 import errno
 import socket
-from ipaddress import IPv6Address
+from ipaddress import IPv6Address, ip_address
 
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
@@ -20,16 +20,17 @@ def change_mac(index: int, mac: str) -> bool:
     whether the link had another address.
     """
     with Rtnl() as rtnl:
-        current = rtnl.get(netlink.existing_link(index)).get_attr("IFLA_ADDRESS")
+        current = rtnl.link(index).mac
         if current == mac:
             return False
         former = link_local_address(current)
-        asked = Request(netlink.GETADDR, 0, {"family": socket.AF_INET6, "index": index}, ())
-        there = {IPv6Address(message.get_attr("IFA_ADDRESS")) for message in rtnl.dump(asked)}
+        there = {IPv6Address(message.ip) for message in rtnl.dump(netlink.list_ipv6_addresses(index))}
         neighbours = [
-            netlink.same_neighbour(neighbour) for neighbour in rtnl.dump(netlink.list_neighbours(index))
+            netlink.permanent_neighbour(index, ip_address(entry.ip), entry.mac)
+            for entry in rtnl.dump(netlink.list_neighbours(index))
+            if entry.is_permanent
         ]
-        rtnl.send([netlink.set_link(index, [("IFLA_ADDRESS", mac)]), *filter(None, neighbours)])
+        rtnl.send([netlink.set_link(index, [("IFLA_ADDRESS", mac)]), *neighbours])
         if former in there:
             new, old = (_address(index, address) for address in (link_local_address(mac), former))
             exists = frozenset({errno.EEXIST})

@@ -34,14 +34,13 @@ async def follow_default_route(endpoints: Sequence[Endpoint], only_to_lan: bool 
         veths = filter(None, (find_link(host, endpoint.veth) for endpoint in endpoints))
         links = {veth.peer for veth in veths if veth.peer_namespace is not None}
         routes = inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
-        target = next((route.get_attr("RTA_OIF") for route in routes if not route["dst_len"]), None)
+        target = next((route.link for route in routes if route.is_default), 0)
         removals = [
             netlink.delete_route(route)
             for route in routes
-            if f"{route.get_attr('RTA_DST')}/{route['dst_len']}" == str(MULTICAST)
-            and route.get_attr("RTA_OIF") in links - {target}
+            if route.network == MULTICAST and route.link in links - {target}
         ]
-        if not removals or target is None:
+        if not removals or not target:
             return
         if target in links and not only_to_lan:
             inside.send([netlink.on_link_route(target, MULTICAST, yielding=True), *removals])

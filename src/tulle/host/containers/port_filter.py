@@ -117,9 +117,7 @@ def _bridge_addresses(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> Iterator[_
             routes = inside.dump(
                 netlink.list_routes(netlink.LOCAL_TABLE, link.index, netlink.FAMILY[version])
             )
-            local = (
-                ip_address(route.get_attr("RTA_DST")) for route in routes if route["type"] == netlink.LOCAL
-            )
+            local = (ip_address(route.destination) for route in routes if route.type == netlink.LOCAL)
             for own in local:
                 yield from (_BridgeAddress(own, at, bridge.name) for at in gateways if own in at.network)
 
@@ -127,6 +125,6 @@ def _bridge_addresses(host: Rtnl, inside: Rtnl, tulle_bridge: str) -> Iterator[_
 def _addresses_of(host: Rtnl, index: int, with_ipv6: bool) -> list[IPv4Interface | IPv6Interface]:
     ipv6 = host.dump(netlink.list_ipv6_addresses(index)) if with_ipv6 else []
     return [
-        *map(netlink.address_of, host.dump(netlink.list_addresses(index))),
-        *(IPv6Interface((each.get_attr("IFA_ADDRESS"), each["prefixlen"])) for each in ipv6),
+        *host.ipv4_addresses(index),
+        *(each.interface for each in ipv6),
     ]

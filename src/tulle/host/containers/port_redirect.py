@@ -24,7 +24,7 @@ from dataclasses import replace
 from functools import cache, cached_property
 from importlib.resources import files
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from tulle.host.bpf import filters
 from tulle.host.bpf.filters import Direction
@@ -39,10 +39,11 @@ from tulle.host.containers.reply_exemptions import TABLE, exempt_replies
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.conntrack import forget_udp_to
-from tulle.host.netlink.links import Link, find_link
+from tulle.host.netlink.links import find_link
 from tulle.host.netlink.notifications import ROUTES, ROUTING
 from tulle.host.netlink.qdiscs import NO_QDISC
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Link, Route
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import DROP, field, match, meta, prefix
 from tulle.host.nftables.nfnetlink import FAMILIES, NftSocket, comment_of
@@ -220,8 +221,8 @@ class _Sandbox:
             changes.bind((0, 1 << ROUTES - 1))
             while True:
                 routes, moved = self._routes(), {veth.peer for veth, _ in self._veths()}
-                ready = {route.get_attr("RTA_OIF") for route in routes if _reaches(route, resolver)}
-                has_default = not all(route["dst_len"] for route in routes)  # its prefix length is 0
+                ready = {route.link for route in routes if route.reaches(resolver)}
+                has_default = any(route.is_default for route in routes)
                 if len(ready & moved) == len(self._endpoints) and (has_default or was_set_up()):
                     return True
                 if not ready_sockets([changes], deadline - time.monotonic()):
@@ -288,9 +289,9 @@ class _Sandbox:
     def _has_own_default_route(self, redirect: Redirect) -> bool:
         """Whether the container itself has set a default route on the redirect's tulle interface."""
         return any(
-            not route["dst_len"]
-            and route.get_attr("RTA_OIF") == redirect.tulle_if
-            and route.get_attr("RTA_GATEWAY") != str(IPv4Address(redirect.gateway))
+            route.is_default
+            and route.link == redirect.tulle_if
+            and route.gateway != str(IPv4Address(redirect.gateway))
             for route in self._routes()
         )
 
@@ -307,7 +308,7 @@ class _Sandbox:
             self._attach_replies(links, wanted)
         # Move routes only after a change, or after the link was down. At other times the container, such as a
         # VPN client, may have changed them on purpose.
-        if (former != wanted or not self._has_neighbour(index, gateway)) and netlink.is_up(self._link(index)):
+        if (former != wanted or not self._has_neighbour(index, gateway)) and self._link(index).is_up:
             self._move_routes(wanted, endpoint.addresses[0].ip, has_lost_interface)
         if is_outdated:
             filters.attach(wanted.gwbridge_if, Direction.INGRESS, self.programs().program("tulle_ports_in"))
@@ -321,13 +322,15 @@ class _Sandbox:
         self._update_guard(former, is_wanted=False)
         link.reveal(self._inside)
         link.detach_arp_programs()
-        if all(route["dst_len"] for route in self._routes()):  # the default route left with the tulle link
+        if not any(
+            route.is_default for route in self._routes()
+        ):  # the default route left with the tulle link
             self._inside.send([netlink.main_default_route(link.ifindex, link.gateway)])
         filters.detach(link.ifindex, Direction.INGRESS, filters.HANDLE)
 
     def _update_guard(self, redirect: Redirect, is_wanted: bool) -> None:
         links = self._link(redirect.gwbridge_if), self._host.get(netlink.get_link(GWBRIDGE))
-        own_mac, bridge_mac = (mac_bytes(link.get_attr("IFLA_ADDRESS")) for link in links)
+        own_mac, bridge_mac = (mac_bytes(link.mac) for link in filter(None, links))
         wanted = gwbridge_guard.Guard(own_mac, bridge_mac, redirect.address) if is_wanted else None
         with self._on_host():
             gwbridge_guard.reconcile(redirect.gwbridge_veth, wanted, self.programs)
@@ -355,7 +358,7 @@ class _Sandbox:
     def _check_qdisc(self, link: _TulleLink, has_ports: bool) -> None:
         """Report a rate limit that replies bypass, because their hook comes before it."""
         endpoint, is_bypassed = link.endpoint, has_ports and not link.replies.is_on_host
-        if is_bypassed and (qdisc := self._link(link.ifindex).get_attr("IFLA_QDISC")) not in NO_QDISC:
+        if is_bypassed and (qdisc := self._link(link.ifindex).qdisc) not in NO_QDISC:
             failures.report(
                 "qdisc",
                 Code.SETTING_UNAPPLIED,
@@ -377,9 +380,7 @@ class _Sandbox:
     def _has_neighbour(self, index: int, gateway: IPv4Address) -> bool:
         """A link that goes down loses this entry together with its routes."""
         found = self._inside.get(netlink.find_neighbour(index, gateway))
-        return bool(
-            found and netlink.same_neighbour(found) and found.get_attr("NDA_LLADDR") == self._bridge_mac
-        )
+        return bool(found and found.is_permanent and found.mac == self._bridge_mac)
 
     def _leave_to_bridge(self, links: Sequence[_TulleLink]) -> None:
         """One of Docker's bridges has the ports, and Docker has replaced the default route."""
@@ -406,11 +407,9 @@ class _Sandbox:
             replace(to_gateway, attributes=[*to_gateway.attributes, ("RTA_PREFSRC", str(own))]),
         ]
         removals = [
-            netlink.route_removal(netlink.main_default_route(route.get_attr("RTA_OIF"), gateway))
+            netlink.route_removal(netlink.main_default_route(route.link, gateway))
             for route in self._routes()
-            if not route["dst_len"]
-            and route.get_attr("RTA_GATEWAY") == str(gateway)
-            and route.get_attr("RTA_OIF") != index
+            if route.is_default and route.gateway == str(gateway) and route.link != index
         ]
         if removals or has_lost_interface:
             requests += [*removals, self._default_route(redirect)]
@@ -433,7 +432,7 @@ class _Sandbox:
         if not links or (gwbridge := self._gwbridge) is None:
             return None
         link = self._link(gwbridge.ifindex)
-        if not (netlink.is_up(link) or gwbridge.is_hidden):
+        if not (link.is_up or gwbridge.is_hidden):
             return None
         index, endpoint, _ = links[0]
         return Redirect(
@@ -443,7 +442,7 @@ class _Sandbox:
             gwbridge.gateway.packed,
             self._max_length(index),
             mac_bytes(endpoint.mac),
-            link.get_attr("IFLA_LINK") or 0,
+            link.peer,
         )
 
     def _max_length(self, index: int) -> int:
@@ -454,12 +453,12 @@ class _Sandbox:
         return self._mtu(index) + _ETHERNET_HEADER
 
     def _mtu(self, index: int) -> int:
-        return int(self._link(index).get_attr("IFLA_MTU"))
+        return self._link(index).mtu
 
-    def _link(self, index: int) -> Any:
-        return self._inside.get(netlink.existing_link(index))
+    def _link(self, index: int) -> Link:
+        return self._inside.link(index)
 
-    def _routes(self) -> list[Any]:
+    def _routes(self) -> list[Route]:
         return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
 
 
@@ -478,11 +477,6 @@ def _relax_rp_filter(redirect: Redirect) -> bool:
 
 def _is_set_up(links: Sequence[_TulleLink]) -> bool:
     return any(link.replies.program for link in links)
-
-
-def _reaches(route: Any, address: IPv4Address) -> bool:
-    length = route["dst_len"]
-    return bool(length) and address in IPv4Network((route.get_attr("RTA_DST") or 0, length))
 
 
 def _settings_of(program: int | None) -> Redirect | None:

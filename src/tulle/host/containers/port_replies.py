@@ -14,8 +14,8 @@ from contextlib import AbstractContextManager
 from tulle.host.bpf import filters, hook_order
 from tulle.host.bpf.filters import HANDLE, PRIORITY, Direction
 from tulle.host.bpf.loader import BpfObject
-from tulle.host.netlink.links import Link
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Link
 
 _REPLY_HANDLE = HANDLE + 1
 """The reply program's filter has the priority of ``from_container``, and differs only in this handle. With a

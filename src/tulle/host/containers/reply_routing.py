@@ -32,13 +32,10 @@ from tulle.host.netlink.requests import (
     UNICAST,
     Request,
     Rtnl,
-    address_of,
     find_neighbour,
-    list_addresses,
     list_links,
     list_routes,
     on_link_route,
-    same_neighbour,
     set_link,
 )
 from tulle.networks.ipv6 import in_version
@@ -148,25 +145,25 @@ def follow_own_routes(inside: Rtnl, is_watched: bool = True) -> None:
     ``is_watched``), the rules ignore group 0 meanwhile, which has the links of other drivers and tunnels.
     """
     with _UPDATING:
-        links = {link["index"]: link for link in inside.dump(list_links())}
-        groups = {index: link.get_attr("IFLA_GROUP") for index, link in links.items()}
+        links = {link.index: link for link in inside.dump(list_links())}
+        groups = {index: link.group for index, link in links.items()}
         tulle_links = [index for index, group in groups.items() if group == _REPLY_TABLE + index]
         for version in (4, 6) if has_ipv6() else (4,):
             routes = inside.dump(list_routes(MAIN_TABLE, family=FAMILY[version]))
-            route = next((route for route in routes if not route["dst_len"]), None)
-            default_link, gateway = map(route.get_attr, ("RTA_OIF", "RTA_GATEWAY")) if route else (0, None)
+            route = next((route for route in routes if route.is_default), None)
+            default_link, gateway = (route.link, route.gateway) if route else (0, "")
             if default_link in tulle_links and gateway:  # only the host has a permanent neighbour entry
                 entry = inside.get(find_neighbour(default_link, ip_address(gateway)))
-                is_from_engine = bool(entry and same_neighbour(entry))
+                is_from_engine = bool(entry and entry.is_permanent)
             else:  # an engine's veth has its other end on the host; a tunnel has none
                 link = links.get(default_link)
-                is_from_engine = link is not None and link.get_attr("IFLA_LINK_NETNSID") is not None
+                is_from_engine = link is not None and link.peer_namespace is not None
             # If the engine has set the default route, replies of the other links must not follow it.
             for index in tulle_links:
                 ignored_group = None if is_watched else 0
                 if is_from_engine and default_link != index:
                     ignored_group = groups[default_link]
-                for address in (address_of(found).ip for found in inside.dump(list_addresses(index))):
+                for address in (found.ip for found in inside.ipv4_addresses(index)):
                     inside.send(_replace_rule(in_version(address, version), ignored_group))
 
 

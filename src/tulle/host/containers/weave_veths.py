@@ -6,7 +6,6 @@ from ipaddress import IPv4Interface
 
 import msgspec
 
-from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import KernelRefused, Rtnl
 
@@ -41,6 +40,6 @@ def _addresses(rtnl: Rtnl, index: int, namespace: int | None) -> tuple[IPv4Inter
     if namespace is None or namespace < 0:
         return ()
     try:
-        return tuple(map(netlink.address_of, rtnl.dump(netlink.list_addresses(index, namespace))))
+        return tuple(rtnl.ipv4_addresses(index, namespace))
     except KernelRefused:
         return ()

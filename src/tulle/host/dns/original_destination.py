@@ -226,7 +226,7 @@ class OriginalServers:
 def _is_only_on_tulle(locate: Locate) -> bool:
     """Whether all IPv4 addresses in the calling thread's namespace are on tulle networks."""
     with Rtnl() as rtnl:
-        addresses = [netlink.address_of(message).ip for message in rtnl.dump(netlink.list_addresses(0))]
+        addresses = [address.ip for address in rtnl.ipv4_addresses(0)]
     return all(address.is_loopback or locate(address) for address in addresses)
 
 

@@ -10,7 +10,8 @@ from tulle.datapath.tap_frame import ETHERNET_HEADER
 from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.hook_order import tc_filters
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Route
 
 _ETHERNET, _NO_HEADER = 1, 0xFFFE  # ``ARPHRD_ETHER``, ``ARPHRD_NONE``
 _LINK_HEADERS = {
@@ -49,13 +50,14 @@ def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
     if hop.local_ip != BY_ROUTE:
         fields["src_len"] = remote.max_prefixlen
         packet.append(("RTA_SRC", hop.local_ip))
-    route = rtnl.get(Request(netlink.GETROUTE, 0, fields, packet, netlink.NO_ROUTE))
+    route = rtnl.get(
+        netlink.Query(netlink.GETROUTE, 0, fields, packet, netlink.NO_ROUTE, decode=Route.decode)
+    )
     if route is None:
         raise Unsuitable("there is no route to the peer")
-    index: int | None = route.get_attr("RTA_OIF")
-    if index is None:
+    if not route.link:
         raise Unsuitable("the route to the peer has several next hops")
-    return index
+    return route.link
 
 
 def inspect(rtnl: Rtnl, index: int, bridge: str) -> Uplink:
@@ -63,8 +65,8 @@ def inspect(rtnl: Rtnl, index: int, bridge: str) -> Uplink:
     link = rtnl.get(netlink.get_link_by_index(index))
     if link is None:
         raise Unsuitable("there is no route to the peer")
-    name = link.get_attr("IFLA_IFNAME")
-    link_header = _LINK_HEADERS.get((link["type"], netlink.kind_of(link)))
+    name = link.name
+    link_header = _LINK_HEADERS.get((link.hardware_type, link.kind))
     if link_header is None or name == bridge:
         raise Unsuitable(f"{name} is not a supported kind of uplink")
     if tc_filters(rtnl, index, Direction.INGRESS):

@@ -65,7 +65,7 @@ class Forwarding:
     def _needed(self, rtnl: Rtnl) -> list[str]:
         """Our link, and the link of the default route."""
         route = rtnl.get(netlink.find_route(_INTERNET_ADDRESS))
-        uplink = interfaces.name_of(route.get_attr("RTA_OIF") or 0) if route is not None else None
+        uplink = interfaces.name_of(route.link) if route is not None else None
         return list(dict.fromkeys(filter(None, (self.link or self.bridge, uplink))))
 
     def _is_foreign(self, link: str) -> bool:

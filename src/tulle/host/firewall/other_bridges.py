@@ -12,8 +12,7 @@ bridge* has ports that are not veths, such as a LAN interface or the taps of VMs
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import Any
+from ipaddress import IPv4Network, IPv6Network
 
 from tulle.host.firewall.marks import OTHER_BRIDGES
 from tulle.host.netlink import requests as netlink
@@ -22,6 +21,7 @@ from tulle.host.netlink.interfaces import has_ipv6, index_of
 from tulle.host.netlink.links import bridge_ports, list_links
 from tulle.host.netlink.notifications import messages
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Route
 
 _ENGINE_NAMES = re.compile(r"docker_gwbridge|br-[0-9a-f]{12}|(docker|(cni-)?podman|cni)\d+")
 _ENGINE_OR_VM_NAMES = re.compile(rf"{_ENGINE_NAMES.pattern}|(vir|lx[cd]|incus)br\d+")
@@ -39,30 +39,30 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
         uplinks = _uplinks(rtnl, routes, bridges)
         wanted: dict[IPv4Network | IPv6Network, int] = {}
         for route in routes:
-            link = route.get_attr("RTA_OIF")
-            if route.get_attr("RTA_TABLE") == netlink.MAIN_TABLE and link in bridges.keys() - uplinks:
-                wanted.setdefault(_network(route), link)
+            link = route.link
+            if route.table == netlink.MAIN_TABLE and link in bridges.keys() - uplinks:
+                wanted.setdefault(route.network, link)
         wanted = {
             network: link
             for network, link in wanted.items()
             if bridges[link] != own and not (network.version == 6 and network.is_link_local)
         }
-        copies = [candidate for candidate in routes if candidate.get_attr("RTA_TABLE") == OTHER_BRIDGES]
-        there = {_network(copy): copy.get_attr("RTA_OIF") for copy in copies}
+        copies = [candidate for candidate in routes if candidate.table == OTHER_BRIDGES]
+        there = {copy.network: copy.link for copy in copies}
         new = [
             netlink.on_link_route(link, network, table=OTHER_BRIDGES)
             for network, link in wanted.items()
             if there.get(network) != link
         ]
-        rtnl.send([*new, *(netlink.delete_route(copy) for copy in copies if _network(copy) not in wanted)])
+        rtnl.send([*new, *(netlink.delete_route(copy) for copy in copies if copy.network not in wanted)])
     return tuple(sorted(name for index, name in bridges.items() if index in uplinks))
 
 
 def concerns_bridges(notification: bytes) -> bool:
     """Whether a changed route matters to ``route_to_other_bridges``. The routes of each new veth do not."""
-    for route in (Response(*message) for message in messages(notification)):
-        is_copied = route.get_attr("RTA_TABLE") in (netlink.MAIN_TABLE, OTHER_BRIDGES)
-        if route.get_attr("RTA_GATEWAY") or (is_copied and route.get_attr("RTA_DST") != "fe80::"):
+    for route in (Route.decode(Response(*message)) for message in messages(notification)):
+        is_copied = route.table in (netlink.MAIN_TABLE, OTHER_BRIDGES)
+        if route.gateway or (is_copied and route.destination != "fe80::"):
             return True
     return False
 
@@ -74,7 +74,7 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
         for index in _uplinks(rtnl, routes, bridges):
             del bridges[index]
-    return {*bridges.values(), *(_network(route) for route in routes if route.get_attr("RTA_OIF") in bridges)}
+    return {*bridges.values(), *(route.network for route in routes if route.link in bridges)}
 
 
 def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
@@ -112,7 +112,7 @@ def forget_other_bridges() -> None:
         rtnl.send([netlink.delete_route(route) for route in _routes(rtnl, OTHER_BRIDGES)])
 
 
-def _uplinks(rtnl: Rtnl, routes: list[Any], bridges: Mapping[int, str]) -> set[int]:
+def _uplinks(rtnl: Rtnl, routes: list[Route], bridges: Mapping[int, str]) -> set[int]:
     """The indexes of the uplinks: the bridges with the host's default route, and machine bridges with any
     other gateway route. On a bridge of an engine or hypervisor, such a gateway is only a VPN container.
     """
@@ -120,19 +120,14 @@ def _uplinks(rtnl: Rtnl, routes: list[Any], bridges: Mapping[int, str]) -> set[i
     others: set[int] = set()  # with another route to a gateway
     for route in routes:
         links = (  # the interfaces of the route's gateways
-            [route.get_attr("RTA_OIF")] if route.get_attr("RTA_GATEWAY") else route.get_attr("RTA_MULTIPATH")
+            [route.link] if route.gateway else route.next_hops
         )
-        is_default = not route["dst_len"] and route.get_attr("RTA_TABLE") == netlink.MAIN_TABLE
-        (defaults if is_default else others).update(bridges.keys() & set(links or ()))
+        is_default = route.is_default and route.table == netlink.MAIN_TABLE
+        (defaults if is_default else others).update(bridges.keys() & set(links))
     unusual = (link for link in others if not _ENGINE_OR_VM_NAMES.fullmatch(bridges[link]))
     return defaults | {link for link in unusual if _has_machines(rtnl, link)}
 
 
-def _routes(rtnl: Rtnl, table: int | None = None) -> list[Any]:
+def _routes(rtnl: Rtnl, table: int | None = None) -> list[Route]:
     families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
     return [route for family in families for route in rtnl.dump(netlink.list_routes(table, family=family))]
-
-
-def _network(route: Any) -> IPv4Network | IPv6Network:
-    anywhere = "0.0.0.0" if route["family"] == netlink.FAMILY[4] else "::"
-    return ip_network((route.get_attr("RTA_DST") or anywhere, route["dst_len"]))

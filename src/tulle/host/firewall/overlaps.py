@@ -103,7 +103,7 @@ def neighbours(bridge: str) -> set[tuple[IPv4Address, int]]:
         entries = list(rtnl.dump(netlink.list_neighbours(bridge_index(bridge))))
     found: set[tuple[IPv4Address, int]] = set()
     for entry in entries:
-        address, mac = ip_address(entry.get_attr("NDA_DST")), entry.get_attr("NDA_LLADDR")
+        address, mac = ip_address(entry.ip), entry.mac
         if mac and network_of(mac) and (address.version == 4 or address in PREFIX):
             found.add((IPv4Address(address.packed[-4:]), network_of(mac)))
     return found

@@ -259,7 +259,7 @@ class PublishedPortsTable:
             return False
         with Rtnl() as rtnl:
             found = rtnl.get(netlink.find_neighbour(self._bridge_index, address))
-        return found is None or netlink.same_neighbour(found) is None
+        return found is None or not found.is_permanent
 
     async def default_denies(self) -> list[str]:
         """The firewall chains whose default deny published ports pass. Raises UserError."""
@@ -409,11 +409,11 @@ def _has_ipv6(bridge: str) -> bool:
 def _backend_neighbours(index: int) -> set[IPv4Address]:
     """The addresses of containers on isolated networks that have a permanent entry on the bridge."""
     with Rtnl() as rtnl:
-        permanent = filter(netlink.same_neighbour, rtnl.dump(netlink.list_neighbours(index)))
+        permanent = [entry for entry in rtnl.dump(netlink.list_neighbours(index)) if entry.is_permanent]
     return {
-        IPv4Address(ip_address(entry.get_attr("NDA_DST")).packed[-4:])  # an IPv6 entry can outlive its twin
+        IPv4Address(ip_address(entry.ip).packed[-4:])  # an IPv6 entry can outlive its twin
         for entry in permanent
-        if network_of(entry.get_attr("NDA_LLADDR"))
+        if network_of(entry.mac)
     }
 
 

@@ -18,6 +18,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.values import RoutingRule
 from tulle.host.nftables import nft
 from tulle.host.nftables.expressions import IS_REPLY, TRANSLATED, bits, match, meta, put, tracked_destination
 from tulle.host.reconcile.reconciler import Difference
@@ -52,12 +53,9 @@ class _Copy(NamedTuple):
     mark: int
 
     @classmethod
-    def of(cls, rule: Any, mark: int) -> "_Copy":
-        suppressed = rule.get_attr("FRA_SUPPRESS_PREFIXLEN")
-        suppressed = _NOT_SUPPRESSED if suppressed is None else suppressed
-        return cls(
-            rule["family"], rule.get_attr("FRA_PRIORITY") or 0, rule.get_attr("FRA_TABLE"), suppressed, mark
-        )
+    def of(cls, rule: RoutingRule, mark: int) -> "_Copy":
+        suppressed = rule.attributes.get("FRA_SUPPRESS_PREFIXLEN", _NOT_SUPPRESSED)
+        return cls(rule.family, rule.priority, rule.table, suppressed, mark)
 
     def request(self, kind: int, flags: int, bridge: str = "") -> Request:
         attributes: list[tuple[str, Any]] = [
@@ -132,32 +130,28 @@ def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
     """The mark of each address with a rule, the copies that should exist, and those that do. Blocking."""
     families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
     with Rtnl() as rtnl:
-        rules = [
-            rule
-            for family in families
-            for rule in rtnl.dump(Request(netlink.GETRULE, 0, {"family": family}, ()))
-        ]
-    ours = [rule for rule in rules if rule.get_attr("FRA_FWMASK") == _MASK]
+        rules = [rule for family in families for rule in rtnl.dump(netlink.list_rules(family))]
+    ours = [rule for rule in rules if rule.mask == _MASK]
     by_source = list(filter(_selects_by_source, rules))
     marks: dict[Address, int] = {}
     wanted: set[_Copy] = set()
     for address in sorted(all_addresses() if by_source else (), key=lambda address: address.packed):
         for rule in by_source:
-            sources = ip_network((rule.get_attr("FRA_SRC"), rule["src_len"]), strict=False)
+            sources = ip_network((rule.source, rule.source_length), strict=False)
             if address in sources and (address in marks or len(marks) < MAX_ADDRESSES):
                 wanted.add(_Copy.of(rule, marks.setdefault(address, (len(marks) + 1) << _SHIFT)))
-    return marks, wanted, {_Copy.of(rule, rule.get_attr("FRA_FWMARK")) for rule in ours}
+    return marks, wanted, {_Copy.of(rule, rule.mark) for rule in ours}
 
 
-def _selects_by_source(rule: Any) -> bool:
+def _selects_by_source(rule: RoutingRule) -> bool:
     """Whether a rule of the administrator chooses a table for all packets of the host from some addresses."""
     return (
-        bool(rule["src_len"])
-        and rule["action"] == TO_TABLE
-        and not rule["flags"]
-        and rule.get_attr("FRA_TABLE") not in OWN_TABLES
-        and rule.get_attr("FRA_IIFNAME") in (None, "lo")
-        and not any(map(rule.get_attr, _OTHER_SELECTORS))
+        bool(rule.source_length)
+        and rule.action == TO_TABLE
+        and not rule.flags
+        and rule.table not in OWN_TABLES
+        and rule.incoming in ("", "lo")
+        and not any(map(rule.attributes.get, _OTHER_SELECTORS))
     )
 
 

@@ -151,11 +151,11 @@ class GatewayEntry(msgspec.Struct, frozen=True):
     def difference(self, rtnl: Rtnl) -> str:
         port = interfaces.index_of(self.vxlan)
         link = rtnl.get(netlink.get_link(self.vxlan)) if port else None
-        bridge = link.get_attr("IFLA_MASTER") if link is not None else None
+        bridge = link.master if link is not None else None
         if not bridge:
             return ""
         found = rtnl.get(netlink.find_bridge_entry(bridge, GATEWAY_MAC))
-        return "was removed" if found is None or not found["state"] & _STATIC else ""
+        return "was removed" if found is None or not found.state & _STATIC else ""
 
     def restore(self, rtnl: Rtnl) -> None:
         fields = {

@@ -27,4 +27,4 @@ def _set(device: str, text: str) -> None:
 def _get(device: str) -> str:
     with Rtnl() as rtnl:
         link = rtnl.get(netlink.get_link(device))
-    return (link.get_attr("IFLA_IFALIAS") or "") if link is not None else ""
+    return link.alias if link is not None else ""

@@ -8,8 +8,8 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
-from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
-from typing import Any, NamedTuple
+from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
 
 from tulle.host.concurrency.checks import Check
 from tulle.host.netlink import requests as netlink
@@ -19,7 +19,8 @@ from tulle.host.netlink.link_reach import reach_of_links
 from tulle.host.netlink.links import list_links
 from tulle.host.netlink.notifications import ADDRESSES, IPV6_ADDRESSES, ROUTING, Notifications, messages
 from tulle.host.netlink.own_interfaces import device_name
-from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Address
 from tulle.node.reach import Interface, Reach
 
 DEBOUNCE = 0.1
@@ -27,7 +28,7 @@ DEBOUNCE = 0.1
 
 _INTERNET = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """A public address of each family."""
-_NEVER_A_SOURCE = {socket.AF_INET: 0x01, socket.AF_INET6: 0x20}
+_NEVER_A_SOURCE: dict[int, int] = {socket.AF_INET: 0x01, socket.AF_INET6: 0x20}
 """IFA_F_SECONDARY and IFA_F_DEPRECATED."""
 _NOT_LEASED = 0x80 | 0x20
 """IFA_F_PERMANENT and IFA_F_DEPRECATED."""
@@ -55,7 +56,7 @@ class OwnAddresses:
         check = Check("the list of this host's addresses", self._update, debounce=DEBOUNCE)
 
         def notified(data: bytes) -> None:
-            if not all(_is_link_local(Response(*message)) for message in messages(data)):
+            if not all(_is_link_local(Address.decode(Response(*message))) for message in messages(data)):
                 check.request()
 
         with closing(Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), notified, check.request)):
@@ -99,15 +100,13 @@ def all_addresses() -> set[IPv4Address | IPv6Address]:
 
 def _read_addresses() -> _Found:
     with Rtnl() as rtnl:
-        responses = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC, "index": 0}, ()))
-    responses = [response for response in responses if not _is_link_local(response)]
-    usable = {(_address_of(response), response["index"]) for response in responses}
+        addresses = rtnl.dump(netlink.list_all_addresses())
+    addresses = [address for address in addresses if not _is_link_local(address)]
+    usable = {(address.interface, address.link) for address in addresses}
     secondary = {
-        _address_of(response)
-        for response in responses
-        if response["flags"] & _NEVER_A_SOURCE.get(response["family"], 0)
+        address.interface for address in addresses if address.flags & _NEVER_A_SOURCE.get(address.family, 0)
     }
-    leased = {_address_of(response) for response in responses if not response["flags"] & _NOT_LEASED}
+    leased = {address.interface for address in addresses if not address.flags & _NOT_LEASED}
     return _Found(usable, [_source_address(family, ip) for family, ip in _INTERNET], secondary, leased)
 
 
@@ -143,14 +142,6 @@ def _source_address(family: socket.AddressFamily, destination: str) -> str:
         return ""
 
 
-def _is_link_local(response: Response) -> bool:
+def _is_link_local(address: Address) -> bool:
     """Only of IPv6. The host-side veth of each container on a Docker bridge has such an address."""
-    return response["family"] == socket.AF_INET6 and response["scope"] == netlink.SCOPE_LINK
-
-
-def _address_of(response: Any) -> Interface:
-    """The address in a response. "IFA_ADDRESS" is the address of the other end if there is also a local
-    address.
-    """
-    kind = IPv6Interface if response["family"] == socket.AF_INET6 else IPv4Interface
-    return kind((response.get_attr("IFA_LOCAL") or response.get_attr("IFA_ADDRESS"), response["prefixlen"]))
+    return address.family == socket.AF_INET6 and address.scope == netlink.SCOPE_LINK

@@ -5,7 +5,7 @@ that they use.
 
 from collections.abc import Iterable, Mapping
 
-from tulle.host.netlink.links import Link
+from tulle.host.netlink.values import Link
 from tulle.node.reach import Reach
 
 _TUNNELS = frozenset(

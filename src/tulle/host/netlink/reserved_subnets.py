@@ -44,18 +44,16 @@ def local_addresses() -> set[IPv4Network]:
     """The addresses of ``set_local_addresses``. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         routes = rtnl.dump(netlink.list_routes(netlink.LOCAL_TABLE))
-    return {
-        IPv4Network(route.get_attr("RTA_DST")) for route in routes if route.get_attr("RTA_PRIORITY") == METRIC
-    }
+    return {IPv4Network(route.destination) for route in routes if route.metric == METRIC}
 
 
 def set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
     """Route exactly these single addresses to the bridge, in one table. Raises KernelRefused."""
     with Rtnl() as rtnl:
         present = {
-            IPv4Address(route.get_attr("RTA_DST"))
+            IPv4Address(route.destination)
             for route in rtnl.dump(netlink.list_routes(table))
-            if route.get_attr("RTA_OIF") == bridge and route.get_attr("RTA_PRIORITY") == METRIC
+            if route.link == bridge and route.metric == METRIC
         }
     change_routes(bridge, table, wanted - present, present - wanted)
 

@@ -5,10 +5,9 @@ An overlap would make containers or the other network unreachable, so it is chec
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import Any
 
 import msgspec
 
@@ -138,13 +137,13 @@ def _inside(server: str, allocation_range: IPv4Network) -> bool:
 def host_routes() -> list[HostRoute]:
     """All IPv4 unicast routes, including the host's own addresses, but not those that tulle adds."""
     with Rtnl() as rtnl:
-        responses = rtnl.dump(netlink.list_routes())
+        routes = rtnl.dump(netlink.list_routes())
     name_of = cache(_name)
     return [
-        HostRoute(_destination(response), name_of(index), response["scope"] == _THROUGH_ROUTER)
-        for response in responses
-        if response["type"] in (UNICAST, LOCAL) and response.get_attr("RTA_PRIORITY") != METRIC
-        for index in _links(response)
+        HostRoute(route.ipv4_network, name_of(index), route.scope == _THROUGH_ROUTER)
+        for route in routes
+        if route.type in (UNICAST, LOCAL) and route.metric != METRIC
+        for index in filter(None, (route.link, *route.next_hops))
     ]
 
 
@@ -160,16 +159,6 @@ def changes_subnet(data: bytes) -> bool:
 
 def _adds_own_route(kind: int, body: bytes) -> bool:
     return kind == netlink.NEWROUTE and Response(kind, body).get_attr("RTA_PRIORITY") == METRIC
-
-
-def _destination(response: Any) -> IPv4Network:
-    return IPv4Network((response.get_attr("RTA_DST") or "0.0.0.0", response["dst_len"]))
-
-
-def _links(response: Any) -> Iterator[int]:
-    if index := response.get_attr("RTA_OIF"):
-        yield index
-    yield from response.get_attr("RTA_MULTIPATH") or ()
 
 
 def _name(index: int) -> str:

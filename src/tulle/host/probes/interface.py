@@ -23,24 +23,21 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
         link = rtnl.get(netlink.get_link_by_index(index))
         if link is None:
             return Interface()
-        addresses = [netlink.address_of(message) for message in rtnl.dump(netlink.list_addresses(index))]
+        addresses = rtnl.ipv4_addresses(index)
         route = rtnl.get(netlink.find_route(other))
-        neighbours = {
-            neighbour.get_attr("NDA_DST"): neighbour.get_attr("NDA_LLADDR")
-            for neighbour in rtnl.dump(netlink.list_neighbours(index))
-        }
+        neighbours = {neighbour.ip: neighbour.mac for neighbour in rtnl.dump(netlink.list_neighbours(index))}
     own = [address.ip for address in addresses]
     listeners = None if port is None else find_listeners(port, udp)
     return Interface(
-        name=link.get_attr("IFLA_IFNAME"),
-        up=netlink.is_up(link),
-        mtu=link.get_attr("IFLA_MTU"),
+        name=link.name,
+        up=link.is_up,
+        mtu=link.mtu,
         addresses=[str(address) for address in own],
-        mac=link.get_attr("IFLA_ADDRESS"),
-        mac_changed=link.get_attr("IFLA_ADDRESS") != mac,
+        mac=link.mac,
+        mac_changed=link.mac != mac,
         is_near=any(other in address.network for address in addresses),
-        route="" if route is None else socket.if_indextoname(route.get_attr("RTA_OIF")),
-        gateway="" if route is None else route.get_attr("RTA_GATEWAY") or "",
+        route="" if route is None else socket.if_indextoname(route.link),
+        gateway="" if route is None else route.gateway,
         neighbour=neighbours.get(str(other)) or "",
         port="" if listeners is None else _port_use_over_ipv4(listeners, own),
         port_over_ipv6="" if listeners is None else _port_use_over_ipv6(listeners, own),

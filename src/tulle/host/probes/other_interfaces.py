@@ -30,9 +30,9 @@ def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Contain
             Rtnl() as inside,
         ):  # it may have exited
             there = [
-                (route.get_attr("RTA_OIF"), IPv4Address(route.get_attr("RTA_DST") or 0))
+                (route.link, IPv4Address(route.destination or 0))
                 for route in inside.dump(netlink.list_routes(netlink.LOCAL_TABLE))
-                if route["type"] == netlink.LOCAL and route["proto"] != netlink.PROTO_BOOT
+                if route.type == netlink.LOCAL and route.protocol != netlink.PROTO_BOOT
             ]
             known = {_LOOPBACK, *(index for index, address in there if address in addresses)}
             found[container] = sorted(map(socket.if_indextoname, {index for index, _ in there} - known))

@@ -11,17 +11,16 @@ import secrets
 import socket
 import struct
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
-from typing import Any
 
 from tulle.datapath.checksum import checksum
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.values import Route
 from tulle.host.reconcile.routing_rules import OWN_TABLES
 from tulle.resources.egress import INTERNET, Address, Subnet, examples
 
-_WORKING = 0x10001
-"""The flags of a link that is up and has a carrier."""
 _REACHABLE, _SILENT, _FIXED = 0x02, 0x01 | 0x20, 0x40 | 0x80
 """Neighbour states (NUD): reachable; incomplete or failed; no ARP or permanent."""
 _USE = 0x01
@@ -36,11 +35,11 @@ _ICMP = {4: (socket.IPPROTO_ICMP, 8, 0), 6: (socket.IPPROTO_ICMPV6, 128, 129)}
 def attached_subnets() -> dict[Subnet, int]:
     """The subnets in which this host has an address, with the index of the link. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
-        found = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC}, ()))
+        found = rtnl.dump(netlink.list_all_addresses())
     return {
-        ip_network((address, message["prefixlen"]), strict=False): message["index"]
-        for message in found
-        if message["prefixlen"] and (address := message.get_attr("IFA_ADDRESS"))
+        ip_network((address.peer, address.prefix_length), strict=False): address.link
+        for address in found
+        if address.prefix_length and address.peer
     }
 
 
@@ -51,18 +50,18 @@ def mac_towards(subnet: Subnet) -> str:
     """
     with Rtnl() as rtnl:
         route = _route(rtnl, subnet)
-        link = None if route is None else rtnl.get(netlink.get_link_by_index(route.get_attr("RTA_OIF")))
-    return "" if link is None else link.get_attr("IFLA_ADDRESS") or "none"
+        link = None if route is None else rtnl.get(netlink.get_link_by_index(route.link))
+    return "" if link is None else link.mac or "none"
 
 
-def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Any:
+def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Route | None:
     """The route to a subnet; None without one. tulle's own routes are no uplink. Sends no packet."""
     for address in examples(subnet):
         fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
         if address.version == 4:
             fields["flags"] |= netlink.LOOKUP_TABLE
-        route = rtnl.get(Request(netlink.GETROUTE, 0, fields, [("RTA_DST", str(address))], netlink.NO_ROUTE))
-        if route is not None and route.get_attr("RTA_TABLE") not in OWN_TABLES:
+        route = rtnl.get(replace(netlink.find_route(address), fields=fields))
+        if route is not None and route.table not in OWN_TABLES:
             return route
     return None
 
@@ -91,22 +90,22 @@ class NextHops:
             if route is None or entry is None:
                 return "it has no route there"
             # If the link to a LAN is down, the default route takes its place, but does not reach the LAN.
-            index = attached.get(self._subnet) or route.get_attr("RTA_OIF")
+            index = attached.get(self._subnet) or route.link
             link = rtnl.get(netlink.get_link_by_index(index))
-            if link is None or link["flags"] & _WORKING != _WORKING:
+            if link is None or not (link.is_up and link.has_carrier):
                 return "its link there is down"
-            is_ipv4 = entry["family"] == socket.AF_INET
-            is_specific = entry["dst_len"] > 0 and self._subnet != INTERNET
+            is_ipv4 = entry.family == socket.AF_INET
+            is_specific = not entry.is_default and self._subnet != INTERNET
             rank = is_ipv4, is_specific
             if rank < self._best_rank:
                 return "it has lost its route there; if that is intended, restart its daemon"
             self._best_rank = rank
             return self._probe_witnesses(rtnl, route)
 
-    def _probe_witnesses(self, rtnl: Rtnl, route: Any) -> str:
-        index, router = route.get_attr("RTA_OIF"), route.get_attr("RTA_GATEWAY")
+    def _probe_witnesses(self, rtnl: Rtnl, route: Route) -> str:
+        index, router = route.link, route.gateway
         listed = rtnl.dump(netlink.list_neighbours(index))
-        states = {neighbour.get_attr("NDA_DST"): neighbour["state"] for neighbour in listed}
+        states = {neighbour.ip: neighbour.state for neighbour in listed}
         self._witnesses = [router] if router else self._choose_witnesses(states)
         probed = [witness for witness in self._witnesses if not states.get(witness, 0) & _FIXED]
         rtnl.send([_probe_request(index, next_hop) for next_hop in probed])

@@ -6,8 +6,8 @@ of them are in the order of their dependencies: a route after its link.
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from ipaddress import IPv4Network, IPv6Interface, IPv6Network, ip_network
-from typing import Any, ClassVar, Protocol
+from ipaddress import IPv4Network, IPv6Interface, IPv6Network
+from typing import ClassVar, Protocol
 
 import msgspec
 
@@ -16,8 +16,8 @@ from tulle.host.bpf.filters import Direction
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.values import IFF_NOARP, IFF_UP, Link
 
-_UP, _NO_ARP, _HAS_CARRIER = 0x1, 0x80, 0x10000
 _PORT_STATE = "IFLA_BRPORT_STATE"
 """The bridge itself disables a port without a carrier, and enables it again."""
 
@@ -50,7 +50,7 @@ def restore(description: Iterable[KernelObject]) -> None:
                 kernel_object.restore(rtnl)
 
 
-class Link(msgspec.Struct, frozen=True):
+class DesiredLink(msgspec.Struct, frozen=True):
     """The desired state of a network interface: it is up, and has these settings. ``index`` identifies it
     even if it was renamed; 0: found by its name.
 
@@ -77,55 +77,43 @@ class Link(msgspec.Struct, frozen=True):
         """See KernelObject. Port options are set again, because a port loses them when it leaves a bridge."""
         found = self._found(rtnl)
         changes = [change for _, change in self.changes(found, _index(self.master))]
-        if not changes:
+        if found is None or not changes:
             return
         if self.port:
             options = {key: value for key, value in self.port.items() if key != _PORT_STATE}
-            changes.append(netlink.port_options(found["index"], options))
-        if found.get_attr("IFLA_IFNAME") != self.name:  # Linux before 6.2 renames only devices that are down
-            changes.insert(0, netlink.set_link(found["index"], up=False))
-        usable = {"index": found["index"], "flags": _UP, "change": _UP | _NO_ARP}
+            changes.append(netlink.port_options(found.index, options))
+        if found.name != self.name:  # Linux before 6.2 renames only devices that are down
+            changes.insert(0, netlink.set_link(found.index, up=False))
+        usable = {"index": found.index, "flags": IFF_UP, "change": IFF_UP | IFF_NOARP}
         rtnl.send([*changes, Request(netlink.NEWLINK, 0, usable, ())])
 
-    def _found(self, rtnl: Rtnl) -> Any:
+    def _found(self, rtnl: Rtnl) -> Link | None:
         return rtnl.get(netlink.get_link_by_index(self.index) if self.index else netlink.get_link(self.name))
 
-    def changes(self, found: Any, master: int) -> list[tuple[str, Request]]:
+    def changes(self, found: Link | None, master: int) -> list[tuple[str, Request]]:
         """What is wrong with the found link, each with the request that corrects it; none without a link."""
         if found is None:
             return []
-        index, value = found["index"], found.get_attr
+        index = found.index
         wrong: list[tuple[str, Request]] = []
-        if value("IFLA_IFNAME") != self.name:
-            text = f"was renamed to {value('IFLA_IFNAME')}"
+        if found.name != self.name:
+            text = f"was renamed to {found.name}"
             wrong.append((text, netlink.set_link(index, [("IFLA_IFNAME", self.name)])))
-        for key, wanted, text in (
-            ("IFLA_ADDRESS", self.mac, "had another MAC address"),
-            ("IFLA_MASTER", master or None, "was not on its bridge"),
-            ("IFLA_MTU", self.mtu, "had another MTU"),
+        for key, actual, wanted, text in (
+            ("IFLA_ADDRESS", found.mac, self.mac, "had another MAC address"),
+            ("IFLA_MASTER", found.master, master or None, "was not on its bridge"),
+            ("IFLA_MTU", found.mtu, self.mtu, "had another MTU"),
         ):
-            if wanted is not None and value(key) != wanted:
+            if wanted is not None and actual != wanted:
                 wrong.append((text, netlink.set_link(index, [(key, wanted)])))
-        info = value("IFLA_LINKINFO")
-        if options := _changed(self.options, info, "IFLA_INFO_DATA"):
+        if options := found.other_options(self.options):
             wrong.append(("had other options", netlink.bridge_options(index, options)))
-        port = _changed(self.port, info, "IFLA_INFO_SLAVE_DATA")
-        if not found["flags"] & _HAS_CARRIER:
-            port.pop(_PORT_STATE, None)
-        if port:
+        if port := found.other_port_options(self.port):
             wrong.append(("had other options as a port", netlink.port_options(index, port)))
-        if found["flags"] & (_UP | _NO_ARP) != _UP:
-            text = "did not use ARP" if found["flags"] & _UP else "was down"
+        if found.flags & (IFF_UP | IFF_NOARP) != IFF_UP:
+            text = "did not use ARP" if found.is_up else "was down"
             wrong.append((text, netlink.set_link(index, up=True)))
         return wrong
-
-
-def _changed(wanted: Mapping[str, int], info: Any, part: str) -> dict[str, int]:
-    """The options that have another value. Those that this kernel does not know are ignored."""
-    found = info.get_attr(part) if wanted and info is not None else None
-    if found is None:
-        return {}
-    return {key: value for key, value in wanted.items() if found.get_attr(key) not in (None, value)}
 
 
 class OwnEntry(msgspec.Struct, frozen=True):
@@ -167,13 +155,13 @@ class Address(msgspec.Struct, frozen=True):
             return ""
         if isinstance(self.address, IPv6Interface):
             found = rtnl.dump(netlink.list_ipv6_addresses(index))
-            own = [message for message in found if message.get_attr("IFA_ADDRESS") == str(self.address.ip)]
+            own = [message for message in found if message.ip == str(self.address.ip)]
         else:
             found = rtnl.dump(netlink.list_addresses(index))
-            own = [message for message in found if netlink.address_of(message) == self.address]
+            own = [message for message in found if message.ipv4 == self.address]
         if not own:
             return "was removed"
-        is_deprecated = bool(own[0]["flags"] & netlink.IFA_F_DEPRECATED)
+        is_deprecated = bool(own[0].flags & netlink.IFA_F_DEPRECATED)
         return "" if self.deprecated in (None, is_deprecated) else "had another lifetime"
 
     def restore(self, rtnl: Rtnl) -> None:
@@ -200,11 +188,7 @@ class Route(msgspec.Struct, frozen=True):
         if not index:
             return ""
         there = rtnl.dump(netlink.list_routes(self.table, index, netlink.FAMILY[self.network.version]))
-        return "" if any(self._is(route) for route in there) else "was removed"
-
-    def _is(self, route: Any) -> bool:
-        destination = route.get_attr("RTA_DST") or ("0.0.0.0" if self.network.version == 4 else "::")
-        return ip_network((destination, route["dst_len"])) == self.network
+        return "" if any(route.network == self.network for route in there) else "was removed"
 
     def restore(self, rtnl: Rtnl) -> None:
         rtnl.send([netlink.on_link_route(_index(self.link), self.network, table=self.table)])

@@ -15,6 +15,7 @@ import msgspec
 
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.netlink.values import RoutingRule
 
 TO_TABLE, _GO_TO, _UNREACHABLE = 1, 2, 7  # the actions of a rule (FR_ACT_*)
 KERNEL_PROTOCOL = 2
@@ -63,17 +64,17 @@ class Rule(msgspec.Struct, frozen=True):
     protocol: int | None = None
     """The IP protocol, for a rule without ports."""
 
-    def is_(self, found: Any) -> bool:
+    def is_(self, found: RoutingRule) -> bool:
         """Whether the kernel's rule ``found`` is this one. Its priority does not matter."""
-        same = all(found.get_attr(key) == value for key, value in self._attributes().items())
-        return same and found["action"] == self._action
+        same = all(found.attributes.get(key) == value for key, value in self._attributes().items())
+        return same and found.action == self._action
 
-    def has_same_mark(self, found: Any) -> bool:
+    def has_same_mark(self, found: RoutingRule) -> bool:
         """Whether the kernel's rule ``found`` has our mark and interface, perhaps for another table."""
-        mark = found.get_attr("FRA_FWMARK") or 0
-        if found.get_attr("FRA_FWMASK") != self.mask and mark not in _FORMER_MARKS:
+        mark = found.mark
+        if found.mask != self.mask and mark not in _FORMER_MARKS:
             return False  # another process's mark can equal ours in these bits
-        return mark & self.mask == self.mark and found.get_attr("FRA_IIFNAME") == self.incoming
+        return mark & self.mask == self.mark and found.incoming == (self.incoming or "")
 
     def addition(self, priority: int, last: int, family: int) -> Request:
         """The request that adds it. ``last``: the priority of the last one of our rules."""
@@ -142,12 +143,12 @@ class RoutingRules(msgspec.Struct, frozen=True):
         """See KernelObject. It adds before it removes, so that packets always have a route."""
         listed = self._list(rtnl)
         rivals = filter(_must_follow_ours, listed) if self.first else ()
-        last = min([self.priority, *(rival.get_attr("FRA_PRIORITY") - 1 for rival in rivals)])
+        last = min([self.priority, *(rival.priority - 1 for rival in rivals)])
         wanted = dict(enumerate(self.rules, last - len(self.rules) + 1))
         family = netlink.FAMILY[self.version]
         rtnl.send([rule.addition(priority, last, family) for priority, rule in wanted.items()])
         for found in filter(self._is_ours, listed):
-            same = wanted.get(found.get_attr("FRA_PRIORITY") or 0)  # the kernel omits 0
+            same = wanted.get(found.priority)
             if same is None or not same.is_(found):
                 rtnl.send([_removal(found)])
 
@@ -163,31 +164,32 @@ class RoutingRules(msgspec.Struct, frozen=True):
         for found in self._list(rtnl) if by_mark else ():
             if self._is_ours(found):
                 follows_ours = True
-            elif follows_ours or found["flags"] & _INVERTED:  # packets with the mark skip an inverted rule
-                mark = found.get_attr("FRA_FWMARK") or 0
+            elif follows_ours or found.flags & _INVERTED:  # packets with the mark skip an inverted rule
+                mark = found.mark
                 yield from ((mark, rule.mask) for rule in by_mark if mark & rule.mask == rule.mark)
 
-    def _list(self, rtnl: Rtnl) -> list[Any]:
-        return rtnl.dump(Request(netlink.GETRULE, 0, {"family": netlink.FAMILY[self.version]}, ()))
+    def _list(self, rtnl: Rtnl) -> list[RoutingRule]:
+        return rtnl.dump(netlink.list_rules(netlink.FAMILY[self.version]))
 
-    def _is_ours(self, found: Any) -> bool:
+    def _is_ours(self, found: RoutingRule) -> bool:
         return any(
-            (rule.table is not None and found.get_attr("FRA_TABLE") == rule.table)
+            (rule.table is not None and found.table == rule.table)
             or (rule.mark is not None and rule.has_same_mark(found))
             for rule in self.rules
         )
 
 
-def _must_follow_ours(found: Any) -> bool:
+def _must_follow_ours(found: RoutingRule) -> bool:
     """Whether this is another process's rule that can match our packets, and that our rules can precede."""
-    if (found.get_attr("FRA_PRIORITY") or 0) < _MIN_PRIORITY:
+    if found.priority < _MIN_PRIORITY:
         return False
-    if found.get_attr("FRA_TABLE") in (netlink.LOCAL_TABLE, *OWN_TABLES):
+    if found.table in (netlink.LOCAL_TABLE, *OWN_TABLES):
         return False
-    return bool(found["flags"] & _INVERTED) or not any(map(found.get_attr, _OTHER_PACKETS))
+    return bool(found.flags & _INVERTED) or not any(map(found.attributes.get, _OTHER_PACKETS))
 
 
-def _removal(found: Any) -> Request:
-    fields = {key: found[key] for key in ("family", "src_len", "dst_len", "action")}
-    attributes = [(key, found.get_attr(key)) for key in _COPIED if found.get_attr(key) is not None]
+def _removal(found: RoutingRule) -> Request:
+    fields = {"family": found.family, "action": found.action}
+    fields |= {"src_len": found.source_length, "dst_len": found.destination_length}
+    attributes = [(key, found.attributes[key]) for key in _COPIED if key in found.attributes]
     return Request(netlink.DELRULE, 0, fields, attributes, frozenset({errno.ENOENT}))

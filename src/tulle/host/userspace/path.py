@@ -17,7 +17,7 @@ from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.reconcile.objects import KernelObject, Link
+from tulle.host.reconcile.objects import DesiredLink, KernelObject
 from tulle.host.userspace.switch import Switch
 from tulle.host.userspace.tap import BridgeTap
 from tulle.host.vxlan.device import DeviceNames, KernelPath, remove_device
@@ -132,7 +132,9 @@ class UserSpacePath:
     def describe(self) -> list[KernelObject]:
         """The desired state of the TAP device."""
         return [
-            Link(self.names.tap, self.tap.ifindex, master=self.names.bridge, port=OPEN_PORT | TRANSPORT_PORT)
+            DesiredLink(
+                self.names.tap, self.tap.ifindex, master=self.names.bridge, port=OPEN_PORT | TRANSPORT_PORT
+            )
         ]
 
     def missing(self) -> list[str]:

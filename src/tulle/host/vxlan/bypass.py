@@ -20,11 +20,12 @@ import msgspec
 from tulle.host.bpf import veth_programs
 from tulle.host.bpf.filters import Direction
 from tulle.host.concurrency.checks import Check
-from tulle.host.containers.bridge import OPEN_PORT, ports_of
+from tulle.host.containers.bridge import OPEN_PORT
 from tulle.host.containers.existing_veths import removed_links
 from tulle.host.maps.veth_egress import VethEgress
 from tulle.host.netlink import interfaces
 from tulle.host.netlink.encoding import ATTRIBUTES
+from tulle.host.netlink.links import bridge_ports
 from tulle.host.netlink.notifications import (
     LATER,
     LINKS,
@@ -37,7 +38,7 @@ from tulle.host.netlink.notifications import (
 from tulle.host.netlink.own_interfaces import bridge_index, is_container_veth
 from tulle.host.netlink.qdiscs import NO_QDISC
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.reconcile.objects import KernelObject, Link, TcProgram
+from tulle.host.reconcile.objects import DesiredLink, KernelObject, TcProgram
 
 DEBOUNCE = 1.0
 """Seconds until the fallback installs the programs on a veth that still lacks them."""
@@ -75,8 +76,10 @@ class Bypass:
         self._new: set[int] = set()  # on the bridge, and waiting for the fallback
         self._installed: set[int] = set()  # they have got the programs
         # The veths that another tool has changed, until a notification shows the reconciler's repair:
-        self._misconfigured: dict[int, Link] = {}  # down, off the bridge, or with another MTU, for example
-        self._not_forwarding: dict[int, Link] = {}  # the bridge does not forward all frames to them
+        self._misconfigured: dict[
+            int, DesiredLink
+        ] = {}  # down, off the bridge, or with another MTU, for example
+        self._not_forwarding: dict[int, DesiredLink] = {}  # the bridge does not forward all frames to them
         self._without_program: set[int] = set()
         self._check = Check("the isolation of new containers", self._install_due, debounce=DEBOUNCE)
         self._must_read_all = False  # at the next check, because notifications were lost or a veth failed
@@ -114,23 +117,23 @@ class Bypass:
         """Install the programs on all container veths, replacing older ones. Raises KernelRefused."""
         had_qdisc = self._egress.with_qdisc()  # first, because a notification may add one meanwhile
         with Rtnl() as rtnl:
-            links = ports_of(rtnl, self._bridge_index)
-        veths = [link for link in links if is_container_veth(link.get_attr("IFLA_IFNAME"))]
-        has_qdisc = {link["index"] for link in veths if link.get_attr("IFLA_QDISC") not in NO_QDISC}
+            links = bridge_ports(rtnl, self._bridge_index)
+        veths = [link for link in links if is_container_veth(link.name)]
+        has_qdisc = {link.index for link in veths if link.qdisc not in NO_QDISC}
         for index in has_qdisc:
             self._egress.add_qdisc(index)
         for index in had_qdisc - has_qdisc:
             self._egress.remove_qdisc(index)
         for link in veths:
-            wanted = self._desired_link(link["index"], link.get_attr("IFLA_IFNAME"))
+            wanted = self._desired_link(link.index, link.name)
             if wanted.changes(link, self._bridge_index):
                 self._misconfigured[wanted.index] = wanted
             if wanted.index in self._installed and not _has_programs(wanted.index):
                 self._installed.discard(wanted.index)
-        self.install_on_new(link["index"] for link in veths)
+        self.install_on_new(link.index for link in veths)
 
-    def _desired_link(self, index: int, name: str) -> Link:
-        return Link(name, index, self._mtu, master=self._bridge_name, port=_PORT_OPTIONS)
+    def _desired_link(self, index: int, name: str) -> DesiredLink:
+        return DesiredLink(name, index, self._mtu, master=self._bridge_name, port=_PORT_OPTIONS)
 
     def install_on_new(self, veths: Iterable[int]) -> None:
         """Install the programs on these veths where they are missing. Removed veths are ignored.

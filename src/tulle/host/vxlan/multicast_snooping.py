@@ -11,7 +11,6 @@ import socket
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import Any
 
 import msgspec
 
@@ -25,6 +24,7 @@ from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 from tulle.host.netlink.notifications import MEMBERSHIPS, ROUTING, Notifications, attributes, messages
 from tulle.host.netlink.own_interfaces import bridge_index
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Link
 
 _log = logging.getLogger(__name__)
 
@@ -120,7 +120,7 @@ def read_groups(bridge: str, transport: str) -> Joined | None:
     reason = _why_unknown(bridge, link)
     if reason:
         return Joined(everything=reason)
-    return parse_groups(_dump(), link["index"], interfaces.index_of(transport) or 0)
+    return parse_groups(_dump(), link.index, interfaces.index_of(transport) or 0)
 
 
 def parse_groups(responses: Iterator[bytes], bridge: int, transport: int) -> Joined:
@@ -159,10 +159,9 @@ def _attributes_of(bridge: int, responses: Iterator[bytes]) -> Iterator[tuple[in
             yield from attributes(response[_PORT_MESSAGE.size :])
 
 
-def _why_unknown(bridge: str, link: Any) -> str:
+def _why_unknown(bridge: str, link: Link) -> str:
     """Why the bridge does not know all group members; "" if it does."""
-    options = link.get_attr("IFLA_LINKINFO").get_attr("IFLA_INFO_DATA")
-    if not options.get_attr("IFLA_BR_MCAST_SNOOPING"):
+    if not link.option("IFLA_BR_MCAST_SNOOPING"):
         return _STOPPED
     if sysctl.read(f"ipv6/conf/{bridge}/disable_ipv6") == "1":
         return "IPv6 is turned off on its bridge, so it cannot query group members"

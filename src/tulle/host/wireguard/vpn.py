@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
 from tulle.host.containers.bridge import RESOLVER_TABLE
 from tulle.host.firewall import vpn as rules
@@ -21,6 +21,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.own_interfaces import device_name
 from tulle.host.netlink.requests import MAIN_TABLE, Request, Rtnl
 from tulle.host.netlink.reserved_subnets import METRIC
+from tulle.host.netlink.values import Route
 from tulle.host.reconcile.objects import KernelObject, differences, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.wireguard.netlink import Peer, WireguardSocket
@@ -152,11 +153,11 @@ class _Routes:
         rtnl.send([netlink.delete_route(present[address]) for address in present.keys() - self.addresses])
         rtnl.send([self._addition(address) for address in self.addresses - present.keys()])
 
-    def _in_kernel(self, rtnl: Rtnl) -> dict[_Address, Any]:
+    def _in_kernel(self, rtnl: Rtnl) -> dict[_Address, Route]:
         index = interfaces.index_of(self.device) or 0
         found = rtnl.dump(netlink.list_routes(self.table, index, netlink.FAMILY[self.version]))
-        ours = [route for route in found if route.get_attr("RTA_PRIORITY") == METRIC]
-        return {ip_address(route.get_attr("RTA_DST")): route for route in ours}
+        ours = [route for route in found if route.metric == METRIC]
+        return {ip_address(route.destination): route for route in ours}
 
     def _addition(self, address: _Address) -> Request:
         index = interfaces.index_of(self.device) or 0

@@ -3,7 +3,7 @@
 import pytest
 
 from tulle.host.netlink.link_reach import Reach, reach_of_links
-from tulle.host.netlink.links import Link
+from tulle.host.netlink.values import Link
 
 TULLE = 1
 LINKS = {

@@ -3,30 +3,22 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
 
 from testlib.problem_codes import provoked_alone
 from tulle.errors import UserError
+from tulle.host.netlink import values
 from tulle.host.reconcile import reconciler as module
-from tulle.host.reconcile.objects import Link
+from tulle.host.reconcile.objects import DesiredLink
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
 from tulle.host.reconcile.repair_limit import LIMIT, PAUSE, PERIOD, RepairLimit
 from tulle.problems import Code
 
 
-class Found(dict[str, Any]):
-    """A link as netlink describes it."""
-
-    def get_attr(self, name: str) -> Any:
-        return self["attributes"].get(name)
-
-
-def link(flags: int = 1, **changes: Any) -> Found:
-    attributes = {"IFLA_IFNAME": "tulle-vx", "IFLA_MTU": 1376, "IFLA_MASTER": 3, **changes}
-    return Found(index=7, flags=flags, attributes=attributes)
+def link(name: str = "tulle-vx", mtu: int = 1376, master: int = 3, flags: int = 1) -> values.Link:
+    return values.Link(7, name, master=master, flags=flags, mtu=mtu)
 
 
 @pytest.mark.parametrize(
@@ -36,12 +28,12 @@ def link(flags: int = 1, **changes: Any) -> Found:
         (None, []),
         (link(flags=0), ["was down"]),
         (link(flags=0x81), ["did not use ARP"]),
-        (link(IFLA_MTU=1000, IFLA_MASTER=None), ["was not on its bridge", "had another MTU"]),
-        (link(IFLA_IFNAME="br7"), ["was renamed to br7"]),
+        (link(mtu=1000, master=0), ["was not on its bridge", "had another MTU"]),
+        (link(name="br7"), ["was renamed to br7"]),
     ],
 )
-def test_differences_of_a_link_are_detected(found: Any, wrong: list[str]) -> None:
-    wanted = Link("tulle-vx", 7, 1376, master="tulle")
+def test_differences_of_a_link_are_detected(found: values.Link | None, wrong: list[str]) -> None:
+    wanted = DesiredLink("tulle-vx", 7, 1376, master="tulle")
     assert [text for text, _ in wanted.changes(found, 3)] == wrong
 
 

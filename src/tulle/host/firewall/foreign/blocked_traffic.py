@@ -188,4 +188,4 @@ def route_to(address: IPv4Address | IPv6Address) -> tuple[str, str | None]:
         route = rtnl.get(netlink.find_route(address))
     if route is None:
         return ANY_UPLINK, None
-    return interfaces.name_of(route.get_attr("RTA_OIF") or 0) or ANY_UPLINK, route.get_attr("RTA_PREFSRC")
+    return interfaces.name_of(route.link) or ANY_UPLINK, route.source or None

@@ -193,9 +193,9 @@ def lan_of(address: IPv4Address) -> int | None:
     """The index of the interface that reaches the address without a router."""
     with Rtnl() as rtnl:
         route = rtnl.get(netlink.find_route(address))
-    if route is None or route.get_attr("RTA_GATEWAY"):
+    if route is None or route.gateway:
         return None
-    return int(route.get_attr("RTA_OIF"))
+    return route.link
 
 
 def link_of_neighbour(address: IPv4Address) -> str:
@@ -204,7 +204,7 @@ def link_of_neighbour(address: IPv4Address) -> str:
         return ""
     with Rtnl() as rtnl:
         neighbour = rtnl.get(netlink.find_neighbour(index, address))
-    if neighbour is None or not neighbour["state"] & _HAS_MAC_ADDRESS:
+    if neighbour is None or not neighbour.state & _HAS_MAC_ADDRESS:
         return ""
     return interfaces.name_of(index) or ""
 
@@ -227,12 +227,12 @@ def _source_check(bridge: str) -> str:
 def _read(rtnl: Rtnl, table: int) -> dict[IPv4Address, tuple[IPv4Address, str]]:
     """The next hop and the source address for each destination."""
     return {
-        IPv4Address(route.get_attr("RTA_DST")): (
-            IPv4Address(route.get_attr("RTA_GATEWAY")),
-            route.get_attr("RTA_PREFSRC") or "",
+        IPv4Address(route.destination): (
+            IPv4Address(route.gateway),
+            route.source,
         )
         for route in rtnl.dump(netlink.list_routes(table))
-        if route["dst_len"] == 32 and route.get_attr("RTA_GATEWAY")
+        if route.prefix_length == 32 and route.gateway
     }
 
 
