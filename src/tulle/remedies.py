@@ -35,3 +35,8 @@ def network_created_twice(where: str) -> str:
 
 def network_changed(where: str) -> str:
     return f"run `docker compose up -d --force-recreate` with the changed file {where}"
+
+
+def allowlist_note(rule: str) -> str:
+    """For the commands that add a host. ``rule``: a command with the placeholder ADDRESS."""
+    return f"note: this host's firewall has an allowlist; unless it has the new host's ADDRESS, run `{rule}`"

@@ -71,6 +71,7 @@ class LaunchOptions(ProxyOptions):
     no_fastdp: bool = False
     no_bypass: bool = False
     no_host_access: bool = False
+    enforce_allowlists: bool = False  # only an upgraded host needs it
     no_pm_qos: bool = False
     mtu: int = DEFAULT_MTU
     container_ipv6: str = ALWAYS

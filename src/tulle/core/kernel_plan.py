@@ -37,12 +37,7 @@ def kernel_plan(
             wireguard=device_name(options.bridge) if wireguard.has_device else "",
             has_pods=options.kubernetes,
             non_masquerade_subnets=options.non_masquerade_subnets,
-            http_on_tunnel_port=any(  # an HTTP listener has the same port number as VXLAN
-                isinstance(address, TcpAddress)
-                and address.port == options.port + 1
-                and not address.local_only
-                for address in (options.http_addr, options.status_addr, options.metrics_addr)
-            ),
+            enforces_allowlists=options.enforce_allowlists or not options.is_upgraded,
             api_port=api.port if isinstance(api, TcpAddress) and not api.local_only else None,
             has_host_access=not options.no_host_access and options.ipalloc_range is not None,
             mtu=options.mtu,

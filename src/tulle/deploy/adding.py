@@ -33,6 +33,7 @@ from tulle.host.sockets.socket_addresses import is_own_address
 from tulle.mesh.config import DEFAULT_PORT
 from tulle.mesh.dialing.sites import private_range
 from tulle.mesh.peer_addresses import format_address, is_ipv6, listening_addresses, parse_target
+from tulle.remedies import allowlist_note
 from tulle.report.problems import unconnected
 from tulle.report.schema import Report
 
@@ -52,6 +53,7 @@ class Cluster:
     def __init__(self, client: Client, cancelled: threading.Event) -> None:
         self._client = client
         self._cancelled = cancelled
+        self.firewall_note = ""  # set by ``invite``, if this host has an allowlist
 
     def check(self) -> None:
         """Raise UserError if the user interrupted the command."""
@@ -107,6 +109,8 @@ class Cluster:
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
         if response.get("id"):
             on_failure.callback(self._cancel_token, response["id"])
+        if rule := response.get("firewall_rule"):
+            self.firewall_note = allowlist_note(rule)
         peers = response["peers"]
         if own := self.address(caller):
             peers = [own, *(target for target in peers if _may_reach(own, target))]
@@ -187,6 +191,8 @@ def _join(
     report_step("starts, and connects")
     with ExitStack() as on_failure:
         _change_settings(shell, cluster.invite(host.caller, on_failure))
+        if cluster.firewall_note:
+            report_step(cluster.firewall_note)
         shell.run("/usr/bin/tulle up >/dev/null")
         report = json.loads(shell.run("tulle report"))
         if not cluster.wait_for(report["Router"]["Name"]):

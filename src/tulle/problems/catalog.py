@@ -140,14 +140,24 @@ class Code(Enum):
         "Configure another mark in that process, such as `FwMark` for WireGuard.",
     )
     MESH_PORT_UNRESTRICTED = (
-        Severity.INFO,
-        "tulle opens a port to all that a firewall rule allows for some sources, or that serves HTTP.",
-        "Allow all your hosts or HTTP clients, and then add the explicit drop rule in the message.",
+        Severity.WARNING,
+        "A firewall rule allows tulle's port for some sources, but this upgraded host opens it to all.",
+        "Allow all your hosts and VPN clients, and then run `tulle set --enforce-allowlists`.",
     )
     EGRESS_UNRESTRICTED = (
+        Severity.WARNING,
+        "A forward chain allows only some egress, but tulle's containers on this upgraded host have all.",
+        "Let the accept rules match tulle's bridge, and then run `tulle set --enforce-allowlists`.",
+    )
+    HOST_NOT_ALLOWED = (
+        Severity.WARNING,
+        "This host's firewall allows tulle's port only for some sources, and another host is not among them.",
+        "Add the rule in the message.",
+    )
+    EGRESS_NOT_ALLOWED = (
         Severity.INFO,
-        "A forward chain allows only some egress, but its default deny does not apply to tulle's containers.",
-        "Let the accept rules match tulle's bridge, and then add the explicit reject rule in the message.",
+        "A forward chain allows only some egress, and none of its rules matches tulle's containers.",
+        "Add the rule in the message for each destination that the containers need.",
     )
     SAVED_FIREWALL_OPEN = (
         Severity.ERROR,

@@ -55,16 +55,16 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
         assert attempt(client, host.address, 443, udp=True, wait=1) != ANSWERED
 
 
-def test_an_allow_rule_of_ufw_for_the_mesh_port_needs_a_deny_rule(lab: Lab, programs: Path) -> None:
-    host, client = lab.host(kind=EngineHost), outside_client(lab)
+def test_an_allowlist_of_ufw_holds_for_the_mesh_port(lab: Lab, programs: Path) -> None:
+    host, peer, client = lab.host(kind=EngineHost), lab.host(), outside_client(lab)
     firewalls.start_ufw(host, programs)
     firewalls.ufw(host, "allow", "from", "10.99.0.222", "to", "any", "port", "6783")
-    host.launch()
-    line = wait_until(lambda: provoked(Code.MESH_PORT_UNRESTRICTED, host.report()))
-    assert "ufw deny 6783" in " ".join(host.tulle("status").split())
-    host.tulle("status", "--check")
-    for command in line.split("`")[1].split(" && "):
-        firewalls.ufw(host, *command.split()[1:])
+    peer.launch()
+    host.launch(peer)  # it can still connect to others
+    rule = f"ufw allow from {peer.address} to any port 6783"
+    assert f"`{rule}`" in wait_until(lambda: provoked(Code.HOST_NOT_ALLOWED, host.report()))
+    assert "`ufw allow from ADDRESS to any port 6783`" in host.try_tulle("host", "invite").stderr
+    firewalls.ufw(host, *rule.split()[1:])
     wait_until(lambda: host.report()["Problems"] == [])
     with client.socket(socket.AF_INET, socket.SOCK_STREAM) as connection:
         connection.settimeout(0.5)
@@ -72,7 +72,7 @@ def test_an_allow_rule_of_ufw_for_the_mesh_port_needs_a_deny_rule(lab: Lab, prog
 
 
 @pytest.mark.parametrize("by_zone", [False, True], ids=["rich_rule", "zone"])
-def test_an_allowlist_of_firewalld_needs_a_drop_rule(lab: Lab, programs: Path, by_zone: bool) -> None:
+def test_an_allowlist_of_firewalld_holds(lab: Lab, programs: Path, by_zone: bool) -> None:
     host, peer, client = lab.host(kind=EngineHost), lab.host(), outside_client(lab)
 
     def firewall_cmd(arguments: str) -> None:
@@ -91,11 +91,6 @@ def test_an_allowlist_of_firewalld_needs_a_drop_rule(lab: Lab, programs: Path, b
         rule = f"rule family=ipv4 source address={peer.address} port port=6783 protocol=tcp accept"
         firewall_cmd(f"--add-rich-rule='{rule}'")
     host.launch()
-    assert connects(client, 10)
-    line = wait_until(lambda: provoked(Code.MESH_PORT_UNRESTRICTED, host.report()))
-    for command in line.split("`")[1].split(" && "):
-        firewall_cmd(command.removeprefix("firewall-cmd"))
-    wait_until(lambda: host.report()["Problems"] == [])
     assert connects(peer, 10)
     assert not connects(client, 0.5)
 

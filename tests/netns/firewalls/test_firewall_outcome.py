@@ -1,4 +1,4 @@
-"""``status`` reports the traffic that no longer passes the host, and allowlists that tulle's rules bypass."""
+"""``status`` reports the traffic that no longer passes the host."""
 
 import math
 import re
@@ -8,7 +8,7 @@ import pytest
 
 from lab.container import PATIENCE
 from lab.namespace import Namespace
-from lab.reach import ANSWERED, Echo, attempt, is_allowed
+from lab.reach import Echo, attempt, is_allowed
 from netns.gateway_lab import OUTSIDE, Boxes, boxes, serve
 from netns.hardening_lab import (
     BACKEND,
@@ -23,14 +23,11 @@ from netns.hardening_lab import (
 )
 from netns.support import Run
 from testlib.problem_codes import provoked, provoked_alone
-from tulle.config.options import parse_options
-from tulle.core.kernel_plan import kernel_plan
 from tulle.host.firewall import lost_marks
 from tulle.host.firewall.foreign import outcome, reverse_path
 from tulle.host.firewall.foreign.checkpoints import EGRESS_ARRIVES, PASSAGES, Traffic
 from tulle.host.firewall.foreign.outcome import MIN_LOST, losses_between
 from tulle.host.firewall.table import Firewall
-from tulle.mesh.peername import PeerName
 from tulle.problems import Code, Problem
 
 __all__ = ["boxes", "servers"]
@@ -186,67 +183,3 @@ def test_a_busy_host_has_no_counters_until_a_user_asks_or_the_rules_change(
     monkeypatch.setattr(outcome, "MIN_COUNTING", 0)
     serve(run, during=scenario)
     assert "tulle-check" not in host.run("nft", "list", "tables").stdout, "nobody would read them"
-
-
-def remedy(line: str) -> str:
-    return line.split("`")[1]
-
-
-@pytest.mark.parametrize(
-    "script",
-    [
-        iptables(f"-A INPUT -s {BANNED} -p tcp --dport 6783 -j ACCEPT", "-A INPUT -j REJECT"),
-        iptables(
-            "-P INPUT DROP", "-A INPUT -i eth1 -p tcp --dport 6783 -j ACCEPT", program="iptables-legacy"
-        ),
-        nftables("input priority 0", f"ip saddr {BANNED} tcp dport {{ 22, 6783 }} accept; drop"),
-        iptables("-P INPUT DROP", "-N c", "-A INPUT -p tcp --dport 6783 -j c", f"-A c -s {BANNED} -j ACCEPT"),
-    ],
-    ids=["iptables", "legacy", "nft", "called_chain"],
-)
-def test_an_allowlist_for_the_mesh_port(
-    host: Namespace, boxes: Boxes, problems: Problems, script: str
-) -> None:
-    line = provoked_alone(Code.MESH_PORT_UNRESTRICTED, problems(script))
-    with Echo(host, 6783):
-        assert is_allowed(boxes["outside"], HERE, 6783)
-        assert problems(remedy(line)) == []
-        assert attempt(boxes["outside"], HERE, 6783) != ANSWERED
-
-
-@pytest.mark.parametrize("flag", ["http_addr", "metrics_addr"])
-def test_a_listener_on_the_port_of_the_tunnel_stays_reachable(
-    host: Namespace, run: Run, boxes: Boxes, flag: str
-) -> None:
-    async def start(address: str) -> list[Problem]:
-        options = parse_options({flag: address, "insecure_listeners": True})
-        firewall = Firewall(kernel_plan(options, PeerName(1)).firewall)
-        await firewall.start()
-        await firewall.differences(complete=True)
-        await firewall.stop()
-        return firewall.problems()
-
-    host.run("sh", "-ec", iptables("-P INPUT DROP"))
-    with Echo(host, 6784):
-        assert run(start("127.0.0.1:6784")) == []
-        assert attempt(boxes["outside"], HERE, 6784) != ANSWERED
-        line = provoked_alone(Code.MESH_PORT_UNRESTRICTED, run(start("0.0.0.0:6784")))
-        assert is_allowed(boxes["outside"], HERE, 6784)
-        host.run("sh", "-ec", remedy(line))
-        assert run(start("0.0.0.0:6784")) == []
-        assert attempt(boxes["outside"], HERE, 6784) != ANSWERED
-
-
-def test_a_rate_limit_on_the_uplink_is_no_allowlist(problems: Problems) -> None:
-    rules = "policy drop; iifname wire tcp dport 6783 limit rate 10/second accept"
-    assert problems(nftables("input priority 0", rules)) == []
-
-
-def test_an_allowlist_for_egress(boxes: Boxes, problems: Problems) -> None:
-    assert problems(iptables("-A FORWARD -i wire -p tcp --dport 443 -j ACCEPT")) == [], "that is ingress"
-    rules = f"policy drop; ct state established accept; ip daddr {OUTSIDE} tcp dport 80 accept"
-    line = provoked_alone(Code.EGRESS_UNRESTRICTED, problems(nftables("forward priority 0", rules)))
-    assert is_allowed(boxes["front"], BANNED, 80)
-    assert problems(remedy(line)) == []
-    assert attempt(boxes["front"], BANNED, 80) != ANSWERED
-    assert is_allowed(boxes["front"], OUTSIDE, 80)

@@ -40,7 +40,10 @@ class Tool(ABC):
 
     def lets_tulle_open_its_port(self, ruleset: Ruleset) -> bool:
         """Otherwise that port must respond as it does without tulle."""
-        return True
+        sources = (
+            rule.client for rule in ruleset.input if (rule.verdict, rule.port) == ("accept", MESH_PORT)
+        )
+        return all(source is None for source in sources)
 
     def list_rules(self, host: EngineHost) -> str:
         return host.run("sh", "-c", "nft list ruleset; iptables-save; iptables-legacy-save").stdout

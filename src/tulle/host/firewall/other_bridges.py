@@ -74,7 +74,8 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
         for index in _uplinks(rtnl, routes, bridges):
             del bridges[index]
-    return {*bridges.values(), *(route.network for route in routes if route.link in bridges)}
+    subnets = (route.network for route in routes if route.link in bridges and not route.is_default)
+    return {*bridges.values(), *subnets}  # tulle's own routing tables have default routes to its bridge
 
 
 def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:

@@ -96,6 +96,8 @@ class Firewall:
         # Accept rules in other firewalls
         self.foreign = OtherFirewalls(config.bridge)
         self._firewalld = FirewalldState()
+        self._allowlists: Allowlists | None = None  # None until the first ``_read_foreign``
+        self._allowlist_inputs: object = None
         self._docker_ports = False  # see ``set_docker_ports``
         self._written_accepts: dict[str, list[ForeignRule]] = {}
         """tulle's last rules in each foreign chain. Only the loss of one of these is reported as a repair."""
@@ -113,7 +115,7 @@ class Firewall:
         """The inputs from which ``_find_obstacles`` has computed the next three lists."""
         self._bridge_drops: list[Obstacle] = []  # the rules that drop packets between containers
         self._blocked_traffic: list[Problem] = []  # the other obstacles
-        self._allowlists: list[Problem] = []  # an administrator's allowlists that tulle's rules defeat
+        self._allowlist_problems: list[Problem] = []
 
     async def start(self, exposed: Sequence[Exposed] = ()) -> None:
         """Load the table. Addresses and networks in a previous daemon's sets are kept.
@@ -297,13 +299,18 @@ class Firewall:
                 await asyncio.to_thread(self.foreign.read)
                 return await asyncio.to_thread(self.foreign.default_denies, "input", "forward")
 
+    async def admission(self, source: str) -> str:
+        """See ``Allowlists.admission``. Raises OSError."""
+        lists = self._allowlists if self.config.enforces_allowlists else None
+        return await asyncio.to_thread(lists.admission, source) if lists is not None else ""
+
     def problems(self) -> list[Problem]:
         """What only an administrator can permit."""
         bridge, is_gateway = self.config.bridge, self.routed.networks and not self.config.has_pods
         return [
             *self.foreign.saved.problems(),
             *self._blocked_traffic,
-            *self._allowlists,
+            *self._allowlist_problems,
             *(self._firewalld.blocked_host_services(bridge) if is_gateway else ()),
             *(self._firewalld.blocked_forwarding(bridge) if self._wanted.exposed else ()),
         ]
@@ -337,20 +344,18 @@ class Firewall:
 
     async def _find_obstacles(self) -> None:
         obstacles, is_gateway = self.foreign.obstacles, bool(self.routed.networks)
-        hosts = self.needed_hosts() if obstacles.has_drop_rules else []
+        lists = self._allowlists
+        hosts = self.needed_hosts() if obstacles.has_drop_rules or (lists and lists.mesh_port) else []
         has_ipv6 = obstacles.has_drop_rules and self.has_ipv6_containers()
-        if (state := (obstacles, hosts, is_gateway, has_ipv6)) != self._obstacle_inputs:
+        if (state := (obstacles, lists, hosts, is_gateway, has_ipv6)) != self._obstacle_inputs:
             self._bridge_drops = await asyncio.to_thread(obstacles.between_containers, self.config, has_ipv6)
             self._blocked_traffic = await asyncio.to_thread(
                 obstacles.problems, self.config, hosts, is_gateway and not self._bridge_drops
             )
-            self._allowlists = await asyncio.to_thread(self._find_allowlists, is_gateway)
+            self._allowlist_problems = (
+                await asyncio.to_thread(lists.problems, obstacles, hosts) if lists else []
+            )
             self._obstacle_inputs = state
-
-    def _find_allowlists(self, is_gateway: bool) -> list[Problem]:
-        lists = Allowlists(self.foreign.tables, self.foreign.obstacles, self.config)
-        egress = lists.for_egress() if is_gateway and not self.config.has_pods else []
-        return [*lists.for_mesh_port(), *lists.for_http_port(), *egress]
 
     def _bridge_differences(self) -> list[Difference]:
         """The chains that drop packets between containers before tulle's rule accepts them."""
@@ -381,7 +386,7 @@ class Firewall:
             elif self._last_clean and not (complete or self._routes_changed or legacy_iptables.in_use()):
                 return []  # nftables has sent no notification; legacy iptables never sends one
             with _as_user_error():
-                await asyncio.to_thread(self.foreign.read)
+                await asyncio.to_thread(self._read_foreign)
                 if self.foreign.obstacles is self._last_clean and not self._routes_changed:
                     return []  # no nftables table and no route has changed
                 found = await self._compare()
@@ -408,14 +413,28 @@ class Firewall:
         drops_output = any(chain.hook == "output" and chain.table.family != "bridge" for chain, _ in missing)
         if not wrong and drops_output and not self._wanted.drops_output:
             wrong = "did not mark what an output chain drops"
+        if not wrong and bool(self._accepted().egress_lists) != self._wanted.has_egress_list:
+            wrong = "was for another allowlist"
         table = Difference(_KIND, str(self._table), wrong, self._reload, expected=is_intact)
-        return [*([table] if wrong else []), *(rule for _, rule in missing), *in_firewalld]
+        # The table is last: its reload also adds the missing rules, and their plans would add them again.
+        return [*(rule for _, rule in missing), *([table] if wrong else []), *in_firewalld]
 
     # Accept rules in foreign chains
 
     def _accepted(self, wanted: Wanted | None = None) -> AcceptedTraffic:
         accepted = AcceptedTraffic.of(self.config, wanted or self._wanted)
+        if (lists := self._allowlists) is not None and self.config.enforces_allowlists:
+            accepted = replace(accepted, has_port_list=bool(lists.mesh_port), egress_lists=lists.egress)
         return replace(accepted, docker_ports=self._docker_ports)
+
+    def _read_foreign(self) -> None:
+        """Read the other firewalls, and find their allowlists. Blocking."""
+        self.foreign.read()
+        networks = self.routed.networks | {exposed.address.network for exposed in self._wanted.exposed}
+        inputs = self.foreign.fingerprint, networks, self.config
+        if inputs != self._allowlist_inputs or self._routes_changed:
+            self._allowlists = Allowlists(self.foreign.tables, self.config, networks)
+            self._allowlist_inputs = inputs
 
     async def _missing_accepts(self) -> list[tuple[ChainPlan, Difference]]:
         """The missing accept rules in chains of other processes."""
@@ -487,7 +506,7 @@ class Firewall:
         """
         self._is_outdated = True
         with _as_user_error():
-            await asyncio.to_thread(self.foreign.read)
+            await asyncio.to_thread(self._read_foreign)
             uplinks = await self._uplinks()
             self._wanted = replace(
                 self._wanted,
@@ -495,6 +514,7 @@ class Firewall:
                 machine_bridges=await self._machine_bridges(uplinks),
                 host_subnets=await asyncio.to_thread(self._host_subnets),
                 others=self.others(),
+                has_egress_list=bool(self._accepted().egress_lists),
                 drops_output=bool(await asyncio.to_thread(self.foreign.default_denies, "output")),
             )
             for _, missing in await self._missing_accepts():  # first, so that no packet is dropped meanwhile

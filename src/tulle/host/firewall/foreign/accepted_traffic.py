@@ -39,6 +39,8 @@ class AcceptedTraffic:
     docker_ports: bool = False  # see ``after_docker_user``
     sources: tuple[Source, ...] = ()
     """What reverse-path rules must accept."""
+    has_port_list: bool = False  # an allowlist decides who reaches the mesh port
+    egress_lists: frozenset[str] = frozenset()  # the forward chains whose allowlists decide about egress
 
     @classmethod
     def of(cls, config: FirewallConfig, wanted: Wanted) -> "AcceptedTraffic":
@@ -83,12 +85,12 @@ class AcceptedTraffic:
         """Stands in for Docker's own rules for published ports: see ``docker_user``."""
         return [_accept("Docker ports", _to(GWBRIDGE), _mark(marks.DOCKER_PORT))] if self.docker_ports else []
 
-    def external(self, hook: str, family: str) -> list[ForeignRule]:
-        """The rules for packets from and to other machines."""
-        if family == "bridge" or hook == "prerouting":
+    def external(self, hook: str, family: str, chain: str) -> list[ForeignRule]:
+        """The rules for packets from and to other machines. ``chain``: the full name of the base chain."""
+        if family == "bridge" or hook == "prerouting" or (hook == "input" and self.has_port_list):
             return []
         if hook == "forward":
-            return self._forwarded(() if family == "ip6" else self.exposed)
+            return self._forwarded(() if family == "ip6" else self.exposed, chain in self.egress_lists)
         direction = "in" if hook == "input" else "out"
         return [_accept(f"let {direction} for {self.bridge}", _mark(marks.FOR_HOST))]
 
@@ -97,12 +99,16 @@ class AcceptedTraffic:
         """The rule for external clients of published ports."""
         return _accept(f"published to {self.bridge}", _to(self.bridge), _mark(marks.PUBLISHED))
 
-    def _forwarded(self, exposed: tuple[IPv4Network, ...]) -> list[ForeignRule]:
+    def _forwarded(self, exposed: tuple[IPv4Network, ...], has_list: bool) -> list[ForeignRule]:
         bridge, rules = self.bridge, []
         if self.has_pods:
             return [_accept("pods: out", _from(bridge)), _accept("pods: in", _to(bridge))]
+        if self.egress_lists and not has_list:
+            rules.append(_accept(f"egress from {bridge}", _from(bridge), _mark(marks.LISTED_EGRESS)))
         if exposed:
-            rules.append(_accept(f"out of {bridge}", _from(bridge), _mark(marks.OTHER_BRIDGE, negated=True)))
+            excepted = [marks.OTHER_BRIDGE, *([marks.LISTED_EGRESS] if has_list else ())]
+            others = (_mark(mark, negated=True) for mark in excepted)
+            rules.append(_accept(f"out of {bridge}", _from(bridge), *others))
         rules += [
             _accept(
                 f"into {subnet}",

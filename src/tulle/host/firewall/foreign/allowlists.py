@@ -1,16 +1,17 @@
-"""Warns when tulle's accept rules defeat an allowlist in the host's own firewall.
+"""Finds the allowlists in the host's own firewall, which tulle's accept rules must not defeat.
 
-An administrator may allow a port for some sources only (`ufw allow from PEER to any port 6783`), and rely on
-the firewall's default deny for all others. tulle puts its accept rules just before that default deny, so the
-port is open to everybody, while the administrator believes it is closed. The same can happen to a list of
-allowed egress. This module changes nothing: it returns problems with the command that closes the gap.
+An administrator may allow the mesh port for some sources only (`ufw allow from PEER to any port 6783`), or
+allow containers only some destinations, and rely on the default deny for all others. Where there is such a
+list, tulle adds no accept rule for that traffic (``AcceptedTraffic``), and reports the rules that the list
+lacks. A host that was upgraded from 0.15 may depend on those accept rules, so it keeps them until the user
+sets ``--enforce-allowlists``.
 
 A ``Packet`` has only some fields, so ``rule.matches`` is True, False, or None if it depends on another field.
 Functions block, and raise OSError.
 """
 
-from collections.abc import Iterator, Sequence
-from ipaddress import ip_address
+from collections.abc import Collection, Iterator, Sequence
+from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
 from tulle.host.firewall.foreign import default_deny
@@ -24,6 +25,7 @@ from tulle.host.firewall.foreign.blocked_traffic import (
 from tulle.host.firewall.foreign.foreign_rules import (
     FAMILIES_OF,
     BaseChain,
+    Condition,
     Field,
     ForeignRule,
     ForeignTable,
@@ -32,175 +34,253 @@ from tulle.host.firewall.foreign.foreign_rules import (
     Value,
     Verdict,
     single,
+    subnet_of,
 )
 from tulle.host.firewall.foreign.legacy_iptables import LegacyTable
+from tulle.host.firewall.other_bridges import local_bridges
 from tulle.host.firewall.ruleset import FirewallConfig
-from tulle.problems import Code, Problem
+from tulle.problems import Code, Problem, limited
 
 _UNLISTED = {4: "198.19.255.254", 6: "2001:2::fffe"}
 """By IP version, an address that no allowlist has, because its range is reserved for benchmarks."""
+_UNLISTED_DESTINATIONS = _UNLISTED[4], "10.255.255.254"
+"""The second is for lists that allow everything but private addresses."""
 _UNLISTED_PORT = 9
 _DOCKER_CONTAINER: Packet = {Field.INCOMING: "docker0", Field.SOURCE: single(int(ip_address("172.17.0.2")))}
 _MAX_PORTS = 4
 """A rule for a longer range of ports is not taken for an allowlist of the mesh port."""
+_TARGET = {Field.DESTINATION, Field.PORT}
+_DIRECTION = {Field.DESTINATION, Field.SOURCE, Field.INCOMING, Field.OUTGOING}
+"""The fields by which a rule selects what containers reach, and those that show which direction it is for."""
+_MAX_HOSTS, _MAX_SHOWN = 32, 3
+_SWITCH = "`tulle set --enforce-allowlists`"
 
 
-class _Opening(NamedTuple):
-    """A default deny that some packets pass only because of tulle's rules."""
+class _Deny(NamedTuple):
+    """A default deny, and the base chain from which packets reach it."""
 
     table: ForeignTable
     base: BaseChain
-    deny: Place
+    place: Place
 
-    def accepts(self) -> Iterator[tuple[Place, ForeignRule]]:
-        return (each for each in self.table.reachable(self.base.name) if each[1].verdict is Verdict.ACCEPT)
+    def __str__(self) -> str:
+        return self.table.chain_name(self.base.name)
 
-    def command(self, for_iptables: str, for_nft: str) -> str:
-        """The shell command that inserts a rule just before the default deny."""
-        table, (chain, position) = self.table, self.deny
-        following = table.rules(chain)[position : position + 1]  # empty if the deny is the chain's policy
+    @property
+    def has_our_rules(self) -> bool:
+        return any(rule.is_ours for rule in self.table.chains.get(self.place.chain, ()))
+
+    @property
+    def is_ufw(self) -> bool:
+        return any(place.chain.startswith("ufw") for place, _ in self.table.reachable(self.base.name))
+
+    def accepts(self) -> list[ForeignRule]:
+        return [rule for _, rule in self.table.reachable(self.base.name) if rule.verdict is Verdict.ACCEPT]
+
+    def insertion(self, for_iptables: str, for_nft: str) -> str:
+        """The shell command that inserts a rule at the start of the chain with the default deny."""
+        table, chain = self.table, self.place.chain
         if isinstance(table, LegacyTable):
-            program = table.command
-        elif table.name == "filter" and table.family != "inet" and self.base.name.isupper():
-            program = f"{table.family}tables"  # the table belongs to iptables-nft
-        elif following:
-            return f"nft insert rule {table.chain_name(chain)} position {following[0].handle} {for_nft}"
-        else:
-            return f"nft add rule {table.chain_name(chain)} {for_nft}"
-        where = f"-I {chain} {table.chains[chain].index(following[0]) + 1}" if following else f"-A {chain}"
-        return f"{program} {where} {for_iptables}"
+            return f"{table.command} -I {chain} {for_iptables}"
+        if table.name == "filter" and table.family != "inet" and self.base.name.isupper():  # of iptables-nft
+            return f"{table.family}tables -I {chain} {for_iptables}"
+        return f"nft insert rule {table.chain_name(chain)} {for_nft}"
+
+    def admission(self, source: str, port: int, protocol: str) -> str:
+        """The command that accepts a port for a source, in the tool that manages this firewall."""
+        version = "6" if ":" in source else "4"
+        if self.is_ufw:
+            return f"ufw allow from {source} to any port {port}"
+        if self.table.name == "firewalld":
+            rule = f"rule family=ipv{version} source address={source} port port={port} protocol={protocol}"
+            option = f"--add-rich-rule='{rule} accept'"
+            return f"firewall-cmd {option} && firewall-cmd --permanent {option}"
+        return self.insertion(
+            f"-s {source} -p {protocol} --dport {port} -j ACCEPT",
+            f"ip{version.strip('4')} saddr {source} {protocol} dport {port} accept",
+        )
 
 
 class Allowlists:
-    """Evaluates a packet that no list would allow. If that packet reaches a default deny which tulle's rules
-    precede, and the firewall also has a selective accept rule for such traffic, that is a problem.
+    """The lists in these ``tables``. ``networks``: the container networks for which this host forwards.
+
+    ``mesh_port``: the name of a chain that accepts the mesh port for some sources; "" if there is none. Such
+    a list applies to both protocols and both IP versions. ``egress``: the names of the forward chains that
+    accept only some destinations.
     """
 
-    def __init__(self, tables: Sequence[ForeignTable], obstacles: Obstacles, config: FirewallConfig) -> None:
-        self._tables, self._obstacles, self._config = tables, obstacles, config
-        self._uplink, _ = route_to(INTERNET_ADDRESS)
+    def __init__(
+        self, tables: Sequence[ForeignTable], config: FirewallConfig, networks: Collection[IPv4Network]
+    ) -> None:
+        self._tables, self._config, self._networks = tables, config, networks
+        self._uplink = route_to(INTERNET_ADDRESS)[0]
+        self._outwards: Packet = {**new_connection("tcp", _UNLISTED_PORT), Field.OUTGOING: self._uplink}
+        # In firewalld, tulle's own rules for a host that is not set up look like a list.
+        self.mesh_port = "" if config.private_only else next(self._lists_of_sources(), "")
+        self._egress = [] if config.has_pods else list(self._lists_of_destinations())
+        # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
+        self.egress = frozenset(
+            table.chain_name(deny.base.name)
+            for deny in self._egress
+            for table in tables
+            if table is deny.table or (deny.table.family == "ip" and _is_ipv6_twin(table, deny.table))
+        )
 
-    def for_mesh_port(self) -> list[Problem]:
-        """The problem, if the firewall allows the mesh port for some sources, and tulle opens it to all.
+    def admission(self, source: str) -> str:
+        """The command that adds a source to the list for the mesh port; "" if none is needed. If ``source``
+        is no address but a placeholder, the command is for an unlisted IPv4 address."""
+        try:
+            address = ip_address(source)
+            link = route_to(address)[0]
+        except ValueError:
+            address, link = ip_address(_UNLISTED[4]), self._uplink
+        client: Packet = {Field.SOURCE: single(int(address)), Field.INCOMING: link}
+        port, commands = self._config.port, list[str]()
+        for protocol in default_deny.PROTOCOLS if self.mesh_port else ():
+            packet = {**new_connection(protocol, port, address.version), **client}
+            denies = (deny for deny in self._denies("input", packet) if deny.table.drops(deny.base, packet))
+            commands += (deny.admission(source, port, protocol) for deny in denies)
+        return " && ".join(dict.fromkeys(commands))
 
-        Such as `ufw allow from PEER to any port 6783`. A list for IPv4 leaves IPv6 open too.
-        """
-        port, allowlist_chain, commands = self._config.port, "", list[str]()
-        for protocol in default_deny.PROTOCOLS if not self._config.private_only else ():
-            if lists := list(self._allowlist_rules(protocol)):
-                table, place = lists[0]
-                for opening in self._openings_to_all(protocol, port):
-                    allowlist_chain = table.chain_name(place.chain)
-                    commands.append(_closing_command(opening, place.chain, port, protocol))
-        if not commands:
-            return []
-        facts = f"{allowlist_chain} allows port {port} for some sources, but tulle opens it to all"
-        remedy = f"to close it, allow all your hosts, and then run `{' && '.join(dict.fromkeys(commands))}`"
-        return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, remedy)]
+    def problems(self, obstacles: Obstacles, hosts: Sequence[str]) -> list[Problem]:
+        """What the lists lack, or that they are not enforced. ``hosts``: the addresses of other hosts."""
+        addresses = dict.fromkeys(host.partition("%")[0] for host in hosts[:_MAX_HOSTS])
+        missing = {address: command for address in addresses if (command := self.admission(address))}
+        denies = [deny for deny in self._egress if deny.has_our_rules and self._networks]
+        if self._config.enforces_allowlists:
+            return [*self._unlisted_hosts(missing), *self._unlisted_bridge(denies)]
+        return [*self._open_mesh_port(obstacles, missing), *self._open_egress(obstacles, denies)]
 
-    def for_http_port(self) -> list[Problem]:
-        """The problem, if tulle's rules also open an HTTP listener on the port number of its tunnels."""
-        if not self._config.http_on_tunnel_port:
-            return []
-        port, commands = self._config.port + 1, list[str]()  # the tunnels' port
-        for opening in self._openings_to_all("tcp", port):
-            called = (place.chain for place, _ in opening.table.reachable(opening.base.name))
-            ufw_chain = next((chain for chain in called if chain.startswith("ufw")), "")
-            commands.append(_closing_command(opening, ufw_chain, port, "tcp"))
-        if not commands:
-            return []
-        facts = f"tulle opens the firewall for its unauthenticated HTTP listener on port {port}"
-        remedy = f"to close it, allow its clients, and then run `{' && '.join(dict.fromkeys(commands))}`"
-        return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, remedy)]
+    # The mesh port
 
-    def _openings_to_all(self, protocol: str, port: int) -> Iterator[_Opening]:
-        for version, address in _UNLISTED.items():
-            client = {Field.SOURCE: _address(address), Field.INCOMING: self._uplink}
-            yield from self._openings("input", {**new_connection(protocol, port, version), **client})
-
-    def _allowlist_rules(self, protocol: str) -> Iterator[tuple[ForeignTable, Place]]:
-        """The rules that accept the mesh port for some addresses or interfaces.
+    def _lists_of_sources(self) -> Iterator[str]:
+        """The chains with a rule that accepts the mesh port for some addresses or interfaces.
 
         The port and the sources can be in different chains, as with firewalld's zones.
         """
         port = self._config.port
-        packet: Packet = {Field.PROTOCOL: protocol, Field.PORT: single(port)}
+        packet: Packet = {Field.PORT: single(port)}
         unlisted: Packet = {Field.SOURCE: _address(_UNLISTED[4]), Field.INCOMING: self._uplink}
         for table in self._tables:
             # The chains to visit, and whether the jumps there have selected the port, and some sources.
             paths = [(base.name, False, False) for base in table.base_chains if base.hook == "input"]
             for chain, had_port, had_sources in paths:  # the loop appends to the list
-                for position, rule in enumerate(table.rules(chain)):
+                for rule in table.rules(chain):
                     if rule.matches(packet) is False:
                         continue
                     has_port = had_port or _lists_port(rule, port)
                     has_sources = had_sources or rule.matches(unlisted) is False
                     if rule.verdict is Verdict.ACCEPT and has_port and has_sources:
-                        yield table, Place(chain, position)
+                        yield table.chain_name(chain)
                     elif rule.target and (rule.target, has_port, has_sources) not in paths:
                         paths.append((rule.target, has_port, has_sources))
 
-    def for_egress(self) -> list[Problem]:
-        """The problem, if a forward chain limits the egress of Docker's containers, but not of tulle's."""
-        bridge = self._config.bridge
-        outwards: Packet = {Field.FAMILY: "ipv4", Field.OUTGOING: self._uplink, Field.STATE: "new"}
-        unlisted = {
-            **outwards,
-            **new_connection("tcp", _UNLISTED_PORT),
-            Field.DESTINATION: _address(_UNLISTED[4]),
-        }
-        from_tulle_container = {**unlisted, Field.INCOMING: bridge}
-        if self._config.gateway is not None and self._config.gateway.inside is not None:
-            from_tulle_container[Field.SOURCE] = _address(str(self._config.gateway.inside[1]))
-        # Report a default deny that tulle's containers pass, and that would stop a container on docker0.
-        for opening in self._openings("forward", from_tulle_container):
-            table, base, _ = opening
-            has_allowlist = any(
-                _selects(rule, Field.PORT, Field.DESTINATION) and _may_be_egress(rule, outwards)
-                for _, rule in opening.accepts()
-            )
-            if has_allowlist and _default_deny_of(table, base, {**unlisted, **_DOCKER_CONTAINER}):
-                command = opening.command(
-                    f"-i {bridge} -m conntrack --ctstate NEW -j REJECT",
-                    f"iifname {bridge} ct state new reject",
-                )
-                chain = table.chain_name(base.name)
-                facts = f"{chain} allows only some egress, but tulle's containers have all"
-                remedy = (
-                    f"to restrict them, let its accept rules match {bridge} too, and then run `{command}`"
-                )
-                return [Problem(Code.EGRESS_UNRESTRICTED, facts, remedy)]
-        return []
+    def _unlisted_hosts(self, missing: dict[str, str]) -> list[Problem]:
+        facts = f"{self.mesh_port} allows port {self._config.port} only for some sources, and not for"
+        problems = (
+            Problem(Code.HOST_NOT_ALLOWED, f"{facts} the host at {address}", f"run `{command}`")
+            for address, command in missing.items()
+        )
+        return limited(problems, _MAX_SHOWN, "hosts are not on the firewall's allowlist", "add these first")
 
-    def _openings(self, hook: str, packet: Packet) -> Iterator[_Opening]:
-        """The default denies that would drop this packet without tulle's rules. Yields nothing if an
-        explicit rule drops the packet anyway.
+    def _open_mesh_port(self, obstacles: Obstacles, missing: dict[str, str]) -> list[Problem]:
+        port = self._config.port
+        packets = (
+            {**new_connection(protocol, port, version), Field.SOURCE: source, Field.INCOMING: self._uplink}
+            for protocol in (default_deny.PROTOCOLS if self.mesh_port else ())
+            for version, source in zip(_UNLISTED, map(_address, _UNLISTED.values()), strict=True)
+        )
+        passing = (packet for packet in packets if not any(obstacles.of(Flow("input", packet))))
+        if not any(deny.has_our_rules for packet in passing for deny in self._denies("input", packet)):
+            return []
+        first = f"run `{' && '.join(missing.values())}`" if missing else "allow all hosts and VPN clients"
+        facts = f"{self.mesh_port} allows port {port} for some sources, but tulle opens it to all"
+        return [Problem(Code.MESH_PORT_UNRESTRICTED, facts, f"to close it, {first}, and then run {_SWITCH}")]
+
+    # Egress
+
+    def _lists_of_destinations(self) -> Iterator[_Deny]:
+        """The default denies that stop some connections of a container on docker0, and accept others."""
+        packets = (
+            {**self._outwards, **_DOCKER_CONTAINER, Field.DESTINATION: _address(destination)}
+            for destination in _UNLISTED_DESTINATIONS
+        )
+        denies = {str(deny): deny for packet in packets for deny in self._denies("forward", packet)}
+        return (deny for deny in denies.values() if self._egress_rules(deny))
+
+    def _egress_rules(self, deny: _Deny) -> list[ForeignRule]:
+        """The rules that accept some outbound connections.
+
+        A rule that selects only a port may be meant for inbound connections. It is taken for that if another
+        rule accepts all egress of some interface or subnet.
         """
-        if any(self._obstacles.of(Flow(hook, packet))):
-            return
+        outwards: Packet = {Field.FAMILY: "ipv4", Field.OUTGOING: self._uplink, Field.STATE: "new"}
+        rules = [
+            rule
+            for rule in deny.accepts()
+            if rule.matches(outwards) is not False and not any(map(self._is_inbound, rule.conditions))
+        ]
+        is_open = any(_fields(rule) & _DIRECTION and not _fields(rule) & _TARGET for rule in rules)
+        selective = (rule for rule in rules if _fields(rule) & _TARGET)
+        return [rule for rule in selective if _fields(rule) & _DIRECTION or not is_open]
+
+    def _is_inbound(self, condition: Condition) -> bool:
+        """Whether it selects packets from the uplink, or for the containers and VMs of this host."""
+        if condition.field is not Field.DESTINATION or condition.negated or not condition.values:
+            return bool(condition.matches({Field.INCOMING: self._uplink}))
+        gateway = self._config.gateway
+        local = [*self._networks, *local_bridges(), gateway.inside if gateway is not None else None]
+        subnets = [subnet_of(span) for span in condition.values if isinstance(span, range)]
+        return all(
+            not isinstance(subnet, IPv4Network)  # only the lists for IPv4 are examined
+            or any(isinstance(around, IPv4Network) and subnet.subnet_of(around) for around in local)
+            for subnet in subnets
+        )
+
+    def _unlisted_bridge(self, denies: Sequence[_Deny]) -> list[Problem]:
+        bridge = self._config.bridge
+        sources = [single(int(network[-1])) for network in self._networks]
+        packets: list[Packet] = [{Field.INCOMING: bridge, Field.SOURCE: source} for source in sources]
+        problems = []
+        for deny in denies:
+            rules = self._egress_rules(deny)
+            if all(rule.matches(packet) is False for rule in rules for packet in packets):
+                command = deny.insertion(
+                    f"-i {bridge} -d DESTINATION -j ACCEPT", f"iifname {bridge} ip daddr DESTINATION accept"
+                )
+                if deny.is_ufw:
+                    command = f"ufw route allow in on {bridge} to DESTINATION"
+                facts = f"{deny} allows only some egress, and none for tulle's containers"
+                problems.append(Problem(Code.EGRESS_NOT_ALLOWED, facts, f"to allow some, run `{command}`"))
+        return problems
+
+    def _open_egress(self, obstacles: Obstacles, denies: Sequence[_Deny]) -> list[Problem]:
+        bridge = self._config.bridge
+        packet = {**self._outwards, Field.INCOMING: bridge, Field.DESTINATION: _address(_UNLISTED[4])}
+        if any(obstacles.of(Flow("forward", packet))):
+            return []
+        remedy = f"to restrict them, let its accept rules match {bridge} too, and then run {_SWITCH}"
+        facts = "allows only some egress, but tulle's containers have all"
+        return [Problem(Code.EGRESS_UNRESTRICTED, f"{deny} {facts}", remedy) for deny in denies]
+
+    def _denies(self, hook: str, packet: Packet) -> Iterator[_Deny]:
+        """The default denies that this packet reaches without tulle's rules."""
         for table in self._tables:
             for base in table.base_chains if table.family in FAMILIES_OF[packet[Field.FAMILY]] else ():
-                deny = _default_deny_of(table, base, packet) if base.hook == hook else None
-                if deny is not None and any(rule.is_ours for rule in table.chains.get(deny.chain, ())):
-                    yield _Opening(table, base, deny)
-
-
-def _closing_command(opening: _Opening, allowlist_chain: str, port: int, protocol: str) -> str:
-    """The command that closes a port again, in the tool that manages this firewall."""
-    if allowlist_chain.startswith("ufw"):
-        return f"ufw deny {port}/{protocol}"
-    if opening.table.name == "firewalld":
-        rule = f"--add-rich-rule='rule priority=1 port port={port} protocol={protocol} drop'"
-        return f"firewall-cmd {rule} && firewall-cmd --permanent {rule}"
-    return opening.command(f"-p {protocol} --dport {port} -j DROP", f"{protocol} dport {port} drop")
+                if base.hook == hook and (place := _default_deny_of(table, base, packet)) is not None:
+                    yield _Deny(table, base, place)
 
 
 def _address(text: str) -> Value:
     return single(int(ip_address(text)))
 
 
-def _selects(rule: ForeignRule, *fields: Field) -> bool:
-    return any(condition.field in fields for condition in rule.conditions)
+def _is_ipv6_twin(table: ForeignTable, of: ForeignTable) -> bool:
+    return (type(table), table.family, table.name) == (type(of), "ip6", of.name)
+
+
+def _fields(rule: ForeignRule) -> set[Field]:
+    return {condition.field for condition in rule.conditions}
 
 
 def _lists_port(rule: ForeignRule, port: int) -> bool:
@@ -208,14 +288,6 @@ def _lists_port(rule: ForeignRule, port: int) -> bool:
         span for condition in rule.conditions if condition.field is Field.PORT for span in condition.values
     )
     return any(isinstance(span, range) and port in span and len(span) <= _MAX_PORTS for span in spans)
-
-
-def _may_be_egress(rule: ForeignRule, outwards: Packet) -> bool:
-    """Whether a rule may match ``outwards``, and does not select packets that arrive on the uplink."""
-    is_inbound = any(
-        condition.matches({Field.INCOMING: outwards[Field.OUTGOING]}) for condition in rule.conditions
-    )
-    return not is_inbound and rule.matches(outwards) is not False
 
 
 def _default_deny_of(table: ForeignTable, base: BaseChain, packet: Packet) -> Place | None:

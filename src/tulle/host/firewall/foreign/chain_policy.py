@@ -130,7 +130,7 @@ def _accepts(
         yield from ((Place(base.name, position), rule) for rule in accepted.after_docker_user())
     for deny in default_deny.find(table, base):
         place = _before_logging(table, _before_appended(table, deny.place, base.hook, accepted.bridge))
-        rules = accepted.external(base.hook, table.family)
+        rules = accepted.external(base.hook, table.family, table.chain_name(base.name))
         if accepted.published in rules and not _is_on_main_path(table, base, deny.place):
             rules.remove(accepted.published)  # this deny is meant to restrict published ports
         for scope in _single_valued_scopes(deny.scope):
