@@ -1,7 +1,7 @@
 """The values that a host gossips about itself, its containers and its claims.
 
 They are encoded as maps, and hosts pass on the bytes that they got. So a new fact is a new field with a
-default, which earlier versions ignore. A new member of an enum hides the whole value from them.
+default, which the previous release ignores. A new member of an enum hides the whole value from it.
 
 ``host`` is not encoded: the channel sets it when it reads a value.
 """

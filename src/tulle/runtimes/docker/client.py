@@ -542,7 +542,7 @@ def _decoded(data: bytes, kind: type[T]) -> T:
 
 
 def _message(data: bytes) -> str:
-    """The text of an error: {"message": ...}, or plain text from old versions."""
+    """The text of an error: {"message": ...}, or plain text from old engines."""
     try:
         response = msgspec.json.decode(data)
     except (msgspec.MsgspecError, ValueError):

@@ -81,7 +81,7 @@ class PodmanInventory:
         self._inventory.unlisted.add(Runtime.PODMAN)
 
     async def take_over(self) -> None:
-        """Read the containers that were connected before the daemon started, also by an earlier version."""
+        """Read the containers that were connected before the daemon started."""
         # ``kind.routed``: its engine is Podman or a CNI runtime.
         records = {record.runtime_id: record for record in self._containers.attachments if record.kind.routed}
         for container_id, record in records.items():

@@ -29,7 +29,7 @@ class PodmanNeeds:
 
         ``names``: the networks of all containers. ``offered``: the IDs of tulle's networks in Podman.
 
-        A network that another host has just pruned is no longer offered, so earlier names apply too.
+        A network that another host has just pruned is no longer offered, so its last name applies too.
         """
         # Networks that are still needed but no longer offered, under both names that Podman may have for
         # them.

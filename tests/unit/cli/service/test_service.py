@@ -341,7 +341,7 @@ def test_set_restarts_only_for_a_change(
     assert modified or systemd.read_text() == text
 
 
-def test_set_stores_lists_as_older_versions_read_them(systemd: Path) -> None:
+def test_set_stores_port_lists_with_commas(systemd: Path) -> None:
     assert run(TULLE, ["set", "--published-ports", "80 443", "--published-ports", "1000-2000"]) == 0
     assert service_settings.variables() == {"TULLE_PUBLISHED_PORTS": "80,443,1000-2000"}
 

@@ -83,7 +83,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     swarm: str = ""
     """Its name, if a swarm has created it to be isolated."""
     eth_names: bool = False
-    """Its interfaces are named as on a bridge; False for networks of version 0.7 and earlier."""
+    """Its interfaces are named as on a bridge; if not, see ``NetworkLinks``."""
     ipv6: bool = True
     """Whether its containers get IPv6 addresses. Only for a swarm's network, or a part of the shared one."""
 
