@@ -114,7 +114,7 @@ def test_a_missing_ephemeral_host_is_no_error(browser: Browser, serve: Serve) ->
     browser.open(address)
     browser.wait("document.querySelector('.host.away')?.innerText.includes('missing')")
     assert browser.run("document.getElementById('summary').className") == "good"
-    assert host_rows(daemon.current, {})[-1].state == "missing"
+    assert host_rows(daemon.current, {}, lambda _: None)[-1].state == "missing"
 
 
 def test_unhealthy_and_unreachable_containers_with_long_names(browser: Browser, serve: Serve) -> None:

@@ -86,7 +86,7 @@ def test_only_chains_that_drop_packets_now_are_reported(box: Namespace) -> None:
     table netdev early {
         chain arriving { type filter hook ingress device lo priority 0; udp dport 13 drop; }
     }
-    table inet tulle-own { chain ours { type filter hook input priority 2; udp dport 12 drop; }; }""")
+    table inet tulle { chain ours { type filter hook input priority 2; udp dport 12 drop; }; }""")
     flood = "import socket,time\ns=socket.socket(socket.AF_INET,socket.SOCK_DGRAM)\n" + (
         "while True: s.sendto(b'',('127.0.0.1',9)); time.sleep(0.02)"
     )
