@@ -37,38 +37,57 @@ def merge_problems(by_host: Mapping[str, Sequence[ProblemReport]]) -> list[Clust
     """One list from the problems of each peer ID. Of a repeated problem, the first host's words are kept,
     unless another host knows more.
     """
-    merged: list[ClusterProblem] = []
-    index_of: dict[Hashable, int] = {}  # for each subject, the first problem in ``merged`` that has it
+    merger = _Merger()
     for host, problems in by_host.items():
-        first_new, indexes = len(merged), []  # ``indexes``: where each of this host's problems is listed
-        new_subjects: dict[Hashable, int] = {}  # kept apart, because a host does not repeat itself
-        for problem in problems:
-            subjects = _subjects(host, problem)
-            if all(subject in index_of for subject in subjects):
-                repeated = sorted({index_of[subject] for subject in subjects})
-            elif problem.hosts == UNKNOWN_HOSTS and (guess := _guess(problem, index_of)) is not None:
-                repeated = [guess]
-            else:
-                repeated = [len(merged)]
-                merged.append(_listed(problem))
-                new_subjects = dict.fromkeys([*subjects, _kind(problem)], repeated[0]) | new_subjects
-            indexes.append(repeated[0])
-            for index in repeated:
-                if _is_more_specific(problem, merged[index]):
-                    reported_by = list(dict.fromkeys([host, *merged[index].reported_by]))
-                    merged[index] = structs.replace(_listed(problem), reported_by=reported_by)
-                elif host not in merged[index].reported_by:
-                    merged[index].reported_by.append(host)
-        index_of = new_subjects | index_of
+        merger.add(host, problems)
+    return merger.merged
+
+
+class _Merger:
+    def __init__(self) -> None:
+        self.merged: list[ClusterProblem] = []
+        self._index_of: dict[Hashable, int] = {}
+        """For each subject, and for each ``_kind``, the first problem in ``merged`` that has it."""
+
+    def add(self, host: str, problems: Sequence[ProblemReport]) -> None:
+        """Add all problems of one host. They are compared only with those of earlier hosts."""
+        first_new = len(self.merged)
+        indexes = [self._place(host, problem) for problem in problems]
         for problem, index in zip(problems, indexes, strict=True):
-            if index >= first_new and _has_valid_cause(problem, problems):
-                merged[index] = structs.replace(merged[index], cause=indexes[problem.cause or 0])
-    return merged
+            if index < first_new:
+                continue
+            for subject in (*_subjects(host, problem), _kind(problem)):
+                self._index_of.setdefault(subject, index)
+            if problem.cause is not None and _has_valid_cause(problem, problems):
+                self.merged[index] = structs.replace(self.merged[index], cause=indexes[problem.cause])
+
+    def _place(self, host: str, problem: ProblemReport) -> int:
+        """Append the problem, or add the host to the problems that it repeats. Returns its index."""
+        if not (repeated := self._repeated(host, problem)):
+            self.merged.append(_listed(problem, [host]))
+            return len(self.merged) - 1
+        for index in repeated:
+            listed = self.merged[index]
+            if _is_more_specific(problem, listed):
+                self.merged[index] = _listed(problem, list(dict.fromkeys([host, *listed.reported_by])))
+            elif host not in listed.reported_by:
+                listed.reported_by.append(host)
+        return repeated[0]
+
+    def _repeated(self, host: str, problem: ProblemReport) -> list[int]:
+        """The indexes of the problems that together have all its subjects; none if it has a new subject."""
+        subjects = _subjects(host, problem)
+        if problem.hosts == UNKNOWN_HOSTS and problem.code in _ABOUT_HOSTS:
+            subjects = [_kind(problem)]  # it is most likely about the same host as an earlier one
+        if not all(subject in self._index_of for subject in subjects):
+            return []
+        return sorted({self._index_of[subject] for subject in subjects})
 
 
-def _listed(problem: ProblemReport) -> ClusterProblem:
+def _listed(problem: ProblemReport, reported_by: list[str]) -> ClusterProblem:
     hosts = [] if problem.hosts == UNKNOWN_HOSTS else problem.hosts
-    return ClusterProblem(**structs.asdict(structs.replace(problem, hosts=hosts, cause=None)), reported_by=[])
+    fields = structs.asdict(structs.replace(problem, hosts=hosts, cause=None))
+    return ClusterProblem(**fields, reported_by=reported_by)
 
 
 def _is_more_specific(problem: ProblemReport, listed: ProblemReport) -> bool:
@@ -92,11 +111,6 @@ def _subjects(host: str, problem: ProblemReport) -> list[Hashable]:
         if problem.code in _ABOUT_PATHS:
             return [(kind, frozenset((host, other))) for other in problem.hosts]
     return [(kind, problem.text)]
-
-
-def _guess(problem: ProblemReport, index_of: Mapping[Hashable, int]) -> int | None:
-    """The problem that a host with version 0.15 most likely repeats."""
-    return index_of.get(_kind(problem)) if problem.code in _ABOUT_HOSTS else None
 
 
 def _has_valid_cause(problem: ProblemReport, problems: Sequence[ProblemReport]) -> bool:

@@ -130,15 +130,9 @@ class Tracer:
                 return await self._from_vpn_client(report, client, ends.locations, port, udp, version)
             if end in (client.name, client.address):
                 raise UserError(f"{end} is a client; trace the path from it: `tulle trace {end} {start}`")
-        if starts.locations and not is_ip(end):  # as in DNS, the source's own project comes first
-            own = search.recorded.in_own_project(starts.locations, end)
-            if isinstance(own, Trace):
-                return own
-            is_better = share_network(starts.locations, own) or not share_network(
-                starts.locations, ends.locations
-            )
-            if own and is_better and (confirmed := await search.confirmed(own)):
-                ends = Found(locations=confirmed)
+        if isinstance(own := await _prefer_own_project(search, starts, end, ends), Trace):
+            return own
+        ends = own
         if not starts.locations and (record := search.added_name(start)):  # a name from ``dns add``
             start = str(record.ip)
             starts = await search.find(start)
@@ -167,12 +161,7 @@ class Tracer:
             return await self._external.from_client(report, start, ends.locations, port, udp)
         for text, found, others in ((start, starts, ends), (end, ends, starts)):
             if not found.locations:  # no special case applies, so this end does not exist
-                if not found.problem and (stopped := search.recorded.stopped(text)):
-                    return stopped
-                found = await self._with_command(report, text, found, others)
-                return missing(
-                    text, found, [] if found.problem else await search.others(), search.similar(text)
-                )
+                return await self._not_found(report, search, text, found, others)
         candidates = await _widen_to_common_network(search, start, end, starts.locations, ends.locations)
         if isinstance(candidates, Trace):
             return candidates
@@ -191,6 +180,15 @@ class Tracer:
         trace = await self._diagnose_path(report, path)
         meanings = other_meanings(start, location, [*sources, *search.recorded.running(start)])
         return msgspec.structs.replace(trace, steps=[*trace.steps, *meanings])
+
+    async def _not_found(
+        self, report: Report, search: Search, text: str, found: Found, others: Found
+    ) -> Trace:
+        """The result if no running container and no host matches ``text``. ``others``: the other end."""
+        if not found.problem and (stopped := search.recorded.stopped(text)):
+            return stopped
+        found = await self._with_command(report, text, found, others)
+        return missing(text, found, [] if found.problem else await search.others(), search.similar(text))
 
     async def _to_service(self, report: Report, start: Location, target: str) -> Trace | None:
         """The trace from a pod to the API server's ClusterIP, if the pod's own node is a backend.
@@ -455,6 +453,21 @@ class Tracer:
             return hops
         hop, _ = await self._rpc.try_call(me, requests.HOP, start.peer, FOLLOW_UP_TIMEOUT)
         return [hop] if hop is not None and (hop.problem or end.peer == me) else []
+
+
+async def _prefer_own_project(search: Search, starts: Found, end: str, ends: Found) -> Found | Trace:
+    """The containers called ``end`` in the source's Compose project, which DNS prefers too, or else ``ends``.
+
+    Returns a trace if they are all stopped.
+    """
+    own = [] if is_ip(end) else search.recorded.in_own_project(starts.locations, end)
+    if isinstance(own, Trace):
+        return own
+    # On a network that projects share, the source may use another project's container on purpose.
+    if share_network(starts.locations, ends.locations) and not share_network(starts.locations, own):
+        return ends
+    confirmed = await search.confirmed(own) if own else []
+    return Found(locations=confirmed) if confirmed else ends
 
 
 async def _widen_to_common_network(
