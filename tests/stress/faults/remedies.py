@@ -15,7 +15,7 @@ REPORTED_AS: dict[type, set[str]] = {
     faults.Partition: {"host-unreachable"},
     faults.Killed: {"daemon-unreachable", "host-unreachable"},  # the second if no host dials it
     faults.Frozen: {"daemon-hung"},
-    faults.FewFiles: set(),
+    faults.FewFiles: {"limit-reached"},
     faults.SlowDisk: {"disk-slow"},
     faults.JumpingClock: {"clock-differs"},
     faults.IdleClients: set(),
