@@ -75,6 +75,7 @@ def make_deb(checkout: Path) -> None:
 def normalized(trace: str) -> list[list[str]]:
     """Without what differs between runs and kernels."""
     varying = r"\d+(\.\d+){3}|(wireguard|sleeve), .*(?=, no loss)"
+    trace = trace.replace("_", "-")  # Compose 1 calls a container shop_web_1
     return [re.sub(varying, "", line).split() for line in trace.strip().splitlines()]
 
 
