@@ -87,13 +87,16 @@ class FewFiles(_OnOne):
     """A daemon may open no more files than it has open, or a few."""
 
     what = "has few file descriptors"
+    leaves_gaps = True
+    """Whether the unused numbers below its highest descriptor stay available, which can be many."""
 
     def begin(self) -> None:
         if self.host.process is None:
             return
         pid = self.host.process.pid
         self._pid, self._before = pid, resource.prlimit(pid, resource.RLIMIT_NOFILE)
-        limit = max(map(int, os.listdir(f"/proc/{pid}/fd"))) + 1 + self.rng.randint(0, 5)
+        used = list(map(int, os.listdir(f"/proc/{pid}/fd")))
+        limit = (max(used) + 1 if self.leaves_gaps else len(used)) + self.rng.randint(0, 5)
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (limit, self._before[1]))
 
     def end(self) -> None:

@@ -32,6 +32,8 @@ _DESTRUCTIVE = re.compile(r"host (rm|forget|revoke)|cluster leave|port rm")
 def follow_remedies(cluster: Cluster, kind: type, rng: random.Random) -> None:
     """Raises AssertionError. Afterwards, the caller checks that the cluster is whole again."""
     fault = kind(cluster, rng)
+    if kind is faults.FewFiles:
+        fault.leaves_gaps = False
     affected: list[FaultyHost] = fault.cut_off if kind is faults.Partition else [fault.host]
     victim, observer = affected[0], next(host for host in cluster.hosts if host not in affected)
     victim_id = victim.report()["Router"]["Name"]
@@ -40,9 +42,10 @@ def follow_remedies(cluster: Cluster, kind: type, rng: random.Random) -> None:
 
     def problems() -> list[Any]:
         cluster.use(victim)
-        found = observer.json("status")["Cluster"]["Problems"]
+        status = observer.json("status")["Cluster"]
+        found = status["Problems"]
         codes = {each["Code"] for each in found if victim_id in (*each["Hosts"], *each["ReportedBy"])}
-        assert codes & REPORTED_AS[kind] or not REPORTED_AS[kind], found
+        assert codes & REPORTED_AS[kind] or not REPORTED_AS[kind], status
         return [found]
 
     fault.begin()
