@@ -5,7 +5,8 @@
 - Rules there, and a table for NAT: ``host_access`` with ``host_access_rules``, and ``resolver_port``.
 - A table each: ``published_ports`` with ``retry`` and ``source_routing``; ``forwarding``,
   ``gwbridge_isolation``, ``overlaps`` and ``vpn``.
-- For all of them: their declarations in ``tables``, the packet ``marks``, and the ``other_bridges``.
+- For all of them: their declarations in ``tables``, the packet ``marks``, and the host's ``other_bridges``
+  with their ``bridge_kinds``.
 
 ``foreign`` adapts to the host's other firewalls, and ``kubernetes`` enforces network policies on a node. Of
 the modules here, only ``table`` imports them.

@@ -17,7 +17,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Network
 from typing import ClassVar
 
-from tulle.host.firewall.other_bridges import local_bridges
+from tulle.host.firewall.bridge_kinds import local_bridges
 from tulle.host.firewall.tables import NO_ROUTER, OwnTables
 from tulle.host.netlink import interfaces, ipv6_forwarding, sysctl
 from tulle.host.netlink import requests as netlink

@@ -21,6 +21,7 @@ from typing import Any
 from tulle.errors import UserError
 from tulle.host.firewall import mss_clamping, tables
 from tulle.host.firewall import ruleset as rules
+from tulle.host.firewall.bridge_kinds import machine_bridges
 from tulle.host.firewall.default_gateway import EGRESS_SETS, NO_EGRESS_SETS, Routed
 from tulle.host.firewall.foreign import (
     firewalld,
@@ -41,12 +42,7 @@ from tulle.host.firewall.foreign.foreign_rules import ForeignRule
 from tulle.host.firewall.foreign.other_firewalls import OtherFirewalls
 from tulle.host.firewall.foreign.protected_tables import ProtectedTable
 from tulle.host.firewall.host_access_rules import ADMITTED, MACHINES
-from tulle.host.firewall.other_bridges import (
-    concerns_bridges,
-    forget_other_bridges,
-    machine_bridges,
-    route_to_other_bridges,
-)
+from tulle.host.firewall.other_bridges import concerns_bridges, forget_other_bridges, route_to_other_bridges
 from tulle.host.firewall.resolver_port import PrivatePorts, parse_ports
 from tulle.host.firewall.ruleset import ATTACHED, PEERS, Exposed, FirewallConfig, OtherHosts, Wanted
 from tulle.host.firewall.tables import OwnTables

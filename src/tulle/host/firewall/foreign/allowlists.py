@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator, Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
+from tulle.host.firewall.bridge_kinds import local_bridges
 from tulle.host.firewall.foreign import default_deny
 from tulle.host.firewall.foreign.blocked_traffic import (
     INTERNET_ADDRESS,
@@ -37,7 +38,6 @@ from tulle.host.firewall.foreign.foreign_rules import (
     subnet_of,
 )
 from tulle.host.firewall.foreign.legacy_iptables import LegacyTable
-from tulle.host.firewall.other_bridges import local_bridges
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.problems import Code, Problem, limited
 

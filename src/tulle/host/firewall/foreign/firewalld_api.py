@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from typing import Any
 
 from tulle.errors import UserError
+from tulle.host.firewall.bridge_kinds import absent_bridges, local_bridges
 from tulle.host.firewall.foreign import protected_tables
 from tulle.host.firewall.foreign.firewalld import OWN_RULE, TABLE, TRUSTED, Change, Settings, Zone, own_rules
-from tulle.host.firewall.other_bridges import absent_bridges, local_bridges
 
 log = logging.getLogger(__name__)
 

@@ -1,7 +1,7 @@
 """Which interfaces of a firewalld zone stand for this host's containers, although they do not exist."""
 
 from lab.namespace import Namespace
-from tulle.host.firewall.other_bridges import absent_bridges
+from tulle.host.firewall.bridge_kinds import absent_bridges
 
 
 def test_only_absent_bridges_of_engines_are_ignored(host: Namespace) -> None:

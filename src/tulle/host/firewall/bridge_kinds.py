@@ -1,0 +1,88 @@
+"""Tells what the bridges of this host are for. All functions block, and raise OSError.
+
+An *uplink* connects the host to the underlay; all other bridges are *local*. Independently of that, a
+*machine bridge* connects a LAN or VMs, and all other bridges have only this host's containers.
+
+Routes alone do not tell, because a gateway may be a VPN container. So a bridge's ports decide, unless its
+name shows who has created it:
+
+    Name of       It is an uplink with                 It is a machine bridge with
+    an engine     the default route                    other ports than veths, if it is an uplink
+    a hypervisor  the default route                    other ports than veths
+    neither       the default route, or any route to   other ports than veths
+                  a gateway if it is a machine bridge
+"""
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from ipaddress import IPv4Network, IPv6Network
+
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.interfaces import has_ipv6, index_of
+from tulle.host.netlink.links import bridge_ports, list_links
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Route
+
+_OF_ENGINE = re.compile(r"docker_gwbridge|br-[0-9a-f]{12}|(docker|(cni-)?podman|cni)\d+")
+_OF_HYPERVISOR = re.compile(r"(vir|lx[cd]|incus)br\d+")
+
+
+def uplinks_among(bridges: Mapping[int, str], routes: Iterable[Route], rtnl: Rtnl) -> set[int]:
+    """The indexes of the uplinks. ``bridges``: the name of each bridge, by its index."""
+    with_default: set[int] = set()
+    with_gateway: set[int] = set()
+    for route in routes:
+        links = bridges.keys() & set([route.link] if route.gateway else route.next_hops)
+        is_default = route.is_default and route.table == netlink.MAIN_TABLE
+        (with_default if is_default else with_gateway).update(links)
+    candidates = (link for link in with_gateway if not _has_generated_name(bridges[link]))
+    return with_default | {link for link in candidates if _has_other_ports(rtnl, link)}
+
+
+def local_bridges() -> set[str | IPv4Network | IPv6Network]:
+    """The names and the subnets of the local bridges."""
+    with Rtnl() as rtnl:
+        routes, bridges = all_routes(rtnl), bridge_names(rtnl)
+        local = bridges.keys() - uplinks_among(bridges, routes, rtnl)
+    # tulle's own routing tables have default routes to its bridge.
+    subnets = (route.network for route in routes if route.link in local and not route.is_default)
+    return {*(bridges[index] for index in local), *subnets}
+
+
+def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
+    """The names of the machine bridges, except tulle's ``own``."""
+    with Rtnl() as rtnl:
+        return {
+            name
+            for index, name in bridge_names(rtnl).items()
+            if name != own
+            and (name in uplinks or not _OF_ENGINE.fullmatch(name))
+            and _has_other_ports(rtnl, index)
+        }
+
+
+def absent_bridges(names: Iterable[str]) -> set[str]:
+    """Those of these names that no interface has now, and that an engine or hypervisor would give a bridge.
+
+    Any other absent interface may be an uplink or a VPN that appears later.
+    """
+    return {name for name in names if _has_generated_name(name) and index_of(name) is None}
+
+
+def bridge_names(rtnl: Rtnl) -> dict[int, str]:
+    return {link.index: link.name for link in list_links(rtnl, "bridge")}
+
+
+def all_routes(rtnl: Rtnl, table: int | None = None) -> list[Route]:
+    """The routes of both IP versions."""
+    families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
+    return [route for family in families for route in rtnl.dump(netlink.list_routes(table, family=family))]
+
+
+def _has_generated_name(bridge: str) -> bool:
+    return bool(_OF_ENGINE.fullmatch(bridge) or _OF_HYPERVISOR.fullmatch(bridge))
+
+
+def _has_other_ports(rtnl: Rtnl, bridge: int) -> bool:
+    """Engines let users name a bridge, but call its ports veth*."""
+    return not all(port.name.startswith("veth") for port in bridge_ports(rtnl, bridge))
