@@ -92,7 +92,7 @@ def _with_device(link: device.WireguardLink, rtnl: device.Rtnl) -> None:
 def patch_tulle() -> None:
     device.WireguardLink.restore = _with_device
     device.WireguardSocket = client_tunnels.WireguardSocket = UserSpaceSocket
-    device._is_wireguard = lambda link: True
+    device._KIND = "tun"
 
 
 if __name__ == "__main__":
