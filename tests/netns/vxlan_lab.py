@@ -76,7 +76,7 @@ class Node:
             f"link set {port} master {BRIDGE} up",
         )
         if bypass:
-            self.host.inside(lambda: self.path.bypass.install_on_new([socket.if_nametoindex(port)]))
+            self.host.inside(lambda: self.path.veth_programs.install_on_new([socket.if_nametoindex(port)]))
         made.run("sysctl", "-qw", "net.ipv6.conf.tulle0.disable_ipv6=1")  # it speaks only when the test does
         made.ip(
             f"link set tulle0 address 02:00:00:00:00:{number:02x} mtu {MTU}",

@@ -169,9 +169,9 @@ def test_nothing_is_missed_when_the_kernels_queue_overflows(
     async def work(veths: Veths) -> None:
         await veths.connect(await find_container(container.reference), [ONE])
         await asyncio.sleep(0.05)
-        assert veths._link_removals
-        real.append(veths._link_removals._socket)
-        monkeypatch.setattr(veths._link_removals, "_socket", Overflown())
+        removals = veths._watchers[0]._notifications
+        real.append(removals._socket)
+        monkeypatch.setattr(removals, "_socket", Overflown())
         await asyncio.to_thread(container.delete)
         await until(lambda: not len(veths.endpoints))
 

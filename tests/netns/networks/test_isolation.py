@@ -65,7 +65,7 @@ def join(node: Node, number: int, network: NetworkNumber) -> Member:
     def protect() -> None:
         index = socket.if_nametoindex(port)
         node.path.container_maps.guard.protect(index, mac, SUBNET, [address])
-        node.path.bypass.install(index)
+        node.path.veth_programs.install(index)
 
     node.host.inside(protect)
     node.host.ip(f"link set {port} master {BRIDGE} up")

@@ -5,7 +5,7 @@ from contextlib import closing
 
 from lab.namespace import Namespace
 from netns.support import Run
-from tulle.host.containers.existing_veths import removed_links
+from tulle.host.netlink.link_events import LinkRemoved, link_events
 from tulle.host.netlink.notifications import LATER, LINKS, ROUTING, Notifications, messages
 from tulle.host.netlink.requests import DELLINK
 
@@ -19,7 +19,7 @@ async def until_removed(host: Namespace, heard: asyncio.Queue[bytes]) -> list[in
     while removed != {"one", "two"}:
         data = await asyncio.wait_for(heard.get(), 60)
         kinds += [kind for kind, _ in messages(data)]
-        removed.update(name for _, name in removed_links(data))
+        removed.update(event.name for event in link_events(data) if isinstance(event, LinkRemoved))
     return kinds
 
 

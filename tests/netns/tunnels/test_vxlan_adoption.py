@@ -255,11 +255,11 @@ def test_removed_programs_of_a_veth_are_restored(lab: Lab, cause: str) -> None:
     async def scenario() -> None:
         path = opened(await KernelPath.ensure(BRIDGE, PORT, MTU))
         if cause == "notifications are lost":
-            path.bypass._notifications.close()
+            path.veth_programs._watcher.close()
         node.host.run("tc", "qdisc", "delete", "dev", veth, "clsact")
         index = socket.if_nametoindex(veth)
         if cause == "notifications are lost":
-            path.bypass._missed()
+            path.veth_programs._missed()
         else:
             attach(index, Direction.INGRESS, path.early_checks[Direction.INGRESS], handle=99)
         async with asyncio.timeout(15):

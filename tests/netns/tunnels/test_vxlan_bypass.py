@@ -258,7 +258,7 @@ def _join(node: Node, port: str, namespace: str) -> None:
         f"link add {port} type veth peer name tulle0 netns {namespace}",
         f"link set {port} master {BRIDGE} up",
     )
-    node.host.inside(lambda: node.path.bypass.install_on_new([socket.if_nametoindex(port)]))
+    node.host.inside(lambda: node.path.veth_programs.install_on_new([socket.if_nametoindex(port)]))
 
 
 def test_a_mark_of_the_tunnel_s_packets_does_not_get_into_a_container(lab: Lab) -> None:

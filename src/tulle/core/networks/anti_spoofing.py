@@ -35,7 +35,7 @@ class AntiSpoofing:
         path, network = self._path(), endpoint.network
         if isinstance(path, KernelPath):
             try:
-                path.bypass.install(endpoint.index)
+                path.veth_programs.install(endpoint.index)
                 self._permit(path, endpoint, (endpoint,))
             except OSError as error:
                 if network.isolated:

@@ -38,7 +38,7 @@ async def limit(core: Core, request: ConnectRequest, endpoint: Endpoint) -> None
             await netns_lookup.run_inside(endpoint.container, limit_egress)
         if cni_files.active_chain().has(_PLUGIN):
             if isinstance(path, KernelPath) and tcx.is_available():
-                await asyncio.to_thread(path.bypass.move_to_tcx, endpoint.index)
+                await asyncio.to_thread(path.veth_programs.move_to_tcx, endpoint.index)
         elif request.ingress_rate:
             await asyncio.to_thread(qdiscs.limit_rate, endpoint.index, request.ingress_rate)
     except OSError as error:  # the runtime cleans up with DEL

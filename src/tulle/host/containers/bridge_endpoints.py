@@ -37,11 +37,11 @@ from tulle.host.concurrency.keyed_lock import KeyedLock
 from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.concurrency.tasks import Tasks, uncancelled
 from tulle.host.concurrency.waiting import wait_until
-from tulle.host.containers import alias, ipv6_addresses, netns_lookup, veth, veth_events
+from tulle.host.containers import alias, ipv6_addresses, netns_lookup, veth
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
 from tulle.host.containers.endpoint_events import EndpointEvents
-from tulle.host.containers.existing_veths import removed_links, take_over
+from tulle.host.containers.existing_veths import take_over
 from tulle.host.containers.interface_requests import InterfaceRequests, MakeRequest
 from tulle.host.containers.reannounce import Announcement
 from tulle.host.containers.reply_exemptions import exempt_replies
@@ -49,8 +49,8 @@ from tulle.host.containers.veth import USUAL, VethConfig, Wiring
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.arp import Announcer
+from tulle.host.netlink.link_events import FilterChanged, LinkChanged, LinkEvent, LinkRemoved, LinkWatcher
 from tulle.host.netlink.links import list_links
-from tulle.host.netlink.notifications import LATER, LINKS, PROGRAMS, ROUTING, Notifications
 from tulle.host.netlink.own_interfaces import bridge_index
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.netlink.values import Link
@@ -94,8 +94,7 @@ class Veths:
         """When each endpoint received its last address, by veth. For ``Announcement.since``."""
         self._up_counts: dict[str, int] = {}
         """How often each veth had come up when its routes were last restored."""
-        self._link_removals: Notifications | None = None
-        self._veth_changes: Notifications | None = None
+        self._watchers: list[LinkWatcher] = []
 
     @property
     def bridge(self) -> str:
@@ -148,10 +147,10 @@ class Veths:
             config = replace(self._config, gso_size=size)
             if veth.fingerprint(config) == self._applied.get(INTERFACES):
                 self._config, self.up_to_date = config, True
-        self._link_removals = Notifications(ROUTING, LINKS, self._links_removed, self._notifications_lost)
-        self._link_removals.accept_only(netlink.DELLINK)
-        self._veth_changes = Notifications(ROUTING, (LINKS, PROGRAMS), self._veths_changed, self.check, LATER)
-        self._veth_changes.ignore_bridge_containers()
+        self._watchers = [
+            LinkWatcher(self._link_removed, self._notifications_lost, only_removals=True),
+            LinkWatcher(self._veth_changed, self.check, is_watched=self.endpoints.with_index),
+        ]
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
         for endpoint in await self._with_ipv6(found.connected):  # so that subscribers hear of each once
             self.put(endpoint)
@@ -166,9 +165,8 @@ class Veths:
     def stop(self) -> None:
         """Stop watching. Containers stay attached."""
         self._rechecks.cancel()
-        for notifications in filter(None, (self._link_removals, self._veth_changes)):
-            notifications.close()
-        self._link_removals = self._veth_changes = None
+        while self._watchers:
+            self._watchers.pop().close()
         if self._announcer is not None:
             self._announcer.close()
             self._announcer = None
@@ -447,24 +445,28 @@ class Veths:
             if endpoint.engine.moves_interface:
                 self._rechecks.request(self._complete, endpoint.veth)
 
-    def _links_removed(self, data: bytes) -> None:
-        """The host has lost links: deleted veths, or inner ends that Docker has moved into containers."""
-        for index, name in removed_links(data):
-            endpoint = self.endpoints.at(veth.veth_of_waiting(name))  # if ``name`` is an inner end (step 3)
-            if endpoint is not None and endpoint.container.reference:
-                for handler in self.events.moved:
-                    handler(endpoint)
-                self._tasks.spawn(self.complete(endpoint.veth))
-            self._mark_gone(index)
+    def _link_removed(self, event: LinkEvent) -> None:
+        """The host has lost a link: a deleted veth, or an inner end that Docker has moved (step 3)."""
+        if not isinstance(event, LinkRemoved):
+            return
+        endpoint = self.endpoints.at(veth.veth_of_waiting(event.name))
+        if endpoint is not None and endpoint.container.reference:
+            for handler in self.events.moved:
+                handler(endpoint)
+            self._tasks.spawn(self.complete(endpoint.veth))
+        self._mark_gone(event.index)
 
-    def _veths_changed(self, data: bytes) -> None:
-        # A count above 1 means that the link was down in between, and has lost its routes.
-        for endpoint, count in veth_events.up_counts(data, self.endpoints.with_index):
-            if endpoint.engine.moves_interface and count > self._up_counts.get(endpoint.veth, 1):
-                self._up_counts[endpoint.veth] = count
-                self._tasks.spawn(self._restore_routes(endpoint))
-        for endpoint in veth_events.lost_filters(data, self.endpoints.with_index):
-            self.report_interference(endpoint)
+    def _veth_changed(self, event: LinkEvent) -> None:
+        match event:
+            case LinkChanged(link) if link.has_carrier and (
+                endpoint := self.endpoints.with_index(link.index)
+            ):
+                # A count above 1 means that the link was down in between, and has lost its routes.
+                if endpoint.engine.moves_interface and link.up_count > self._up_counts.get(endpoint.veth, 1):
+                    self._up_counts[endpoint.veth] = link.up_count
+                    self._tasks.spawn(self._restore_routes(endpoint))
+            case FilterChanged(index, is_added=False) if endpoint := self.endpoints.with_index(index):
+                self.report_interference(endpoint)
 
     def report_interference(self, endpoint: Endpoint) -> None:
         """Tell the subscribers that another process has changed this veth, so that they repair it."""

@@ -5,7 +5,8 @@ entries through netlink.
 has the types of the responses. A socket belongs to the network namespace of the thread that created it.
 Requests block; ``notifications`` are read in the event loop.
 
-- Interfaces: ``links``, ``interfaces``, ``own_interfaces``, ``aliases``, ``link_reach``, ``qdiscs``.
+- Interfaces: ``links``, ``link_events``, ``interfaces``, ``own_interfaces``, ``aliases``, ``link_reach``,
+  ``qdiscs``.
 - Addresses: ``host_addresses``, ``floating_addresses``, ``arp``.
 - Routes and settings: ``route_conflicts``, ``reserved_subnets``, ``ipv6_forwarding``, ``sysctl``,
   ``conntrack``.

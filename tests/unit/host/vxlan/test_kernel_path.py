@@ -14,7 +14,7 @@ from tulle.host.vxlan.device import DeviceNames, KernelPath
 def path(vxlan_index: int = 7) -> KernelPath:
     made = KernelPath(DeviceNames.of("tulle"), Mock(), vxlan_index)
     made.container_maps = Mock()
-    made._former_lanes, made.groups, made._maps, made.bypass, made._open = (Mock() for _ in range(5))
+    made._former_lanes, made.groups, made._maps, made.veth_programs, made._open = (Mock() for _ in range(5))
     made.fast_path, made._binding = Mock(), Mock()
     made._ipv6 = Mock(to_kernel=lambda tables: tables)
     return made
@@ -39,7 +39,7 @@ def test_a_replaced_data_path_is_closed_completely(monkeypatch: pytest.MonkeyPat
     new.set_fence.assert_called_once_with(123)
     assert set(new.counters().values()) == {7}
     new.apply.assert_called_once_with(Tables())  # type: ignore[attr-defined]
-    for part in (old.tap, old.bypass, old.fast_path, old._open):
+    for part in (old.tap, old.veth_programs, old.fast_path, old._open):
         part.close.assert_called_once_with()  # type: ignore[attr-defined]
 
 
