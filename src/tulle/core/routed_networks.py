@@ -32,9 +32,7 @@ class RoutedNetworks:
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall, self._bridge = firewall, bridge
         self._sources: list[Callable[[], Routed]] = []
-        self.by_address: Callable[[], Routed] = lambda: NOBODY
-        """Narrows the exceptions to single addresses. Its ``networks`` are the subnets that a routed and an
-        internal network share. There, its ``without`` replaces the exceptions of the sources."""
+        self._by_address: Callable[[], Routed] = lambda: NOBODY
         self._earlier = firewall.routed  # of the previous daemon
         self._applied: Routed | None = None
         """None until the firewall and forwarding are known to agree."""
@@ -48,6 +46,11 @@ class RoutedNetworks:
         """Include these networks from the next ``reconcile`` on."""
         self._sources.append(source)
 
+    def narrow_by(self, source: Callable[[], Routed]) -> None:
+        """Narrow the exceptions to single addresses. This source's ``networks`` are the subnets that a routed
+        and an internal network share. There, its ``without`` replaces the exceptions of the other sources."""
+        self._by_address = source
+
     async def forget_earlier(self) -> None:
         """All runtimes have started: remove the networks that no source lists. Raises as ``reconcile``."""
         self._earlier = NOBODY
@@ -59,7 +62,7 @@ class RoutedNetworks:
 
     async def _reconcile(self) -> None:
         async with self._lock:
-            parts, by_address = [source() for source in self._sources], self.by_address()
+            parts, by_address = [source() for source in self._sources], self._by_address()
             without = _outside([subnet for part in parts for subnet in part.without], by_address.networks)
             wanted = Routed.of(
                 (subnet for part in (self._earlier, *parts) for subnet in part.networks),

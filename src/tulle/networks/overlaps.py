@@ -70,3 +70,10 @@ class Winners:
     def prefixes(self) -> dict[IPv4Network, Network]:
         """All winners as a table in which the longest prefix wins."""
         return self.defaults | {IPv4Network(address): network for address, network in self.used.items()}
+
+
+class OverlapState:
+    """This host's current overlaps and winners. ``features/overlaps`` writes them, and other features read."""
+
+    def __init__(self) -> None:
+        self.overlaps, self.winners = Overlaps(), Winners()

@@ -24,7 +24,7 @@ from tulle.host.firewall import overlaps, tables
 from tulle.host.firewall.default_gateway import Routed
 from tulle.networks.endpoints import Change
 from tulle.networks.network import Network
-from tulle.networks.overlaps import AddressUse, Overlaps, Winners
+from tulle.networks.overlaps import AddressUse, Overlaps, OverlapState, Winners
 from tulle.networks.zones import zone_of
 from tulle.problems import Code, Problem, limited
 
@@ -37,10 +37,11 @@ _MAX_SHOWN = 5
 
 
 class OverlappingNetworks(Feature):
-    def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways) -> None:
+    def __init__(self, core: Core, ports: PublishedPorts, gateways: Gateways, state: OverlapState) -> None:
         self._core, self._kernel, self._node = core, core.kernel, core.runner.node
         self._ports, self._gateways = ports, gateways
         self._overlaps, self._winners = Overlaps(), Winners()
+        self._shared = state  # gets new winners only after their addresses are blocked
         self._connecting: list[AddressUse] = []  # the addresses of local containers that have no endpoint yet
         self._moving: set[IPv4Address] = set()
         """The addresses with a new winner, which are blocked until the former winner's entries are gone."""
@@ -49,7 +50,7 @@ class OverlappingNetworks(Feature):
         self._is_started = False
         """False while a starting daemon adopts existing containers: the check does not run yet."""
         self._check = Check("the separation of overlapping networks", self._reconcile, pace=PACE)
-        self._kernel.routed.by_address = self._egress  # the firewall asks which addresses have egress
+        self._kernel.routed.narrow_by(self._egress)
 
     async def prepare(self) -> None:
         self.networks_changed()
@@ -61,7 +62,7 @@ class OverlappingNetworks(Feature):
     def networks_changed(self) -> None:
         before, channel = self._overlaps, self._node.networks
         self._overlaps = Overlaps(channel.overlapping_networks() if channel is not None else ())
-        self._ports.planner.overlaps = self._gateways.overlaps = self._overlaps
+        self._shared.overlaps = self._overlaps
         if before.networks or self._overlaps.networks:
             self._check.request()
 
@@ -159,7 +160,7 @@ class OverlappingNetworks(Feature):
         sources = list(map(self._sources, self._overlaps.networks)) if has_remote_containers else []
         await self._write(sources)
         # 2. Let published ports and gateways follow the winners.
-        self._ports.planner.winners = self._gateways.winners = self._winners
+        self._shared.winners = self._winners
         self._ports.controller.changed()
         self._gateways.write_served()
         # 3. Delete the former winners' conntrack and neighbour entries, and unblock the addresses.

@@ -66,7 +66,11 @@ class PolicyRig(Rig):
         self.veths = Veths()
         self.alive.add(FORMER)
         self.start_daemon()
-        self.rules = PolicyEnforcer(Mock(), self.containers, Mock, PolicyStore((), lambda record: None))
+        self.hears_docker = True
+        stored = PolicyStore((), lambda record: None)
+        self.rules = PolicyEnforcer(
+            Mock(), self.containers, Mock, stored, hears_docker=lambda: self.hears_docker
+        )
         self.rules.senders, self.rules.sender_maps = Mock(short=str), Mock(changed_names=lambda _: set())
         self.veths.events.changed.subscribe(Subscriber.FEATURES, self.rules.changed)
         networks: Any = self.containers.networks
@@ -197,5 +201,5 @@ def test_a_container_whose_rules_would_not_apply_does_not_start(
 
 def test_any_new_docker_endpoint_waits_until_docker_has_listed_its_containers(rig: PolicyRig) -> None:
     assert not rig.rules.awaits_docker()
-    rig.rules.hears_docker = lambda: False
+    rig.hears_docker = False
     assert rig.rules.awaits_docker()

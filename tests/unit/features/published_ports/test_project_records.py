@@ -7,6 +7,7 @@ from core.containers.records_rig import RecordsRig, service
 
 from tulle.config.options import LaunchOptions
 from tulle.features.published_ports.feature import PublishedPorts
+from tulle.networks.overlaps import OverlapState
 from tulle.resources.channel import PublishedPort
 
 
@@ -18,7 +19,7 @@ def test_a_port_for_any_name_of_a_podman_container(published: str, is_announced:
     rig = RecordsRig()
     core = Mock(runner=rig.runner, containers=rig.containers, inventory=rig.inventory, pre_upgrade=set())
     core.container_records, core.options = rig.records, LaunchOptions()
-    feature = PublishedPorts(core)
+    feature = PublishedPorts(core, OverlapState())
     rig.completers.append(feature.complete_record)
     rig.inventory.put(service("web-1", aliases=("www",)))
     rig.connect("web-1")
