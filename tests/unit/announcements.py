@@ -24,6 +24,6 @@ def describe(
     """Say all that a host uses."""
     facts = [*map(uses_network, used), *map(has_route, routes), *map(has_shared_address, given)]
     facts += [has_isolated_address(ident, one) for ident in addresses for one in addresses[ident]]
-    channel.tell("", None, facts)
+    channel.advertise("", None, facts)
     for network in used:
-        channel.tell(network.id, network, ())
+        channel.advertise(network.id, network, ())

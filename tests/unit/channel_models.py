@@ -141,7 +141,7 @@ class Notes(OfChannel):
         given = [IPv4Interface((rng.randrange(1 << 24, 1 << 32), rng.randrange(8, 25)))]
         used = [Network(name=f"n{rng.randrange(9)}", subnet="10.1.0.0/24")]
         facts = [has_isolated_address(used[0].id, one.ip) for one in given]
-        notes.tell("", [uses_network(used[0]), *facts, *map(has_shared_address, given)])
+        notes.advertise("", [uses_network(used[0]), *facts, *map(has_shared_address, given)])
         return self.everything(notes)
 
 

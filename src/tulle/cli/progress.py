@@ -19,7 +19,7 @@ def show_step(text: str) -> None:
 
 
 @contextmanager
-def explain_delay(client: Client, what: str, tell: Callable[[str], None] = note) -> Generator[None]:
+def explain_delay(client: Client, what: str, show: Callable[[str], None] = note) -> Generator[None]:
     """If the block takes longer than TIMEOUT seconds, print the reason once."""
     done = threading.Event()
 
@@ -28,7 +28,7 @@ def explain_delay(client: Client, what: str, tell: Callable[[str], None] = note)
             return
         reason = _reason(client)
         if not done.is_set():
-            tell(f"still waiting for {what}{reason}; `status` says more, Ctrl-C gives up")
+            show(f"still waiting for {what}{reason}; `status` says more, Ctrl-C gives up")
 
     with suppress(RuntimeError):  # this host cannot start more threads
         threading.Thread(target=explain, daemon=True).start()

@@ -39,11 +39,11 @@ def main() -> int:
         launch: dict[str, Any] = json.load(sys.stdin)
         background, flags = bool(launch["background"]), launch["flags"]
     except (ValueError, KeyError, TypeError):
-        return _tell_launcher("this is the daemon itself; start it with `tulle up`", 2)
+        return _report_to_launcher("this is the daemon itself; start it with `tulle up`", 2)
     try:
         options = parse_options(flags)
     except UserError as error:
-        return _tell_launcher(str(error), 2)
+        return _report_to_launcher(str(error), 2)
     _set_up_logging(options, background)
     for library in ("asyncio", "aiohttp"):  # at debug level they log a traceback for every malformed request
         logging.getLogger(library).setLevel(max(logging.INFO, logging.getLogger().level))
@@ -194,10 +194,10 @@ def _failed(text: str, background: bool, internal: Exception | None = None) -> i
     """Report why the daemon exits: in the log, to systemd, and to the command that has started it."""
     logging.getLogger("tulle").error("%s", text, exc_info=internal)
     notify_failure(text)
-    return _tell_launcher(text, 1) if background else 1
+    return _report_to_launcher(text, 1) if background else 1
 
 
-def _tell_launcher(text: str, status: int) -> int:
+def _report_to_launcher(text: str, status: int) -> int:
     with contextlib.suppress(OSError):  # the process that started us may have given up
         print(text, flush=True)
     return status

@@ -6,8 +6,8 @@ revoked key signs. The package does no I/O; ``channel.MembersChannel`` is its en
 
 Terms:
 
-- A statement's *slot* is what it is about, such as the admitted key. Kind, signer and slot are its *place*,
-  in which a later version replaces it.
+- A statement's *slot* is what it is about, such as the admitted key. Kind, signer and slot are its ID. A
+  later version with the same ID replaces it.
 - A host's *description* is its statement about itself: peer ID, host name and published values.
 - A *mark* is the first 12 bytes of a host key. ``knew`` lists the revocations that an author knew.
 - ``known`` keys were ever admitted. ``members`` are neither *revoked*, which is final, nor *excluded*, that

@@ -18,7 +18,7 @@ from tulle.membership.member_events import Event
 from tulle.membership.members import View
 from tulle.membership.password_requests import decode as decode_request
 from tulle.membership.seniority_exchange import SeniorityExchange
-from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, Place, decode
+from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, StatementId, decode
 from tulle.mesh.channel import Keys, Merged, Outgoing
 from tulle.mesh.peername import PeerName
 
@@ -115,7 +115,10 @@ class MembersChannel(Gatekeeper):
 
     def fingerprints(self) -> dict[Hashable, bytes]:
         """See ``mesh.gossip.bucket_sync``. Removals stay, so the state grows with the cluster's age."""
-        return {place: statement.signature for place, statement in self._store.statements.all.items()}
+        return {
+            statement_id: statement.signature
+            for statement_id, statement in self._store.statements.all.items()
+        }
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Store received statements. Raises BadMessage."""
@@ -124,9 +127,9 @@ class MembersChannel(Gatekeeper):
         fresh = self._store.receive(received)
         if broadcast:  # so these join tokens were just created
             kinds = INVITATION, EPHEMERAL_INVITATION
-            made = {statement.place for statement in received if statement.kind in kinds}
+            made = {statement.id for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
-        if Place(HOST, self.own.public, b"") in fresh:
+        if StatementId(HOST, self.own.public, b"") in fresh:
             self.description.replaced()
         return Merged(self._store.known(received), fresh)
 

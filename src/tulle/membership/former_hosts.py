@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Set
 
 from tulle.membership.members import contents
-from tulle.membership.statement import ADMISSION, HOST, INVITATION, REMOVAL, Place, Statements
+from tulle.membership.statement import ADMISSION, HOST, INVITATION, REMOVAL, StatementId, Statements
 from tulle.membership.statement_contents import Removal
 
 DAY = 86_400.0
@@ -22,8 +22,12 @@ def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
     candidates = removed.intersection(gone)
     if not candidates:
         return candidates
-    must_keep = (place for place in statements.all if place.kind not in (HOST, ADMISSION, INVITATION))
-    return candidates - {place.signer for place in must_keep}
+    must_keep = (
+        statement_id
+        for statement_id in statements.all
+        if statement_id.kind not in (HOST, ADMISSION, INVITATION)
+    )
+    return candidates - {statement_id.signer for statement_id in must_keep}
 
 
 def without_connectors(statements: Statements, removed: Set[bytes], present: Set[bytes]) -> set[bytes]:
@@ -33,9 +37,11 @@ def without_connectors(statements: Statements, removed: Set[bytes], present: Set
         return set()
     admitted: dict[bytes, list[bytes]] = {}
     admitted_by: dict[bytes, list[bytes]] = {}
-    for place in sorted(place for place in statements.all if place.kind == ADMISSION):
-        admitted.setdefault(place.signer, []).append(place.slot)
-        admitted_by.setdefault(place.slot, []).append(place.signer)
+    for statement_id in sorted(
+        statement_id for statement_id in statements.all if statement_id.kind == ADMISSION
+    ):
+        admitted.setdefault(statement_id.signer, []).append(statement_id.slot)
+        admitted_by.setdefault(statement_id.slot, []).append(statement_id.signer)
     root = min(present)  # the same on all hosts, so that they keep the same statements
     return set(removed) - _connectors(root, admitted, removed) - _connectors(root, admitted_by, removed)
 
@@ -54,12 +60,12 @@ def with_one_partner(statements: Statements, removed: Set[bytes]) -> set[bytes]:
     return {host for host, others in partners.items() if len(others) <= 1}
 
 
-def places_of(statements: Statements, hosts: Set[bytes]) -> set[Place]:
+def ids_of(statements: Statements, hosts: Set[bytes]) -> set[StatementId]:
     """What is dropped when these hosts are forgotten: their statements, and their admissions."""
     return {
-        place
-        for place in statements.all
-        if place.signer in hosts or (place.kind == ADMISSION and place.slot in hosts)
+        statement_id
+        for statement_id in statements.all
+        if statement_id.signer in hosts or (statement_id.kind == ADMISSION and statement_id.slot in hosts)
     }
 
 

@@ -1,7 +1,7 @@
 """Decides which hosts may connect, admits new hosts, and proves that this host is a member.
 
 *Evidence* is the statements with which a host proves its membership in a handshake, before any gossip. A
-statement's ``slot`` is its subject, such as the revoked key; its ``place`` is its kind, signer and slot.
+statement's ``slot`` is its subject, such as the revoked key.
 An ``invitation`` is a join token, or the token's public key. In the ``view``, ``known`` keys were admitted
 at some time; the ``members`` among them are not expelled; the ``present`` members have not left either.
 
@@ -33,7 +33,7 @@ from tulle.membership.own_token import OwnToken
 from tulle.membership.password_manager import PasswordManager
 from tulle.membership.records import stored_revocations
 from tulle.membership.sponsor import Sponsor
-from tulle.membership.statement import ADMISSION, REVOCATION, Place, Statement, decode, encode
+from tulle.membership.statement import ADMISSION, REVOCATION, Statement, StatementId, decode, encode
 from tulle.membership.statement_contents import Admission, Lease, mark, marks, write
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName, format_name
@@ -93,7 +93,7 @@ class Gatekeeper:
         self._passwords = PasswordManager(self._store, me.name, me.password, saved)
         self._invitations = OpenInvitations(self._store, saved)
         self._damaged_revocations = set(stored_revocations(saved)) - self._store.statements.all.keys()
-        """The places of stored revocations that cannot be read. They apply until gossip restores them."""
+        """The IDs of stored revocations that cannot be read. They apply until gossip restores them."""
         self.description = OwnDescription(self._store, me.name, me.nickname, self.is_ephemeral)
         self._token: OwnToken | None = None
         if (token := me.invitation) is not None:
@@ -156,8 +156,10 @@ class Gatekeeper:
         if key in view.sets.revoked:
             return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {_readmit(self._me)}"
         readable = self._store.statements.all
-        self._damaged_revocations = {place for place in self._damaged_revocations if place not in readable}
-        if any(place.slot == key for place in self._damaged_revocations):
+        self._damaged_revocations = {
+            statement_id for statement_id in self._damaged_revocations if statement_id not in readable
+        }
+        if any(statement_id.slot == key for statement_id in self._damaged_revocations):
             return (
                 f"{self._store.label(key)} was revoked, according to a damaged record: {_readmit(self._me)}"
             )
@@ -311,7 +313,7 @@ class Gatekeeper:
     def revocation(self, key: bytes) -> bytes:
         """The revocation of the host with this key, for that host itself; b"" if there is none."""
         by = self.view.sets.revoked.get(key)
-        statement = None if by is None else self._store.statements.all.get(Place(REVOCATION, by, key))
+        statement = None if by is None else self._store.statements.all.get(StatementId(REVOCATION, by, key))
         return b"" if statement is None else encode([statement])[0]
 
     def receive_refusal(self, revocation: bytes) -> None:
@@ -332,9 +334,9 @@ class Gatekeeper:
         return list(takewhile(Statement.is_genuine, relevant))
 
     def _news(self, received: Iterable[Statement], kind: int) -> list[Statement]:
-        """The statements of this kind that the store lacks, at most one for each place."""
-        by_place = {statement.place: statement for statement in received if statement.kind == kind}
-        return list(filter(self._store.statements.is_newer, by_place.values()))
+        """The statements of this kind that the store lacks, at most one for each ID."""
+        by_id = {statement.id: statement for statement in received if statement.kind == kind}
+        return list(filter(self._store.statements.is_newer, by_id.values()))
 
     @property
     def _asks_to_join(self) -> bool:

@@ -27,8 +27,8 @@ from tulle.membership.statement import (
     EPHEMERAL_INVITATION,
     INVITATION,
     TOKEN_END,
-    Place,
     Statement,
+    StatementId,
 )
 from tulle.membership.statement_contents import Admission, Offer, T, TokenEnd, known_revocations, marks, write
 from tulle.membership.statement_store import StatementStore
@@ -69,7 +69,7 @@ class OpenInvitations:
         self._expires_at: Mapping[bytes, float] = {}
         """When each expires, by the monotonic clock. Expired tokens stay as long as their statements."""
         self._now = -math.inf
-        self.just_made: set[Place] = set()
+        self.just_made: set[StatementId] = set()
         """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
         clocks say."""
 
@@ -88,7 +88,7 @@ class OpenInvitations:
         offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable, lease)
         # The time as the version: after a restore, a counter would lose against this host's earlier tokens.
         store.make_statement(kind, slot, write(offer), version=int(now.wall))
-        self.just_made.add(Place(kind, store.own.public, slot))
+        self.just_made.add(StatementId(kind, store.own.public, slot))
         self.update(now)
         return invitation
 
@@ -159,14 +159,16 @@ class OpenInvitations:
         """Start the lifetime of new join tokens, and remove tokens without a statement."""
         self._now = now.mono
         self._withdraw(self._cancelled())
-        offers = {offer.public: (statement.place, offer) for statement, offer in self._offers()}
+        offers = {offer.public: (statement.id, offer) for statement, offer in self._offers()}
         for public in self._received_at.keys() - offers.keys():
             del self._received_at[public]
             self._store.events.append(received_record(public, None))
         ends = {}
-        for public, (place, offer) in offers.items():
+        for public, (statement_id, offer) in offers.items():
             if public not in self._received_at:
-                may_be_old = offer.end and place not in self.just_made  # a stored token may have no ``end``
+                may_be_old = (
+                    offer.end and statement_id not in self.just_made
+                )  # a stored token may have no ``end``
                 begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if may_be_old else now.wall
                 self._received_at[public] = max(begun, 0.0)
                 self._store.events.append(received_record(public, self._received_at[public]))

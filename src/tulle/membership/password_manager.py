@@ -13,7 +13,7 @@ from tulle.instant import Instant
 from tulle.membership import password_requests as requests
 from tulle.membership.password_encryption import Passwords
 from tulle.membership.records import password_key_record, restored_password_keys
-from tulle.membership.statement import ADMISSION, MAX_VERSION, PASSWORD, Place
+from tulle.membership.statement import ADMISSION, MAX_VERSION, PASSWORD, StatementId
 from tulle.membership.statement_contents import Admission, Password, known_revocations, read
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.channel import Unicast
@@ -85,7 +85,9 @@ class PasswordManager:
         """Publish a new password for all members."""
         view = self._store.view
         latest = view.password.generation if view.password is not None else 0
-        generation = max(latest + 1, self._store.next_version(Place(PASSWORD, self._store.own.public, b"")))
+        generation = max(
+            latest + 1, self._store.next_version(StatementId(PASSWORD, self._store.own.public, b""))
+        )
         made = self._passwords.make(password, min(generation, MAX_VERSION), view.present, view.sets)
         self._store.broadcast(made)
 

@@ -1,7 +1,7 @@
 """Converts the membership state (signed statements, password keys and join times) to and from records in the
 state file.
 
-A record is (kind, key, value), and ``Save`` writes one. The record key of a statement is its place.
+A record is (kind, key, value), and ``Save`` writes one. The record key of a statement is its ID.
 ``invitation`` is a join token's public key.
 """
 
@@ -13,7 +13,7 @@ import msgspec
 from tulle.events import Save
 from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.membership.sealing import KEY_SIZE
-from tulle.membership.statement import PASSWORD, REVOCATION, Place, Statement
+from tulle.membership.statement import PASSWORD, REVOCATION, Statement, StatementId
 from tulle.membership.statement_contents import IDENT_SIZE, MARK_SIZE
 
 STATEMENT, PASSWORD_KEY = "host-keys", "password-key"  # record kinds, like the next two
@@ -35,9 +35,9 @@ password yet.
 """
 
 
-def statement_record(place: Place, statement: Statement | None) -> Save:
+def statement_record(statement_id: StatementId, statement: Statement | None) -> Save:
     """The record of a statement; None deletes it."""
-    key = f"{place.kind}/{place.signer.hex()}/{place.slot.hex()}"
+    key = f"{statement_id.kind}/{statement_id.signer.hex()}/{statement_id.slot.hex()}"
     return Save(STATEMENT, key, None if statement is None else msgspec.msgpack.encode(statement))
 
 
@@ -100,12 +100,12 @@ def was_encrypted(records: Iterable[tuple[str, str, bytes]]) -> bool:
     return followed or any(kind == STATEMENT and key.startswith(f"{PASSWORD}/") for kind, key, _ in saved)
 
 
-def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Place]:
+def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[StatementId]:
     """Which host revoked which, read from the record keys, so that records with damaged values are
     included."""
     for kind, key, _ in records:
         if kind == STATEMENT and (match := _REVOCATION_KEY.fullmatch(key)):
-            yield Place(REVOCATION, bytes.fromhex(match[1]), bytes.fromhex(match[2]))
+            yield StatementId(REVOCATION, bytes.fromhex(match[1]), bytes.fromhex(match[2]))
 
 
 def restored_received(records: Iterable[tuple[str, str, bytes]]) -> Iterator[tuple[bytes, float]]:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
 
-from tulle.membership.statement import REVOCATION, Place
+from tulle.membership.statement import REVOCATION, StatementId
 from tulle.membership.statement_contents import Marks, action_id, mark
 
 MAX_EACH, MAX_TOGETHER = 200, 600
@@ -47,7 +47,7 @@ class Revoked(NamedTuple):
     def id(self) -> bytes:
         """The id that other statements list if their author knew of this revocation. Version 0.3.3 lists the
         revoked host's mark instead."""
-        return action_id(Place(REVOCATION, self.by, self.key))
+        return action_id(StatementId(REVOCATION, self.by, self.key))
 
 
 def revocation_ids(revocations: Iterable[Revoked]) -> bytes:

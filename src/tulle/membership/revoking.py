@@ -34,8 +34,8 @@ from tulle.membership.statement import (
     REMOVAL,
     REVOCATION,
     TOKEN_END,
-    Place,
     Statement,
+    StatementId,
     Statements,
 )
 from tulle.membership.statement_contents import (
@@ -89,7 +89,9 @@ class Revoking:
         undone, self._sets_after_undo = _undo_revocations(terms, statements, seniority, before.sets)
         recent_removals = _removals_by(key, recent, statements, seniority)
         # A removed host may be a lost machine, so only a user who specifies the time brings it back.
-        removals = {place for place in recent_removals if since is not None or place.slot == own}
+        removals = {
+            statement_id for statement_id in recent_removals if since is not None or statement_id.slot == own
+        }
         self._was_expelled_by_target = _has_expelled_us(terms, undone, removals, before.sets)
         undone_view = compute_view(self._sets_after_undo, statements.without(removals), seniority)
 
@@ -119,7 +121,7 @@ class Revoking:
         """Hosts that are members again, because the revoked host had revoked or removed them."""
         self.kept_out = {earlier.key for earlier in self._sets_after_undo.standing if earlier.by == key}
         """Hosts that the revoked host had revoked, or recently removed, and that stay outside."""
-        still_removed = {place.slot for place in recent_removals - removals}
+        still_removed = {statement_id.slot for statement_id in recent_removals - removals}
         self.kept_out |= (still_removed & after.hosts.keys()) - after.present
 
     def _outcome(self, terms: Terms, stay: Set[bytes]) -> tuple[list[Statement], View]:
@@ -220,25 +222,27 @@ def _undo_revocations(
         undone |= more  # without these, others may be valid that were void
 
 
-def _removals_by(key: bytes, since: float, statements: Statements, seniority: Seniority) -> set[Place]:
+def _removals_by(key: bytes, since: float, statements: Statements, seniority: Seniority) -> set[StatementId]:
     """The removals of other hosts that the host ``key`` has signed, and that arrived after a time."""
     return {
-        removal.place
+        removal.id
         for removal in statements.of(REMOVAL)
-        if removal.signer == key != removal.slot and seniority.joined(action_id(removal.place)) >= since
+        if removal.signer == key != removal.slot and seniority.joined(action_id(removal.id)) >= since
     }
 
 
-def _has_expelled_us(terms: Terms, undone: Set[Revoked], removals: Set[Place], before: MemberSets) -> bool:
+def _has_expelled_us(
+    terms: Terms, undone: Set[Revoked], removals: Set[StatementId], before: MemberSets
+) -> bool:
     """Whether the revoked host has expelled or removed this host, and that is undone now."""
-    return any(place.slot == terms.own for place in removals) or any(
+    return any(statement_id.slot == terms.own for statement_id in removals) or any(
         revocation.by == terms.key and _expels(revocation, terms.own, before) for revocation in undone
     )
 
 
-def _with_new_key(removals: Set[Place], revoked: bytes, view: View) -> set[bytes]:
+def _with_new_key(removals: Set[StatementId], revoked: bytes, view: View) -> set[bytes]:
     """The removed hosts whose peer ID now belongs to another key, so that they cannot be restored."""
-    removed = {place.slot for place in removals} & view.hosts.keys()
+    removed = {statement_id.slot for statement_id in removals} & view.hosts.keys()
     return {key for key in removed if view.keys.get(view.hosts[key].name, key) not in (revoked, key)}
 
 
@@ -314,7 +318,7 @@ def _readmissions(terms: Terms, after: View, store: StatementStore) -> list[Stat
         # must still be able to exclude it.
         before_it_joined = (earlier for earlier in after.sets.standing if mark(key) not in earlier.stay)
         if knew := revocation_ids(before_it_joined):
-            existing = store.statements.all.get(Place(ADMISSION, signer, key))
+            existing = store.statements.all.get(StatementId(ADMISSION, signer, key))
             new = Admission(int(after.hosts[key].name), at=int(store.now.wall), inviter=admitters[key])
             admission = replace((existing and read(existing, Admission)) or new, knew=knew)
             readmissions.append(Statement(ADMISSION, signer, key, 0, write(admission)))

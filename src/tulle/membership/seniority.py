@@ -23,7 +23,7 @@ from tulle.events import Save
 from tulle.instant import Instant
 from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.membership.records import JOINED, joined_record, restored_joined
-from tulle.membership.statement import Place
+from tulle.membership.statement import StatementId
 from tulle.membership.statement_contents import Host, action_id
 
 FINAL_AFTER = 600_000
@@ -171,10 +171,10 @@ class Seniority:
     def _after(self, hosts: Iterable[bytes]) -> int:
         return min(max((self._joined[key] for key in hosts), default=0) + 1, LATEST)
 
-    def learn_action(self, place: Place, wall: float) -> None:
+    def learn_action(self, statement_id: StatementId, wall: float) -> None:
         """Remember when this revocation or removal arrived first."""
-        if action_id(place) not in self._joined:
-            self._remember(action_id(place), int(wall * 1000))
+        if action_id(statement_id) not in self._joined:
+            self._remember(action_id(statement_id), int(wall * 1000))
 
     def set_owner(self, key: bytes) -> None:
         if key != self.owner and len(key) in (0, PUBLIC_SIZE):

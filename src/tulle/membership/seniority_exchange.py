@@ -61,7 +61,7 @@ class SeniorityExchange:
                 store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))
         elif isinstance(message, requests.SeniorityReply) and not seniority.is_final(store.now.wall):
             signed = message.memory
-            if signed.place == (MEMORY, self._asked, own.public) and signed.is_genuine():
+            if signed.id == (MEMORY, self._asked, own.public) and signed.is_genuine():
                 seniority.adopt(signed.body, store.now.wall)
                 store.changed(sets=True)
 

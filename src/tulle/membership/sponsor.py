@@ -12,7 +12,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from tulle.membership.ephemeral_hosts import awaiting_adoption, description_of, order_of
-from tulle.membership.statement import ADOPTION, LEASE, OVERDUE, TOKEN_END, Place, Statement
+from tulle.membership.statement import ADOPTION, LEASE, OVERDUE, TOKEN_END, Statement, StatementId
 from tulle.membership.statement_contents import Lease, Overdue, TokenEnd, read, write
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName
@@ -41,18 +41,18 @@ class Sponsor:
             return "the peer ID or the key of this ephemeral host belongs to another host"
         return ""
 
-    def places(self) -> dict[PeerName, Place]:
+    def statement_ids(self) -> dict[PeerName, StatementId]:
         """Where this host has published each of its leases."""
         own = self._store.own.public
         return {
-            PeerName(lease.name): statement.place
+            PeerName(lease.name): statement.id
             for statement in self._store.of(LEASE)
             if statement.signer == own and (lease := read(statement, Lease)) is not None
         }
 
     def publish(self, lease: Lease) -> None:
         """Replace this host's lease for the same host, or else use the first free slot."""
-        slots = {name: place.slot for name, place in self.places().items()}
+        slots = {name: statement_id.slot for name, statement_id in self.statement_ids().items()}
         used = set(slots.values())
         free = (slot for number in count() if (slot := number.to_bytes(4)) not in used)
         self._publish_if_changed(LEASE, slots.get(PeerName(lease.name)) or next(free), write(lease))
@@ -72,9 +72,9 @@ class Sponsor:
         """End every lease with this join token or host key, including leases that are not known here yet."""
         self._publish_if_changed(TOKEN_END, public, write(TokenEnd(public, revokes=True)))
 
-    def withdraw(self, place: Place) -> None:
+    def withdraw(self, statement_id: StatementId) -> None:
         """Empty the slot of a lease, so that it can be reused."""
-        self._publish_if_changed(LEASE, place.slot, b"")
+        self._publish_if_changed(LEASE, statement_id.slot, b"")
 
     def adopt(self) -> None:
         """Become the sponsor in place of former members."""
@@ -91,12 +91,12 @@ class Sponsor:
             self._publish_if_changed(OVERDUE, b"", write(overdue))
 
     def report_of(self, key: bytes) -> Overdue:
-        statement = self._store.statements.all.get(Place(OVERDUE, key, b""))
+        statement = self._store.statements.all.get(StatementId(OVERDUE, key, b""))
         return (statement and read(statement, Overdue)) or Overdue()
 
     def _publish_if_changed(self, kind: int, slot: bytes, body: bytes) -> None:
         """The version is the Unix time: after a restored backup, a counter would repeat used versions."""
         store = self._store
-        current = store.statements.all.get(Place(kind, store.own.public, slot))
+        current = store.statements.all.get(StatementId(kind, store.own.public, slot))
         if current is None or current.body != body:
             store.make_statement(kind, slot, body, version=int(store.now.wall))

@@ -1,6 +1,6 @@
 """Signed statements of hosts about the members of the cluster.
 
-Only its signer can create or replace a statement: of two in the same ``Place``, the later version is valid.
+Only its signer can create or replace a statement: of two with the same ID, the later version is valid.
 So statements merge in any order, and replayed old statements have no effect. Unknown kinds of statements are
 stored and forwarded too.
 """
@@ -38,8 +38,8 @@ _OVERHEAD = 200
 """Approximate bytes of a statement besides its body."""
 
 
-class Place(NamedTuple):
-    """A later statement in the same place replaces the earlier one. ``slot``: what it is about."""
+class StatementId(NamedTuple):
+    """A later statement with the same ID replaces the earlier one. ``slot``: what it is about."""
 
     kind: int
     signer: bytes
@@ -57,12 +57,12 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
     signature: bytes = b""
 
     @property
-    def place(self) -> Place:
-        return Place(self.kind, self.signer, self.slot)
+    def id(self) -> StatementId:
+        return StatementId(self.kind, self.signer, self.slot)
 
     @property
     def order(self) -> tuple[int, bytes]:
-        """Of two statements for the same ``place``, the statement with the greater order is valid."""
+        """Of two statements with the same ``id``, the statement with the greater order is valid."""
         return self.version, self.body
 
     @property
@@ -107,11 +107,11 @@ def decode(payload: bytes) -> list[Statement]:
 
 
 class Statements:
-    """Keeps the latest statement of each ``Place``, and counts each signer's bytes."""
+    """Keeps the latest statement of each ``StatementId``, and counts each signer's bytes."""
 
     def __init__(self) -> None:
-        self.all: dict[Place, Statement] = {}
-        self._by_kind: dict[int, dict[Place, Statement]] = {}
+        self.all: dict[StatementId, Statement] = {}
+        self._by_kind: dict[int, dict[StatementId, Statement]] = {}
         self.bytes_of: dict[bytes, int] = {}
         """The bytes of the statements of each signer."""
         self._removal_bytes_of: Counter[bytes] = Counter()
@@ -125,7 +125,7 @@ class Statements:
 
     def is_newer(self, statement: Statement) -> bool:
         """Whether it is later than the stored statement, or there is none."""
-        old = self.all.get(statement.place)
+        old = self.all.get(statement.id)
         return old is None or statement.order > old.order
 
     def quota_used(self, statement: Statement) -> int:
@@ -133,25 +133,25 @@ class Statements:
         removals = self._removal_bytes_of[statement.signer]
         return removals if statement.kind == REMOVAL else self.bytes_of.get(statement.signer, 0) - removals
 
-    def without(self, places: Set[Place]) -> "Statements":
+    def without(self, statement_ids: Set[StatementId]) -> "Statements":
         """A copy without these."""
         copy = Statements()
-        for place, statement in self.all.items():
-            if place not in places:
+        for statement_id, statement in self.all.items():
+            if statement_id not in statement_ids:
                 copy.put(statement)
         return copy
 
     def put(self, statement: Statement) -> None:
         """Store it, and remove the statement that it replaces."""
-        place = statement.place
-        self.drop(place)
-        self.all[place] = self._by_kind.setdefault(place.kind, {})[place] = statement
+        statement_id = statement.id
+        self.drop(statement_id)
+        self.all[statement_id] = self._by_kind.setdefault(statement_id.kind, {})[statement_id] = statement
         self._count(statement, statement.size)
 
-    def drop(self, place: Place) -> None:
-        old = self.all.pop(place, None)
+    def drop(self, statement_id: StatementId) -> None:
+        old = self.all.pop(statement_id, None)
         if old is not None:
-            del self._by_kind[place.kind][place]
+            del self._by_kind[statement_id.kind][statement_id]
             self._count(old, -old.size)
 
     def _count(self, statement: Statement, size: int) -> None:

@@ -14,7 +14,7 @@ import msgspec
 
 from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.membership.invitation import MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
-from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Place, Statement
+from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Statement, StatementId
 from tulle.mesh.gossip.numbers import is_peer, is_time
 
 MARK_SIZE = 12
@@ -226,10 +226,10 @@ def marks(keys: Iterable[bytes]) -> bytes:
     return b"".join(sorted(map(mark, keys)))
 
 
-def action_id(place: Place) -> bytes:
+def action_id(statement_id: StatementId) -> bytes:
     """Identifies a revocation or removal, with the size of a mark."""
-    purpose = b"removal" if place.kind == REMOVAL else b""
-    return blake2b(purpose + place.signer + place.slot, digest_size=MARK_SIZE).digest()
+    purpose = b"removal" if statement_id.kind == REMOVAL else b""
+    return blake2b(purpose + statement_id.signer + statement_id.slot, digest_size=MARK_SIZE).digest()
 
 
 def split(listed: bytes, size: int = MARK_SIZE) -> list[bytes]:

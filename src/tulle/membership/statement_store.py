@@ -5,8 +5,8 @@ Only hosts that have been admitted may store statements. If the store is full, t
 that joined last are dropped first. So an attacker cannot crowd out the statements of senior hosts, however
 many keys it has.
 
-A statement's ``slot`` is what it is about, such as the admitted key. Its *place* (kind, signer and slot)
-holds only the latest version.
+A statement's ``slot`` is what it is about, such as the admitted key. Only the latest version of each
+``StatementId`` is kept.
 
 ``receive`` holds a statement in ``_early`` until its signer is admitted, checks its version, quota and
 signature (``_accept``), and stores it (``put``). That discards the cached results, which are recomputed when
@@ -19,7 +19,7 @@ from random import Random
 
 from tulle.events import Log
 from tulle.instant import Instant
-from tulle.membership.former_hosts import DAY, places_of, removed_hosts, with_one_partner, without_connectors
+from tulle.membership.former_hosts import DAY, ids_of, removed_hosts, with_one_partner, without_connectors
 from tulle.membership.host_key import HostKey, fingerprint
 from tulle.membership.member_events import Event
 from tulle.membership.members import MemberSets, View, compute_members, compute_view
@@ -33,8 +33,8 @@ from tulle.membership.statement import (
     PASSWORD,
     REMOVAL,
     REVOCATION,
-    Place,
     Statement,
+    StatementId,
     Statements,
     encode,
     sign,
@@ -77,7 +77,7 @@ class StatementStore:
             if statement.is_genuine():
                 self._statements.put(statement)
         self.seniority = Seniority(own.public, joins, saved)
-        self._early: dict[Place, Statement] = {}  # statements whose signers are not admitted yet
+        self._early: dict[StatementId, Statement] = {}  # statements whose signers are not admitted yet
         # Caches; None: outdated.
         self._sets: MemberSets | None = None  # the admitted and the revoked keys
         self._view: View | None = None  # the sets, with names, removals and the password
@@ -133,7 +133,7 @@ class StatementStore:
 
     def receive(self, statements: Iterable[Statement]) -> Keys:
         """Store received statements. Returns the places of the new ones, which must be forwarded."""
-        fresh: set[Place] = set()
+        fresh: set[StatementId] = set()
         waiting = [*self._early.values(), *statements]
         signers = {statement.signer for statement in waiting}
         # A large state arrives in many messages. Computing all members for each would take quadratic time.
@@ -147,10 +147,10 @@ class StatementStore:
                 if statement.signer not in known:
                     waiting.append(statement)
                 elif self._accept(statement):
-                    fresh.add(statement.place)
+                    fresh.add(statement.id)
                     if statement.kind == ADMISSION:
                         known.add(statement.slot)  # the admitted key
-        self._early = {statement.place: statement for statement in waiting[-MAX_EARLY:]}
+        self._early = {statement.id: statement for statement in waiting[-MAX_EARLY:]}
         return frozenset(fresh)
 
     def members_with(self, news: Sequence[Statement]) -> Set[bytes]:
@@ -165,7 +165,7 @@ class StatementStore:
     def _accept(self, statement: Statement) -> bool:
         if not self._statements.is_newer(statement) or self._is_old_password(statement):
             return False
-        old = self._statements.all.get(statement.place)
+        old = self._statements.all.get(statement.id)
         size = statement.size - (old.size if old else 0)
         if self._statements.quota_used(statement) + size > MAX_BYTES_EACH:
             self.log("warning", f"{self.label(statement.signer)} says too much about members; dropped")
@@ -174,17 +174,17 @@ class StatementStore:
             self.log("warning", f"a forged statement of {fingerprint(statement.signer)} was dropped")
             return False
         self.put(statement)
-        return statement.place in self._statements.all  # a full store may have dropped it again
+        return statement.id in self._statements.all  # a full store may have dropped it again
 
     def put(self, statement: Statement) -> None:
         """Store a statement that is new and has a valid signature."""
         extended = self._extended_sets(statement)  # before it is stored; saves computing all members
-        if statement.kind == ADMISSION and statement.place in self._statements.all:
+        if statement.kind == ADMISSION and statement.id in self._statements.all:
             self._admitted = frozenset()  # only a new admission is sure to keep all keys known
         self._statements.put(statement)
-        self.events.append(statement_record(statement.place, statement))
+        self.events.append(statement_record(statement.id, statement))
         if statement.kind in (REVOCATION, REMOVAL):
-            self.seniority.learn_action(statement.place, self.now.wall)
+            self.seniority.learn_action(statement.id, self.now.wall)
         self.changed(sets=statement.kind in (ADMISSION, REVOCATION))
         self._sets = extended or self._sets  # after ``changed``, which may have discarded them
         while self._statements.bytes > MAX_BYTES:
@@ -194,7 +194,7 @@ class StatementStore:
     def _extended_sets(self, statement: Statement) -> MemberSets | None:
         """The members after a new admission that concerns only its own host. None: compute them all."""
         sets, stored, key = self._sets, self._statements, statement.slot
-        is_new_admission = statement.kind == ADMISSION and statement.place not in stored.all
+        is_new_admission = statement.kind == ADMISSION and statement.id not in stored.all
         if sets is None or not is_new_admission or self.of(REVOCATION):
             return None
         if key in sets.known:
@@ -212,17 +212,17 @@ class StatementStore:
         ``version``: the minimum version. ``signer``: this host by default.
         """
         signer = signer or self.own
-        version = max(version, self.next_version(Place(kind, signer.public, slot)))
+        version = max(version, self.next_version(StatementId(kind, signer.public, slot)))
         self.broadcast(sign(signer, kind, slot, min(version, MAX_VERSION), body))
 
     def broadcast(self, statement: Statement) -> None:
         """Store a statement of this host, and send it to all others."""
         self.put(statement)
-        self.outbox.append(Broadcast(frozenset((statement.place,))))
+        self.outbox.append(Broadcast(frozenset((statement.id,))))
 
-    def next_version(self, place: Place) -> int:
+    def next_version(self, statement_id: StatementId) -> int:
         """The version for the next statement there."""
-        old = self._statements.all.get(place)
+        old = self._statements.all.get(statement_id)
         return 1 if old is None else old.version + 1
 
     def changed(self, *, sets: bool = False) -> None:
@@ -240,24 +240,24 @@ class StatementStore:
         """
         for statement in self.of(PASSWORD):
             if self._is_old_password(statement):
-                self._drop(statement.place)
+                self._drop(statement.id)
         gone = self.sets.members - self.view.present
         removals = [statement for statement in self.of(REMOVAL) if statement.slot in gone]
         forget_at = {  # for a removal's id, ``joined`` is the time at which it arrived here
-            removal.slot: self.seniority.joined(action_id(removal.place)) + DAY for removal in removals
+            removal.slot: self.seniority.joined(action_id(removal.id)) + DAY for removal in removals
         }
         too_recent = {host for host, end in forget_at.items() if end > self.now.wall}
         self.clean_at = min((forget_at[host] for host in too_recent), default=math.inf)
         if removed := removed_hosts(self._statements, gone - too_recent):
-            for place in sorted(places_of(self._statements, self._forgettable(removed))):
-                self._drop(place)
+            for statement_id in sorted(ids_of(self._statements, self._forgettable(removed))):
+                self._drop(statement_id)
 
     def _forgettable(self, removed: Set[bytes]) -> Set[bytes]:
         """The removed hosts whose statements can be dropped without changing who is a member or revoked."""
         hosts = without_connectors(self._statements, removed, self.view.present)
         if not hosts:
             return hosts
-        rest = self._statements.without(places_of(self._statements, hosts))
+        rest = self._statements.without(ids_of(self._statements, hosts))
         after = compute_members(self._root, rest, self.seniority)
         if after.members - hosts == self.sets.members - hosts and after.revoked == self.sets.revoked:
             return hosts
@@ -282,27 +282,29 @@ class StatementStore:
         """All statements. Hosts with the same statements return the same bytes."""
         if self._encoded is None:
             known = self._statements.all
-            self._encoded = encode(known[place] for place in sorted(known))
+            self._encoded = encode(known[statement_id] for statement_id in sorted(known))
         return [*self._encoded]
 
     def encode_some(self, keys: Keys) -> list[bytes]:
         known = self._statements.all
-        return encode(known[place] for place in sorted(known.keys() & keys))
+        return encode(known[statement_id] for statement_id in sorted(known.keys() & keys))
 
     def known(self, statements: Iterable[Statement]) -> Keys:
         """The places of these statements in which this host stores a statement."""
-        return frozenset(self._statements.all.keys() & {statement.place for statement in statements})
+        return frozenset(self._statements.all.keys() & {statement.id for statement in statements})
 
     def _is_old_password(self, statement: Statement) -> bool:
         known = self.view.password if statement.kind == PASSWORD else None
         return known is not None and statement.version < known.generation
 
-    def _drop(self, place: Place) -> None:
-        self._statements.drop(place)
+    def _drop(self, statement_id: StatementId) -> None:
+        self._statements.drop(statement_id)
         self._admitted = frozenset()
-        self.events.append(statement_record(place, None))
-        self.changed(sets=place.kind in (ADMISSION, REVOCATION))
+        self.events.append(statement_record(statement_id, None))
+        self.changed(sets=statement_id.kind in (ADMISSION, REVOCATION))
 
     def _drop_all_of(self, signer: bytes) -> None:
-        for place in [place for place in self._statements.all if place.signer == signer]:
-            self._drop(place)
+        for statement_id in [
+            statement_id for statement_id in self._statements.all if statement_id.signer == signer
+        ]:
+            self._drop(statement_id)

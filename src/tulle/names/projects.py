@@ -1,7 +1,7 @@
 """Tells which DNS names and containers belong to a Compose project or Nomad job. For the project's own
 containers, its service names never resolve to another project's containers.
 
-DNS records do not have the project of a container. So hosts gossip *words* for each project: its service
+DNS records do not have the project of a container. So hosts gossip *entries* for each project: its service
 names and aliases, and after ``@`` a name by which the records of its containers are recognized. The container
 ``shop-web-1`` gives ``web`` and ``@shop-web``. A container with a custom name gives the first 12 characters
 of its ID instead, which are one of its DNS names.
@@ -29,9 +29,9 @@ class Project(msgspec.Struct, frozen=True):
     members: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, words: Collection[str]) -> "Project":
-        members = {word for word in words if word.startswith(_MEMBER)}
-        return cls(frozenset(words) - members, frozenset(word.removeprefix(_MEMBER) for word in members))
+    def of(cls, entries: Collection[str]) -> "Project":
+        members = {entry for entry in entries if entry.startswith(_MEMBER)}
+        return cls(frozenset(entries) - members, frozenset(entry.removeprefix(_MEMBER) for entry in members))
 
     def excludes(self, hostnames: Iterable[str]) -> bool:
         """Whether these are the records of a container outside the project.
@@ -57,19 +57,19 @@ def _plain(hostname: str) -> str:
     return hostname.lower().removeprefix(f"{UNHEALTHY}.")
 
 
-def words_for(
+def entries_for(
     project: str, service: str, aliases: Iterable[str], name: str, container_id: str
 ) -> frozenset[str]:
-    """The words for one container. Replicas share them, unless their names are custom or no DNS labels."""
+    """The entries for one container. Replicas share them, unless their names are custom or no DNS labels."""
     stem = without_replica_number(name)
     is_replica = stem in (f"{project}-{service}", f"{project}_{service}")
     # ``includes`` reads the first label of each record, and a name above 63 characters has no record.
     member = stem if is_replica and is_label(name) else truncated_id(container_id)
-    return frozenset(word.lower() for word in (service, *aliases, _MEMBER + member))
+    return frozenset(entry.lower() for entry in (service, *aliases, _MEMBER + member))
 
 
-def words_for_allocation(names: Sequence[str]) -> frozenset[str]:
-    """The words for an allocation of Nomad with these DNS names, of which the first is its group."""
+def entries_for_allocation(names: Sequence[str]) -> frozenset[str]:
+    """The entries for an allocation of Nomad with these DNS names, of which the first is its group."""
     return frozenset(
         [names[0].lower(), *(_MEMBER + name for name in names[1:] if is_truncated_id(f"{name}."))]
     )

@@ -17,7 +17,7 @@ number, the network with the higher id gets another number. All hosts choose the
 change afterwards (``Entry.renumbered``).
 
 Two networks can have one name, after a change or a partition. The latest generation, then the lowest id, owns
-the name; the others are its namesakes. *Rivals* are networks whose subnets overlap.
+the name. *Rivals* are networks whose subnets overlap.
 
 Another channel has the networks and addresses that each host uses (``host_advertisements``).
 """
@@ -127,7 +127,7 @@ class NetworkChannel:
         self._subnets: frozenset[IPv4Network] = frozenset()
         self._by_subnet: dict[IPv4Network, list[Network]] = {}
         self._by_name: dict[str, Network] = {}
-        self._has_namesakes = False
+        self._has_duplicate_names = False
         self._rivals: dict[str, list[Network]] | None = None  # the cache of ``_overlapping``
         for entry in sorted(entries, key=lambda entry: entry.version):  # the oldest tombstones first
             self._put(id_of(entry.body), _normalized(entry))
@@ -177,12 +177,12 @@ class NetworkChannel:
         if self.is_transient(network):
             self._publish(network.id, network.body, EXISTS)
 
-    def tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> bool:
-        """Publish what a container or another source here uses: see ``HostAdvertisements.tell``.
+    def advertise(self, source: str, used: Network | None, facts: Iterable[Fact]) -> bool:
+        """Publish what a container or another source here uses: see ``HostAdvertisements.advertise``.
 
         If its network ``used`` was removed elsewhere, it is created again.
         """
-        is_news = self.hosts.tell(source, facts)
+        is_news = self.hosts.advertise(source, facts)
         if used is not None and used.isolated and used.id not in self.live:
             self._publish(used.id, used.body, EXISTS)
             return True
@@ -195,9 +195,9 @@ class NetworkChannel:
 
         They cover the networks, other hosts' routes, their addresses on networks where an engine here
         allocates, and their interface names. Which hosts use a network counts only while there are rivals or
-        namesakes.
+        duplicate names.
         """
-        hosts, has_conflicts = self.hosts, bool(self._overlapping) or self._has_namesakes
+        hosts, has_conflicts = self.hosts, bool(self._overlapping) or self._has_duplicate_names
         users = hosts.network_changes + self.needs.changes if has_conflicts else 0
         return self._changes, hosts.route_changes, hosts.address_changes, hosts.name_changes, users
 
@@ -214,7 +214,7 @@ class NetworkChannel:
             for network in self._live.values():
                 self._by_subnet.setdefault(network.range, []).append(network)
             self._subnets = frozenset(self._by_subnet)
-            self._has_namesakes = len(self._by_name) < len(self._live)
+            self._has_duplicate_names = len(self._by_name) < len(self._live)
             self.hosts.set_engine_networks(
                 ident for ident, network in self._live.items() if network.engine == self._own_name
             )
@@ -279,8 +279,8 @@ class NetworkChannel:
 
     def shadowed(self) -> list[Network]:
         """The networks whose name belongs to another network, and which no host needs any more."""
-        namesakes = (network for network in self.live.values() if self._by_name[network.name] is not network)
-        return [network for network in namesakes if not self.needs.preventing(network)]
+        same_named = (network for network in self.live.values() if self._by_name[network.name] is not network)
+        return [network for network in same_named if not self.needs.preventing(network)]
 
     def is_superseded(self, network: Network) -> bool:
         """Whether a user has changed the definition of a network, so that a newer network has its name."""

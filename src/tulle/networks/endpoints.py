@@ -35,6 +35,10 @@ class Engine:
     routed: bool = False  # tulle gives its containers a default route through their host
     disables_ipv6: bool = False  # the engine turns IPv6 off in its containers
 
+    @property
+    def is_docker(self) -> bool:
+        return self in (DOCKER, DOCKER_NETWORK)
+
 
 NAMESPACE = Engine("namespace")
 """Containers that users name by their network namespace."""

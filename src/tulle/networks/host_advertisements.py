@@ -43,13 +43,13 @@ FORMAT = 1
 class Advertisement(msgspec.Struct, frozen=True, array_like=True):
     """One versioned note in which a host tells the others about some of its networks, routes or addresses.
 
-    ``words`` are network ids, routes or names in projects, and ``bits`` has one bit for each address in use.
+    ``entries`` are network ids, routes or names in projects. ``bits`` has one bit for each address in use.
     """
 
     peer: int
     number: int
     version: int
-    words: tuple[str, ...] = ()
+    entries: tuple[str, ...] = ()
     bits: bytes = b""
 
     @property
@@ -59,12 +59,12 @@ class Advertisement(msgspec.Struct, frozen=True, array_like=True):
     @property
     def order(self) -> tuple[int, tuple[str, ...], bytes]:
         """The sort key among versions of one note: the greatest wins."""
-        return self.version, self.words, self.bits
+        return self.version, self.entries, self.bits
 
     @property
     def is_empty(self) -> bool:
         """Whether it only removes an earlier note."""
-        return not self.words and not self.bits
+        return not self.entries and not self.bits
 
     def has_address(self, address: IPv4Address) -> bool:
         """Whether an address of this note's block is in use."""
@@ -83,7 +83,7 @@ class Advertisement(msgspec.Struct, frozen=True, array_like=True):
             return False
         if self.number in note_numbers.SHARED_ADDRESSES:
             return note_numbers.prefixlen_of(self.number) <= 32
-        return self.number != note_numbers.ROUTES or all(map(_is_network, self.words))
+        return self.number != note_numbers.ROUTES or all(map(_is_network, self.entries))
 
 
 class AdvertisementKey(NamedTuple):
@@ -101,7 +101,7 @@ class AddressBlock(NamedTuple):
 
 
 class Fact(NamedTuple):
-    """One entry of the note with this number: a word, or the position of an address in its block."""
+    """One entry of the note with this number: a text, or the position of an address in its block."""
 
     number: int
     content: str | int
@@ -143,9 +143,9 @@ def has_legacy_names(network_id: str) -> Fact:
     return Fact(note_numbers.LEGACY_NAMES, network_id)
 
 
-def project_has(project: str, word: str) -> Fact:
+def project_has(project: str, entry: str) -> Fact:
     """A Compose project has a container here, running or not: see ``names.projects``."""
-    return Fact(note_numbers.for_project(project), f"{project} {word}")
+    return Fact(note_numbers.for_project(project), f"{project} {entry}")
 
 
 class HostAdvertisements:
@@ -167,7 +167,7 @@ class HostAdvertisements:
         self.ipv6_changes = 0  # increases whenever the results of ``has_ipv6`` may have changed
         self.name_changes = 0  # increases whenever another host changes ``legacy_networks``
         self.project_changes = 0
-        """Increases whenever another host changes the ``project_words`` of a project that is also here."""
+        """Increases whenever another host changes the ``project_entries`` of a project that is also here."""
         self._engine_networks: frozenset[range] = frozenset()
         """For each network of ``set_engine_networks``: the numbers of the notes about its addresses."""
 
@@ -194,7 +194,7 @@ class HostAdvertisements:
 
     # -- notes of this host
 
-    def tell(self, source: str, facts: Iterable[Fact]) -> bool:
+    def advertise(self, source: str, facts: Iterable[Fact]) -> bool:
         """Publish the facts of one source, for example a container, instead of its earlier facts.
 
         Only the notes that change are compared and sent, however many sources there are. Returns whether
@@ -240,14 +240,14 @@ class HostAdvertisements:
     def _publish(self, number: int) -> bool:
         """Make a note of this host from its facts. Returns whether it has changed."""
         content = self._contents[number]
-        words = tuple(sorted(text for text in content if isinstance(text, str)))
+        entries = tuple(sorted(text for text in content if isinstance(text, str)))
         in_use = sum(1 << bit for bit in content if isinstance(bit, int))
         bits = in_use.to_bytes(BLOCK_SIZE // 8, "little").rstrip(b"\0")
         previous = self._latest(AdvertisementKey(self._me, number))
-        if (previous.words, previous.bits) == (words, bits):
+        if (previous.entries, previous.bits) == (entries, bits):
             return False
         self._version = next_version(self._version)
-        self._put(Advertisement(int(self._me), number, self._version, words, bits))
+        self._put(Advertisement(int(self._me), number, self._version, entries, bits))
         return True
 
     def _correct_own(self, received: Advertisement) -> None:
@@ -256,7 +256,7 @@ class HostAdvertisements:
         self._version = max(self._version, received.version)
         if received.version < own.version or received == own:
             return
-        if (received.words, received.bits) != (own.words, own.bits):
+        if (received.entries, received.bits) != (own.entries, own.bits):
             self._renew(self._latest(received.key))
         elif not own.is_empty:
             self._put(received)  # the same content: take its version, so that the digests agree
@@ -284,7 +284,7 @@ class HostAdvertisements:
         """Record which results another host's new note affects."""
         if note.number == note_numbers.ROUTES:
             self.network_changes += 1
-            if note.words != old.words:
+            if note.entries != old.entries:
                 self.route_changes += 1
         elif note.number in note_numbers.RUNNING:
             self.network_changes += 1
@@ -354,7 +354,7 @@ class HostAdvertisements:
     def _hosts_listing(self, ident: str, kind: range) -> list[PeerName]:
         number = note_numbers.for_network(ident, kind)
         return sorted(
-            name for name, notes in self._notes.items() if number in notes and ident in notes[number].words
+            name for name, notes in self._notes.items() if number in notes and ident in notes[number].entries
         )
 
     def has_notes(self, peer: PeerName) -> bool:
@@ -364,7 +364,7 @@ class HostAdvertisements:
         """The IDs of the networks on which a host has running containers, and on which it has any."""
         notes = self._notes.get(peer, {}).values()
         running, with_containers = (
-            frozenset(word for note in notes if note.number in kind for word in note.words)
+            frozenset(entry for note in notes if note.number in kind for entry in note.entries)
             for kind in (note_numbers.RUNNING, note_numbers.WITH_CONTAINERS)
         )
         return running, with_containers
@@ -377,7 +377,7 @@ class HostAdvertisements:
     def uses(self, ident: str) -> bool:
         """Whether this host has running containers on the network with this id."""
         note = self._notes.get(self._me, {}).get(note_numbers.for_network(ident, note_numbers.RUNNING))
-        return note is not None and ident in note.words
+        return note is not None and ident in note.entries
 
     def holder(self, network: Network, address: IPv4Address) -> PeerName | None:
         """Another host with a container that has this address on a network."""
@@ -410,7 +410,7 @@ class HostAdvertisements:
     def routes(self) -> set[IPv4Network]:
         """The private subnets to which any host has routes."""
         notes = (notes[note_numbers.ROUTES] for notes in self._notes.values() if note_numbers.ROUTES in notes)
-        return {IPv4Network(word) for note in notes for word in note.words}
+        return {IPv4Network(entry) for note in notes for entry in note.entries}
 
     def routes_elsewhere(self) -> set[IPv4Network]:
         """The ``routes`` of the other hosts."""
@@ -420,20 +420,20 @@ class HostAdvertisements:
         """The ids of the networks with ``has_legacy_names`` on other hosts."""
         return self._all_words_of_others(note_numbers.LEGACY_NAMES)
 
-    def project_words(self, project: str) -> dict[PeerName, set[str]]:
+    def project_entries(self, project: str) -> dict[PeerName, set[str]]:
         """What each of the other known hosts says with ``project_has``."""
         prefix = f"{project} "
         return {
-            name: {word.removeprefix(prefix) for word in words if word.startswith(prefix)}
-            for name, words in self._words_of_others(note_numbers.for_project(project)).items()
+            name: {entry.removeprefix(prefix) for entry in entries if entry.startswith(prefix)}
+            for name, entries in self._entries_of_others(note_numbers.for_project(project)).items()
         }
 
     def _all_words_of_others(self, number: int) -> set[str]:
-        return {word for words in self._words_of_others(number).values() for word in words}
+        return {entry for entries in self._entries_of_others(number).values() for entry in entries}
 
-    def _words_of_others(self, number: int) -> dict[PeerName, tuple[str, ...]]:
+    def _entries_of_others(self, number: int) -> dict[PeerName, tuple[str, ...]]:
         return {
-            name: notes[number].words if number in notes else ()
+            name: notes[number].entries if number in notes else ()
             for name, notes in self._notes.items()
             if name != self._me
         }

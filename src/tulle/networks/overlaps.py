@@ -73,7 +73,7 @@ class Winners:
 
 
 class OverlapState:
-    """This host's current overlaps and winners. ``features/overlaps`` writes them, and other features read."""
+    """This host's current overlaps and winners. Only ``features/overlaps`` writes them."""
 
     def __init__(self) -> None:
         self.overlaps, self.winners = Overlaps(), Winners()

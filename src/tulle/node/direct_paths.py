@@ -29,8 +29,8 @@ from tulle.membership.channel import MembersChannel
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.candidates import LocalAddresses
-from tulle.node.nat_traversal.encounter import EncounterView
 from tulle.node.nat_traversal.rendezvous import CheckDirectPath, OpenDirectPath, Rendezvous
+from tulle.node.nat_traversal.traversal import TraversalView
 from tulle.node.reach import Interface, Reach
 from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 
@@ -51,7 +51,7 @@ class DirectPathView(msgspec.Struct, frozen=True):
     """The status of a peer without a link. ``endpoint`` is set if there is a direct path, and the rest also
     for a path through a kernel relay."""
 
-    encounter: EncounterView
+    traversal: TraversalView
     endpoint: UdpAddress | None
     status: TransportStatus | None
     transport: str = ""
@@ -263,7 +263,7 @@ class DirectPaths:
 
     def views(self) -> list[DirectPathView]:
         """The status of every peer without a link."""
-        return [self._view(encounter) for encounter in self._rendezvous.views()]
+        return [self._view(traversal) for traversal in self._rendezvous.views()]
 
     # -- internals -----------------------------------------------------------------------------------------
 
@@ -275,16 +275,16 @@ class DirectPaths:
         links = self._mesh.peers()[peer].connections
         return any(link.name == self._mesh.self_name and link.established for link in links)
 
-    def _view(self, encounter: EncounterView) -> DirectPathView:
-        direct_path = self._sleeve_paths.get(encounter.peer)
+    def _view(self, traversal: TraversalView) -> DirectPathView:
+        direct_path = self._sleeve_paths.get(traversal.peer)
         endpoint = direct_path.endpoint if direct_path is not None and direct_path.works else None
-        if self._kernel_paths is not None and self._kernel_paths.works(encounter.peer):
-            status = self._kernel_paths.status(encounter.peer)
-            return DirectPathView(encounter, endpoint, status, WireguardTransport.name)
+        if self._kernel_paths is not None and self._kernel_paths.works(traversal.peer):
+            status = self._kernel_paths.status(traversal.peer)
+            return DirectPathView(traversal, endpoint, status, WireguardTransport.name)
         if direct_path is None or not direct_path.works:
-            return DirectPathView(encounter, None, None)
+            return DirectPathView(traversal, None, None)
         status = self._sleeve.path_status(direct_path.path)
-        return DirectPathView(encounter, direct_path.endpoint, status, self._sleeve.name)
+        return DirectPathView(traversal, direct_path.endpoint, status, self._sleeve.name)
 
     def _close(self, peer: PeerName, now: Instant) -> None:
         direct_path = self._sleeve_paths.pop(peer, None)

@@ -46,10 +46,10 @@ def no_response_line(report: Report) -> str:
 
 def _host_names(report: Report) -> dict[str, str]:
     """For each peer ID, the host name. Hosts with the same name also get their peer IDs."""
-    namesakes = Counter(host.nick_name for host in report.hosts)
+    name_counts = Counter(host.nick_name for host in report.hosts)
     return {
         host.name: host.nick_name
-        if host.nick_name and namesakes[host.nick_name] == 1
+        if host.nick_name and name_counts[host.nick_name] == 1
         else label(host.name, host.nick_name)
         for host in report.hosts
     }

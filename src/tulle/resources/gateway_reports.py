@@ -45,7 +45,7 @@ class GatewayReports:
     def about(self, subject: str) -> Report | None:
         return self._reports.get(subject)
 
-    def tell(self, subject: str, host: PeerName, problem: str) -> None:
+    def publish(self, subject: str, host: PeerName, problem: str) -> None:
         """Replace a report on all hosts."""
         before = self._reports.get(subject)
         self._reports[subject] = Report(next_version(before.version if before else 0), host, problem)

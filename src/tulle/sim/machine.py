@@ -381,7 +381,7 @@ class Machine:
             )
             network = self.memberships[ident][0] if ident in self.memberships else None
             facts = [*map(has_shared_address, container.addresses)]
-            daemon.networks.tell(ident, network, [*facts, uses_network(network)] if network else facts)
+            daemon.networks.advertise(ident, network, [*facts, uses_network(network)] if network else facts)
 
     def _name_on_network(self, daemon: Daemon, ident: str, hostname: str) -> None:
         if ident in self.memberships:
@@ -397,7 +397,7 @@ class Machine:
     def _release(self, ident: str) -> None:
         daemon = self.daemon
         assert daemon is not None
-        daemon.networks.tell(ident, None, ())
+        daemon.networks.advertise(ident, None, ())
         self._remove_networks(daemon)
         daemon.ipam.release(ident, None, daemon.now)
         daemon.names.container_gone(ident, daemon.now)

@@ -177,7 +177,7 @@ class Network:
     def dial(self, host: Host, target: Address) -> None:
         ip = own_address(host.addresses, target[0])
         if ip is None:
-            self.clock.call_after(0, self._tell_failed, host, target, "network is unreachable")
+            self.clock.call_after(0, self._report_failed, host, target, "network is unreachable")
         else:
             self._send_syn(host, ip, target, 0)
 
@@ -194,7 +194,7 @@ class Network:
             self.clock.call_after(pause, self._send_syn, host, ip, target, attempt + 1)
         else:
             self.clock.call_after(
-                DIAL_SECONDS - elapsed, self._tell_failed, host, target, "connection timed out"
+                DIAL_SECONDS - elapsed, self._report_failed, host, target, "connection timed out"
             )
 
     def _responds(self, ip: str) -> bool:
@@ -279,13 +279,13 @@ class Network:
         self.internet.overhead.add(ip, callee is not None, TCP_HEADERS)  # the handshake's last packet, if any
         if callee is None or callee.port != target[1]:
             failure = "connection refused", DialFailure.CLOSED
-            self.clock.call_after(back, self._tell_failed, host, target, *failure)
+            self.clock.call_after(back, self._report_failed, host, target, *failure)
             return
         caller_end, callee_end = self._new_end(host, ip), self._new_end(callee, destination)
         caller_end.peer, callee_end.peer = callee_end, caller_end
         caller_end.arrival = self.clock.mono + back
         source_port = 32768 + caller_end.connection % 28000
-        self.clock.call_after(back, self._tell_dialled, caller_end, target, (without_site(ip), source_port))
+        self.clock.call_after(back, self._report_dialled, caller_end, target, (without_site(ip), source_port))
         seen = self.internet.appears_as(ip, destination)
         if not callee.accept(callee_end.connection, (seen, source_port)):
             self.close(callee_end.connection)
@@ -302,11 +302,11 @@ class Network:
         self._ends.pop(end.connection, None)
         self._interrupted.pop(end.connection, None)
 
-    def _tell_dialled(self, end: End, target: Address, local: Address) -> None:
+    def _report_dialled(self, end: End, target: Address, local: Address) -> None:
         if end.open and self._hosts.get(end.ip) is end.host:
             end.host.dialled(end.connection, target, local)
 
-    def _tell_failed(
+    def _report_failed(
         self, host: Host, target: Address, reason: str, failure: DialFailure = DialFailure.SILENT
     ) -> None:
         if self._hosts.get(host.addresses[0]) is host:

@@ -236,7 +236,7 @@ class Duel:
     def _tell(self, other: Machine, payloads: Iterable[bytes], sender: Machine) -> None:
         for payload in payloads:
             if other.is_stolen:
-                self.heard |= {one.place: one for one in decode(payload)}
+                self.heard |= {one.id: one for one in decode(payload)}
             other.members.merge("weave", payload, sender.name, False, self.now)
         self._save(other)
 
@@ -295,7 +295,7 @@ class Duel:
         if listeners:
             known = [one for one in self.heard.values() if rng.random() < 0.9]
             self._tell(rng.choice(listeners), encode([*known, *said]), speaker)
-        self.heard |= {one.place: one for one in said}
+        self.heard |= {one.id: one for one in said}
 
     def _statement(self, key: HostKey) -> Statement:
         """Any statement, with values that may be of use."""

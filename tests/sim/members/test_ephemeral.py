@@ -158,7 +158,7 @@ def test_an_ephemeral_host_stays_fenced_while_another_host_has_its_fixed_address
     def take(number: int) -> None:
         host = node(fleet, number)
         machines[number].call(lambda: host.ipam.claim(0, "db", fixed.ip, 24, fleet.world.clock.now))
-        machines[number].call(lambda: host.networks.tell("db", None, [fact]))
+        machines[number].call(lambda: host.networks.advertise("db", None, [fact]))
 
     take(3)
     Partition(((3,),)).apply(fleet.world)
@@ -203,7 +203,7 @@ def test_a_shared_address_of_a_network_is_not_taken() -> None:
     network = Network(name="shop", subnet=str(address.network), shared=(str(address.ip),))
     other = node(fleet, 1).networks
     fleet.world.machines[1].call(
-        lambda: other.tell("vip", network, [has_isolated_address(network.id, address.ip)])
+        lambda: other.advertise("vip", network, [has_isolated_address(network.id, address.ip)])
     )
     fleet.run(1)
     networks = node(fleet, 3).networks

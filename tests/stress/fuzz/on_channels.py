@@ -34,7 +34,7 @@ def _networks() -> NetworkChannel:
     channel = NetworkChannel(ME)
     channel.hosts.known_peers(PEERS)
     channel.create(SHOP, NOW)
-    channel.tell("box", SHOP, [uses_network(SHOP)])
+    channel.advertise("box", SHOP, [uses_network(SHOP)])
     return channel
 
 

@@ -110,8 +110,8 @@ def test_a_lease_ends_during_the_handshake(
     lab: Lab, guest: MembersChannel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = lab.hosts[2]
-    place = host.sponsor.places()[GUEST]
-    before_the_last_step(monkeypatch, lambda: host.sponsor.withdraw(place))
+    statement_id = host.sponsor.statement_ids()[GUEST]
+    before_the_last_step(monkeypatch, lambda: host.sponsor.withdraw(statement_id))
     with pytest.raises(BadMessage):
         shake_hands(guest, GUEST, host, 2)
     assert not host.has_key(GUEST)

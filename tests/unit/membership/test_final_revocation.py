@@ -38,7 +38,7 @@ class RevokedSigner:
         key = rng.choice(self._keys if rng.random() < 0.8 else self._new_keys)
         earlier = [statement for statement in self._statements if statement.signer == key.public]
         if earlier and rng.random() < 0.6:
-            kind, _, slot = rng.choice(earlier).place
+            kind, _, slot = rng.choice(earlier).id
         else:
             kind = rng.choice((ADMISSION, REVOCATION, rng.randrange(1, ADOPTION + 2)))
             slot = rng.choice((b"", b"\0", *self._hosts))

@@ -160,7 +160,7 @@ def contents(channel: NetworkChannel) -> set[tuple[object, ...]]:
     """What the notes of all hosts say, without empty ones and versions."""
     payloads = channel.hosts.encode_all("weave", NOW)
     notes = [note for one in payloads for note in unpack(one, FORMAT, list[Advertisement], "hosts") or ()]
-    return {(note.number, note.words, note.bits) for note in notes if note.words or note.bits}
+    return {(note.number, note.entries, note.bits) for note in notes if note.entries or note.bits}
 
 
 def test_a_removal_is_refused_or_undone_where_containers_run() -> None:
@@ -219,13 +219,13 @@ def test_hosts_know_the_addresses_that_no_ring_allocates() -> None:
 def test_hosts_know_which_containers_have_ipv6() -> None:
     one, two = hosts()
     first, second, last = (IPv4Address(text) for text in ("10.32.0.1", "10.32.0.2", "223.255.255.255"))
-    one.tell("box", None, map(has_ipv6_beside, (first, last)))
+    one.advertise("box", None, map(has_ipv6_beside, (first, last)))
     exchange(one, two)
     for channel in (one, two):
         assert [channel.hosts.has_ipv6(address) for address in (first, second, last)] == [True, False, True]
     assert two.hosts.network_changes == 0
     before = two.hosts.ipv6_changes
-    one.tell("box", None, [has_ipv6_beside(last)])
+    one.advertise("box", None, [has_ipv6_beside(last)])
     exchange(one, two)
     assert not two.hosts.has_ipv6(first)
     assert two.hosts.ipv6_changes > before
@@ -357,14 +357,14 @@ def test_a_host_that_was_away_hears_of_removals_however_many_there_were() -> Non
     """They are not in the complete state any more, but it shows an old copy."""
     one, two = hosts()
     made = one.create(shop(), NOW)
-    one.tell("box", made, [uses_network(made), has_isolated_address(made.id, made.range[2])])
+    one.advertise("box", made, [uses_network(made), has_isolated_address(made.id, made.range[2])])
     exchange(one, two)
-    one.tell("box", None, ())
+    one.advertise("box", None, ())
     one.remove(made, NOW)
     for number in range(LATEST + 1):
         other = one.create(Network(name=f"n{number}", subnet="10.9.0.0/24"), NOW)
-        one.tell("job", other, [uses_network(other), has_isolated_address(other.id, other.range[2])])
-        one.tell("job", None, ())
+        one.advertise("job", other, [uses_network(other), has_isolated_address(other.id, other.range[2])])
+        one.advertise("job", None, ())
         one.remove(other, NOW)
     for mine, theirs in ((one, two), (one.hosts, two.hosts)):
         channels: tuple[Any, Any] = mine, theirs
@@ -397,12 +397,12 @@ def test_a_host_that_starts_again_corrects_what_others_know_of_it() -> None:
     one, two = hosts()
     made = one.create(shop(), NOW)
     for _ in range(3):
-        one.tell("box", made, [uses_network(made)])
+        one.advertise("box", made, [uses_network(made)])
         exchange(one, two)
-        one.tell("box", None, ())
+        one.advertise("box", None, ())
         exchange(one, two)
     again = hosts()[0]
-    again.tell("box", made, [uses_network(made)])
+    again.advertise("box", made, [uses_network(made)])
     exchange(again, two)
     assert two.hosts.users(made) == [ONE]
 

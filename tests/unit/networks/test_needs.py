@@ -20,7 +20,7 @@ def with_absent_host(fact: Fact, restarts: bool = False) -> NetworkChannel:
     """The first host, after the second has told this and stopped."""
     one, two = hosts()
     one.create(SHOP, NOW)
-    two.tell("db", None, [fact])
+    two.advertise("db", None, [fact])
     exchange(one, two)
     records = [(save.kind, save.key, save.value or b"") for save in one.needs.update(BOTH, BOTH, NOW)]
     one.hosts.peers_gone([TWO])
@@ -61,7 +61,7 @@ def test_a_host_that_returns_without_containers_needs_nothing(has_notes: bool) -
     one.needs.update(BOTH, BOTH, NOW)
     assert one.needs.of(SHOP) == {TWO: Need.ABSENT}, "its notes follow the connection"
     if has_notes:
-        two.tell("routes", None, [has_route(SHOP.range)])
+        two.advertise("routes", None, [has_route(SHOP.range)])
         exchange(one, two)
     else:
         one.needs.tick(Instant(NOW.mono + NOTES_TIMEOUT, NOW.wall))
@@ -102,7 +102,7 @@ def test_an_absent_member_needs_its_networks_before_the_ipam_bootstrap() -> None
 def test_the_stored_needs_of_a_host_are_bounded() -> None:
     one, two = hosts()
     stopped = [has_containers_on(f"{number:016x}"[::-1]) for number in range(MAX_NETWORKS)]
-    two.tell("many", None, [*stopped, RUNNING, Fact(RUNNING.number, "no ID" * 100)])
+    two.advertise("many", None, [*stopped, RUNNING, Fact(RUNNING.number, "no ID" * 100)])
     exchange(one, two)
     (save,) = one.needs.update(BOTH, BOTH, NOW)
     (needs,) = restored_needs([(save.kind, save.key, save.value or b"")])

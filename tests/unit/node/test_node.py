@@ -60,10 +60,10 @@ def test_a_name_reaches_the_other_node_and_is_removed_with_its_peer() -> None:
 def test_a_container_of_a_project_does_not_make_its_other_hosts_reconcile_all_networks() -> None:
     world = World()
     one, two = world.pair()
-    one.node.networks.hosts.tell("c1", [project_has("shop", "web")])
+    one.node.networks.hosts.advertise("c1", [project_has("shop", "web")])
     world.pass_time(1)
     with patch.object(world, "_do", wraps=world._do) as execute:
-        two.node.networks.hosts.tell("c2", [project_has("shop", "db")])
+        two.node.networks.hosts.advertise("c2", [project_has("shop", "db")])
         world.pass_time(1)
     events = [call.args[1] for call in execute.call_args_list if call.args[0] is one]
     assert NetworksChanged() not in events

@@ -20,9 +20,9 @@ def hear(listener: GatewayReports, speaker: GatewayReports) -> bool:
 
 def test_a_host_that_has_received_a_report_can_replace_it() -> None:
     one, two = GatewayReports(), GatewayReports()
-    two.tell("anna", TWO, "")
+    two.publish("anna", TWO, "")
     assert hear(one, two)
-    one.tell("anna", ONE, "")
+    one.publish("anna", ONE, "")
     assert not hear(one, two)
     assert hear(two, one)
     assert two.about("anna") == Report(2, ONE, "")
@@ -30,8 +30,8 @@ def test_a_host_that_has_received_a_report_can_replace_it() -> None:
 
 def test_both_sides_of_a_partition_agree_afterwards() -> None:
     one, two = GatewayReports(), GatewayReports()
-    one.tell("anna", ONE, "")
-    two.tell("anna", TWO, "")
+    one.publish("anna", ONE, "")
+    two.publish("anna", TWO, "")
     hear(one, two)
     hear(two, one)
     assert one.encode_all("weave", NOW) == two.encode_all("weave", NOW)

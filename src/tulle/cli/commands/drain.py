@@ -30,7 +30,7 @@ def drain(session: Session, host: str | None, undo: bool, as_json: bool) -> None
     if as_json:
         say_result(session.client.get_json("drains") != before, result)
     else:
-        _tell(result)
+        _print_result(result)
 
 
 @click.command("drain-at-shutdown", hidden=True)
@@ -39,10 +39,10 @@ def drain_at_shutdown(session: Session) -> None:
     """Drain this host until its next start if the machine shuts down; do nothing if only the daemon stops."""
     state = subprocess.run(["systemctl", "is-system-running"], capture_output=True, text=True, check=False)
     if state.stdout.strip() == "stopping":
-        _tell(session.client.post("drains", body={"for_shutdown": True}))
+        _print_result(session.client.post("drains", body={"for_shutdown": True}))
 
 
-def _tell(result: Mapping[str, Any]) -> None:
+def _print_result(result: Mapping[str, Any]) -> None:
     inform(f"{result['host']} is {'drained' if result['drained'] else 'in service'}")
     for host, reason in result["unconfirmed"].items():
         note(f"warning: not in effect on {host}: {reason}")

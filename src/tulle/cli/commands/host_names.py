@@ -5,7 +5,7 @@ from typing import Any
 
 
 def names_by_label(report: Any) -> dict[str, str]:
-    """The hosts' names by their labels, such as ``02:00:00:00:00:01(h1)``. Namesakes keep their labels."""
+    """The hosts' names by their labels, such as ``02:00:00:00:00:01(h1)``. Duplicates keep their labels."""
     from tulle.report.schema import label
 
     count = Counter(host["NickName"] for host in report["Hosts"])

@@ -43,7 +43,7 @@ def rotate(session: Session, password_file: str | None, force: bool, as_json: bo
     them, and changes nothing without --force.
     """
     body = {"password": _password(password_file), "force": force}
-    _tell(session.client.post("rotate", body=body), as_json)
+    _print_result(session.client.post("rotate", body=body), as_json)
 
 
 @click.command()
@@ -93,7 +93,7 @@ def revoke(
     if may_ask:
         _confirm(session.client.post("revoke", body={**body, "preview": True}))
     response = session.client.post("revoke", body=body)
-    _tell(response, as_json, revoked=host)
+    _print_result(response, as_json, revoked=host)
 
 
 def _read_owner_key(path: str) -> str:
@@ -172,7 +172,7 @@ def _password(path: str | None) -> str | None:
     return None if path is None else read_new_password(path)
 
 
-def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
+def _print_result(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
     """Print a ``PasswordChange``. ``revoked``: the host that the command has revoked."""
     from tulle.mesh.peer_addresses import parse_ip_address
 

@@ -38,10 +38,12 @@ def up(session: Session, as_json: bool) -> None:
             " invite` on a host of an existing one prints the `tulle join` command"
         )
     if systemctl.is_active() and systemctl.is_enabled() and not _runs_another_version(session):
-        _tell("the service tulle is already running; `tulle status` shows its state", as_json, modified=False)
+        _print_result(
+            "the service tulle is already running; `tulle status` shows its state", as_json, modified=False
+        )
         return
     service.install(session, (), None, {})
-    _tell_running(session, as_json)
+    _print_running(session, as_json)
 
 
 @click.command()
@@ -123,16 +125,16 @@ def enable(
             note(f"no host has admitted this host yet, and the daemon keeps trying: {reason}")
         else:
             service_settings.change_settings({"TULLE_INVITATION": None})
-    _tell_running(session, as_json)
+    _print_running(session, as_json)
 
 
-def _tell_running(session: Session, as_json: bool) -> None:
-    _tell(service.RUNNING, as_json, modified=True)
+def _print_running(session: Session, as_json: bool) -> None:
+    _print_result(service.RUNNING, as_json, modified=True)
     if service.is_unauthenticated(session):
         note(UNAUTHENTICATED)
 
 
-def _tell(text: str, as_json: bool, modified: bool) -> None:
+def _print_result(text: str, as_json: bool, modified: bool) -> None:
     if as_json:
         say_result(modified)
     else:

@@ -44,30 +44,32 @@ class Advertiser:
         """A container was connected, disconnected or changed."""
         before, after = change.before, change.after
         if after is not None:
-            self._tell(after.veth, after.network, self._facts(after))
+            self._advertise(after.veth, after.network, self._facts(after))
         elif before is not None:
-            self._tell(before.veth, before.network, ())
+            self._advertise(before.veth, before.network, ())
 
     def held_changed(self, ident: str) -> None:
         """The addresses of a stopped container, or of the host itself, have changed."""
         networks, held = self._runner.node.networks, self._addresses.held_by(ident)
         if ident == EXPOSED_HOST:
-            self._tell(ident, None, map(has_shared_address, held))
+            self._advertise(ident, None, map(has_shared_address, held))
         elif ON in ident and networks is not None:
             network = networks.live.get(ident.rpartition(ON)[2])
-            self._tell(ident, None, self._chosen(network, held) if network is not None else ())
+            self._advertise(ident, None, self._chosen(network, held) if network is not None else ())
 
     def routes_changed(self, routes: Iterable[IPv4Network]) -> None:
         """This host has routes to other private subnets than before."""
-        self._tell("routes", None, map(has_route, routes))
+        self._advertise("routes", None, map(has_route, routes))
 
     def project_changed(self, container_id: str, facts: Iterable[Fact]) -> None:
         """The names that a container gives its Compose project may have changed."""
-        self._tell(f"project of {container_id}", None, facts)
+        self._advertise(f"project of {container_id}", None, facts)
 
-    def _tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
+    def _advertise(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
         """Replace the facts of a source, and gossip any change. ``used``: its network, if any."""
-        if self._runner.node.networks is not None and self._runner.node.networks.tell(source, used, facts):
+        if self._runner.node.networks is not None and self._runner.node.networks.advertise(
+            source, used, facts
+        ):
             self._runner.pump_soon()
 
     def _facts(self, endpoint: Endpoint) -> Iterator[Fact]:

@@ -55,13 +55,13 @@ class ClusterMetrics:
     def targets(self, address: str) -> list[TargetGroup]:
         """A target for each host, to be scraped at ``address``, where Prometheus has reached this daemon."""
         hosts = [host for host in self._node.hosts.all() if self._is_target(host)]
-        namesakes = Counter(host.name for host in hosts)
+        name_counts = Counter(host.name for host in hosts)
         return [
             TargetGroup(
                 [address],
                 {
                     "__param_target": format_name(host.id),
-                    "instance": host.display_name if namesakes[host.name] == 1 else host.label,
+                    "instance": host.display_name if name_counts[host.name] == 1 else host.label,
                     "__meta_tulle_role": host.role.value,
                 },
             )

@@ -1,6 +1,6 @@
 """Reports the connections of this host, and how peers without one are reached.
 
-The ``encounter`` of a direct path records its attempts, and is ``MET`` while the path works. The transports
+The ``traversal`` of a direct path records its attempts, and is ``MET`` while the path works. The transports
 of a link are listed best first. The parameter ``path`` is this host's data path, not a path to a peer.
 """
 
@@ -21,7 +21,7 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.views import DialFailure, LinkState, LinkView, TargetState, TargetView
 from tulle.mtu import largest_unfragmented
 from tulle.node.direct_paths import DirectPathView
-from tulle.node.nat_traversal.encounter import Path
+from tulle.node.nat_traversal.traversal import Path
 from tulle.node.node import Node
 from tulle.report.schema import (
     ConnectionAttrs,
@@ -92,7 +92,7 @@ def target_reports(node: Node, now: float) -> list[ConnectionReport]:
         for link in node.mesh.links()
         if link.state is not LinkState.HANDSHAKE or now < link.opened + _USUAL_HANDSHAKE
     }
-    reported_as_direct_path = {view.encounter.peer for view in node.direct_paths() if view.encounter.tries}
+    reported_as_direct_path = {view.traversal.peer for view in node.direct_paths() if view.traversal.tries}
     waiting = [
         view
         for view in node.mesh.target_views()
@@ -131,27 +131,27 @@ def _retry_in(view: TargetView, now: float) -> int | None:
 
 def direct_path_reports(node: Node, path: DataPath, now: float) -> list[DirectPathReport]:
     """All peers without a connection to which a direct path was tried."""
-    return [_direct_path(node, path, view, now) for view in node.direct_paths() if view.encounter.tries]
+    return [_direct_path(node, path, view, now) for view in node.direct_paths() if view.traversal.tries]
 
 
 def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -> DirectPathReport:
     mesh = node.mesh
-    encounter, direct = view.encounter, view.encounter.path is Path.MET
-    encrypted, retry_at = mesh.config.password is not None, encounter.retry_at
-    peer = mesh.peers().get(encounter.peer)
+    traversal, direct = view.traversal, view.traversal.path is Path.MET
+    encrypted, retry_at = mesh.config.password is not None, traversal.retry_at
+    peer = mesh.peers().get(traversal.peer)
     short_id = peer.short_id if peer and direct else None
     attrs = _attributes(view.transport, view.status, encrypted)
     if view.endpoint is not None:
-        attrs = _with_endpoint(attrs, view.endpoint[0], node.wireguard_endpoint(encounter.peer))
+        attrs = _with_endpoint(attrs, view.endpoint[0], node.wireguard_endpoint(traversal.peer))
     return DirectPathReport(
-        peer=format_name(encounter.peer),
-        nick_name=mesh.nickname(encounter.peer),
-        state=encounter.path.value,
+        peer=format_name(traversal.peer),
+        nick_name=mesh.nickname(traversal.peer),
+        state=traversal.path.value,
         address="" if view.endpoint is None else format_address(view.endpoint),
-        via="" if direct else _relay(node, encounter.peer),
-        sealed=not direct and node.encrypts_end_to_end(encounter.peer),
+        via="" if direct else _relay(node, traversal.peer),
+        sealed=not direct and node.encrypts_end_to_end(traversal.peer),
         reason=path_reason(node, view),
-        tries=encounter.tries,
+        tries=traversal.tries,
         retry_in=None if retry_at is None else max(0.0, round(retry_at - now, 1)),
         attrs=_with_fast_path(attrs, path, short_id),
         traffic=_traffic(path, short_id),
@@ -160,15 +160,15 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
 
 def path_reason(node: Node, view: DirectPathView) -> str:
     """Why there is no direct path, and why a kernel relay does not replace it."""
-    relay = node.failing_kernel_relay(view.encounter.peer)
+    relay = node.failing_kernel_relay(view.traversal.peer)
     if relay is None:
-        return view.encounter.reason
+        return view.traversal.reason
     name = node.mesh.nickname(relay) or format_name(relay)
     failure = (
         f"no full-size packets pass the kernel relay on {name}, so check its MTU and routes, and allow all"
         f" outgoing UDP from port {node.mesh.config.port} there"
     )
-    return "; ".join(filter(None, (view.encounter.reason, failure)))
+    return "; ".join(filter(None, (view.traversal.reason, failure)))
 
 
 def _relay(node: Node, peer: PeerName) -> str:

@@ -56,7 +56,7 @@ class EgressHealth:
         results.append(problem)
         reported = self._reports.about(subject)
         if results.count(problem) == RESULT_THRESHOLD and problem != (reported.problem if reported else ""):
-            self._reports.tell(subject, self._me, problem)
+            self._reports.publish(subject, self._me, problem)
 
 
 async def _ping(gateways: Sequence[Gateway]) -> dict[Gateway, str]:

@@ -234,7 +234,7 @@ class VpnClients:
         names = Counter(client.name for client in clients)
         return [self._report(client, names[client.name] - 1) for client in clients]
 
-    def _report(self, client: Client, namesakes: int) -> ClientReport:
+    def _report(self, client: Client, same_named: int) -> ClientReport:
         members, network = self._node.members, self.network_of(client)
         owner = members.view.hosts.get(client.added_by) if members is not None else None
         report = self._reports.about(client.holder)
@@ -248,15 +248,15 @@ class VpnClients:
             if current is not None and self._hosts.is_reachable(current)
             else "",
             added_by="" if owner is None else self._hosts.name(owner.name),
-            problem=self._problem(client, namesakes),
+            problem=self._problem(client, same_named),
         )
 
-    def _problem(self, client: Client, namesakes: int) -> str:
+    def _problem(self, client: Client, same_named: int) -> str:
         """Why a client has no access, or not as its user expects, and the remedy."""
         members, again = self._node.members, _add_again(client)
         if members is None or self.network_of(client) is None:
             return f"its network was removed; create it again, or run `tulle client rm {client.name}`"
-        if namesakes:
+        if same_named:
             return f"another client got the same name during a partition; {again}"
         reasons = {host: self._servers.problem(members, host) for host in map(PeerName, client.hosts)}
         if all(reasons.values()):

@@ -109,10 +109,10 @@ class VpnPresence:
         is_here = reported is not None and (reported.host, reported.problem) == (me, "")
         if peer.received != before.peer.received:
             if not is_here or peer.handshake != before.peer.handshake:
-                self._reports.tell(client.holder, me, problem="")
+                self._reports.publish(client.holder, me, problem="")
             return _Activity(peer, mono)
         if is_here and mono > before.since + SILENCE:
-            self._reports.tell(client.holder, me, problem="it is not connected")
+            self._reports.publish(client.holder, me, problem="it is not connected")
         return before
 
     def route_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:

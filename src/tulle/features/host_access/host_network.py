@@ -17,7 +17,7 @@ def split_projects(inventory: Inventory, node: Node) -> Iterator[Problem]:
     for container in inventory.active():
         if _HOST_NETWORK not in container.networks or not (project := container.labels.project):
             continue
-        advertised = node.networks.hosts.project_words(project)
+        advertised = node.networks.hosts.project_entries(project)
         if hosts := sorted(node.hosts[peer].display_name for peer, words in advertised.items() if words):
             yield Problem(
                 Code.HOST_NETWORK_LIMITED,

@@ -174,9 +174,9 @@ class PublishLabels:
         return desired_backend(container, endpoints, self._open_ports, container.id in self._pre_upgrade)
 
     def _backend(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
-        """Like ``desired_backend``, but chooses among several networks, so that replicas share the port.
+        """The container's backend for its published ports, on the network where its replicas have theirs.
 
-        The *default* is the endpoint that ``desired_backend`` chooses. Only the label's first port decides.
+        Without such a network, it uses the ``default`` endpoint. Only the label's first port decides.
         """
 
         def is_foreign(endpoint: Endpoint) -> bool:

@@ -82,9 +82,9 @@ class Resolved:
         what = f"the DNS server of {self._bridge} in systemd-resolved"
         if needs_fallback:
             return [Difference("link", what, "would turn the fallback servers off", self.revert)]
-        return [Difference("link", what, "was not set", self.tell)]
+        return [Difference("link", what, "was not set", self.configure)]
 
-    async def tell(self) -> None:
+    async def configure(self) -> None:
         """Set the domain and the server for the bridge. Raises UserError and OSError."""
         # The server is set after the domain, so that it never gets queries for other domains.
         for name, value in (*self._settings.items(), ("dns", str(self.server or ""))):
@@ -94,7 +94,7 @@ class Resolved:
     async def use(self, server: IPv4Address | None) -> None:
         """Change or remove the server's address. Raises UserError and OSError."""
         self.server, self._reconciled = server, None
-        await self.tell()
+        await self.configure()
 
     async def revert(self) -> None:
         """Remove the settings, including the settings of a previous daemon. Raises UserError and OSError."""

@@ -4,7 +4,7 @@
 daemon's event loop, so it forwards nothing while the daemon is stopped.
 
 A *superframe* is a GSO packet of up to 64 KB. A *unit* is what is encrypted as a whole, and may span several
-datagrams (``datagram_format``). A *piece* is the part of a unit in one datagram.
+datagrams (``datagram_format``). A *chunk* is the part of a unit in one datagram.
 
 - Paths: ``paths`` is the interface, ``native`` for tulle peers, ``weave`` for Weave Net peers.
 - Outbound: ``sending``, ``segmentation``, ``backpressure``. Inbound: ``receive_loop``, ``batch``,

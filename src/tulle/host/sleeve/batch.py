@@ -174,8 +174,8 @@ class Batch:
             self._has_body_before(end) and continues(self._headers[start : end * HEADER.size], position)
         ):
             end = at + 1
-        piece, total = self._stride - HEADER.size, self._size - self.count * HEADER.size
-        body = self._bodies[at * piece : total if end == self.count else end * piece]
+        chunk, total = self._stride - HEADER.size, self._size - self.count * HEADER.size
+        body = self._bodies[at * chunk : total if end == self.count else end * chunk]
         size = min(self._stride, self._size - at * self._stride)
         return Run(header, path, sequence, kind, position, last, padding, end - at, body, size)
 

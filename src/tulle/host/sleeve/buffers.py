@@ -1,6 +1,6 @@
 """Preallocated buffers for the sleeve's encryption, so that it allocates no memory for each packet.
 
-A unit is what is encrypted (sealed) or decrypted (opened) in one call. Each datagram carries a piece of it.
+A unit is what is encrypted (sealed) or decrypted (opened) in one call. Each datagram carries a chunk of it.
 """
 
 from tulle.host.sleeve.datagram_format import HEADER
@@ -15,26 +15,26 @@ _LAYOUTS = 64  # the limit of the cache
 
 
 class Layout(Vectors):
-    """The iovec array that sends one buffer as datagrams: a header from ``headers``, then ``piece`` bytes of
+    """The iovec array that sends one buffer as datagrams: a header from ``headers``, then ``chunk`` bytes of
     ``bodies``, and so on in turn.
     """
 
-    def __init__(self, headers: memoryview, bodies: memoryview, piece: int) -> None:
+    def __init__(self, headers: memoryview, bodies: memoryview, chunk: int) -> None:
         self.headers = headers
-        self._piece = piece
+        self._chunk = chunk
         self._length = self._count = 0
         pieces: list[memoryview] = []
-        for number, at in enumerate(range(0, len(bodies), piece)):
+        for number, at in enumerate(range(0, len(bodies), chunk)):
             pieces.append(headers[number * HEADER.size : (number + 1) * HEADER.size])
-            pieces.append(bodies[at : at + piece])
+            pieces.append(bodies[at : at + chunk])
         super().__init__(pieces)
 
     def cut(self, length: int) -> int:
         """Use only the first ``length`` bytes of the bodies. Returns the number of datagrams."""
         if length != self._length:
-            self._length, self._count = length, -(-length // self._piece)
-            # Each datagram has two entries, so the last piece is at this index.
-            self.shorten(2 * self._count - 1, length - (self._count - 1) * self._piece)
+            self._length, self._count = length, -(-length // self._chunk)
+            # Each datagram has two entries, so the last chunk is at this index.
+            self.shorten(2 * self._count - 1, length - (self._count - 1) * self._chunk)
         return self._count
 
 
@@ -59,7 +59,7 @@ class Opened:
 
 
 class SealBuffers:
-    """Buffers for encryption and decryption, and layouts, created once for each length of a piece."""
+    """Buffers for encryption and decryption, and layouts, created once for each length of a chunk."""
 
     def __init__(self) -> None:
         self.opened = Opened()
@@ -72,14 +72,14 @@ class SealBuffers:
         self._next = (self._next + 1) % COUNT
         return self._places[self._next]
 
-    def layout(self, source: memoryview, piece: int) -> Layout:
-        """The layout for pieces of the buffer that ``source`` is a view of, from its beginning."""
-        key = id(source.obj), piece
+    def layout(self, source: memoryview, chunk: int) -> Layout:
+        """The layout for chunks of the buffer that ``source`` is a view of, from its beginning."""
+        key = id(source.obj), chunk
         found = self._layouts.get(key)
         if found is None:
             if len(self._layouts) >= _LAYOUTS:
                 self._layouts.clear()
             whole = memoryview(source.obj)
-            headers = memoryview(bytearray(-(-len(whole) // piece) * HEADER.size))
-            found = self._layouts[key] = Layout(headers, whole, piece)
+            headers = memoryview(bytearray(-(-len(whole) // chunk) * HEADER.size))
+            found = self._layouts[key] = Layout(headers, whole, chunk)
         return found

@@ -64,7 +64,7 @@ class PathSender:
         self.small = 0  # how many datagrams with frames were small enough for any path
         self._endpoint = UdpAddress("0.0.0.0", 0)
         self._local = ""  # the source address; "" lets the kernel choose
-        self._piece_size = 0  # the bytes of a unit that fit into one datagram
+        self._chunk_size = 0  # the bytes of a unit that fit into one datagram
         self._group = self._allowed_group = 0
         """The group in use, and the group that the pure part has set. They differ while ``_may_be_slow``."""
         self._may_be_slow = may_be_slow
@@ -78,14 +78,14 @@ class PathSender:
         """Set the destination and the size of datagrams for frames."""
         self.flush()
         self._endpoint, self._local = order.endpoint, order.local
-        self._piece_size = (max(order.size, MIN_PAYLOAD_SIZE) - HEADER.size) // ALIGN * ALIGN
+        self._chunk_size = (max(order.size, MIN_PAYLOAD_SIZE) - HEADER.size) // ALIGN * ALIGN
         self._allowed_group = order.group
         self._group = 1 if self._may_be_slow else order.group
 
     @property
     def max_frame(self) -> int:
         """Bytes of the largest frame that takes one datagram."""
-        return self._piece_size - self._tag
+        return self._chunk_size - self._tag
 
     def use_secret(self, secret: bytes) -> None:
         """Encrypt with this secret from now on. Epochs start again; datagram numbers continue."""
@@ -99,7 +99,7 @@ class PathSender:
         ``sendmsg.Sending.post``.
         """
         size = len(frame) + _LENGTH
-        if size + self._tag > self._piece_size:
+        if size + self._tag > self._chunk_size:
             if self._waiting:
                 self.flush()
             if self._group:
@@ -111,7 +111,7 @@ class PathSender:
             return
         if size > self._room_left:
             self.flush()
-            self._room_left = self._piece_size - self._tag
+            self._room_left = self._chunk_size - self._tag
         self._waiting.append(bytes(frame))
         self._room_left -= size
 
@@ -144,7 +144,7 @@ class PathSender:
             together = b"".join([part for frame in waiting for part in (pack(len(frame)), frame)])
             self._send_one(Kind.FRAMES, together, self._endpoint, self._local)
         # 1 if its size fits every path.
-        self.small += HEADER.size + self._piece_size - self._room_left <= SAFE
+        self.small += HEADER.size + self._chunk_size - self._room_left <= SAFE
         self._waiting = []
         self._room_left = 0
 
@@ -174,9 +174,9 @@ class PathSender:
 
     def _send_large(self, frame: memoryview) -> None:
         """Send a frame that needs several datagrams, in as many units as the maximum group size requires."""
-        if len(frame) + self._tag > self._group * self._piece_size:
+        if len(frame) + self._tag > self._group * self._chunk_size:
             found = Superframe.read(frame)
-            max_unit = _MAX_GROUP * self._piece_size
+            max_unit = _MAX_GROUP * self._chunk_size
             if found is not None and found.payload + found.gso_size + self._tag <= max_unit:
                 self._send_split(found, frame)
                 return
@@ -189,16 +189,16 @@ class PathSender:
             self._may_be_slow, self._group = False, self._allowed_group
 
     def _send_whole(self, frame: memoryview) -> None:
-        buffers, piece = self._buffers, self._piece_size
+        buffers, chunk = self._buffers, self._chunk_size
         length = len(frame) + self._tag
         place = buffers.place() if self._tag else frame
-        layout = buffers.layout(place, piece)
+        layout = buffers.layout(place, chunk)
         count = layout.cut(length)
         header, aead, unit_nonce = self._next_unit(Kind.FRAME, length, count, 0)
         if aead is not None:
             aead.encrypt_into(unit_nonce, frame, header, place[:length])
         layout.headers[: count * HEADER.size] = headers(header, count)
-        self._socket.send_many(layout, count, piece + HEADER.size, count, self._endpoint, self._local)
+        self._socket.send_many(layout, count, chunk + HEADER.size, count, self._endpoint, self._local)
 
     def _send_split(self, superframe: Superframe, frame: memoryview) -> None:
         """Split a superframe into units with datagrams of one size, which the kernel can send in one call.
@@ -209,25 +209,25 @@ class PathSender:
         buffers, head, tag, size = self._buffers, superframe.payload, self._tag, len(frame)
         group = min(self._group, _MAX_GROUP)
         # A unit has the headers, ``step`` bytes of whole segments, and the tag, in ``per_unit`` datagrams.
-        step = max(1, (group * self._piece_size - tag - head) // superframe.gso_size) * superframe.gso_size
-        piece = _even_piece_size(head + step + tag, self._piece_size)
-        per_unit = -(-(head + step + tag) // piece)
+        step = max(1, (group * self._chunk_size - tag - head) // superframe.gso_size) * superframe.gso_size
+        chunk = _even_chunk_size(head + step + tag, self._chunk_size)
+        per_unit = -(-(head + step + tag) // chunk)
         place, filled, datagrams = buffers.place(), 0, 0  # an output buffer, and what it holds so far
         for start in range(head, size, step):
             end = min(start + step, size)
             length = end - start + head + tag
-            count = -(-length // piece)
-            if filled + count * piece > BUFFER:
-                self._send_pieces(buffers.layout(place, piece), filled, piece, per_unit)
+            count = -(-length // chunk)
+            if filled + count * chunk > BUFFER:
+                self._send_chunks(buffers.layout(place, chunk), filled, chunk, per_unit)
                 place, filled, datagrams = buffers.place(), 0, 0
-            padding = count * piece - length if end < size else 0
+            padding = count * chunk - length if end < size else 0
             frame[start - head : start] = superframe.header(start, end)
             header = self._seal(frame[start - head : end], count, padding, place[filled:])
             at = datagrams * HEADER.size
-            buffers.layout(place, piece).headers[at : at + count * HEADER.size] = headers(header, count)
+            buffers.layout(place, chunk).headers[at : at + count * HEADER.size] = headers(header, count)
             filled += length + padding
             datagrams += count
-        self._send_pieces(buffers.layout(place, piece), filled, piece, per_unit)
+        self._send_chunks(buffers.layout(place, chunk), filled, chunk, per_unit)
 
     def _seal(self, unit: memoryview, count: int, padding: int, place: memoryview) -> bytes:
         """Encrypt a unit with its padding into ``place``. Returns its header."""
@@ -240,14 +240,14 @@ class PathSender:
         place[length : length + padding] = bytes(padding)
         return header
 
-    def _send_pieces(self, layout: Layout, length: int, piece: int, per_unit: int) -> None:
+    def _send_chunks(self, layout: Layout, length: int, chunk: int, per_unit: int) -> None:
         """Send ``length`` bytes of a buffer with their headers; ``per_unit`` datagrams are one unit."""
         self._socket.send_many(
-            layout, layout.cut(length), piece + HEADER.size, per_unit, self._endpoint, self._local
+            layout, layout.cut(length), chunk + HEADER.size, per_unit, self._endpoint, self._local
         )
 
 
-def _even_piece_size(length: int, limit: int) -> int:
-    """The piece size, at most ``limit``, that divides ``length`` bytes with the least padding."""
+def _even_chunk_size(length: int, limit: int) -> int:
+    """The chunk size, at most ``limit``, that divides ``length`` bytes with the least padding."""
     count = -(-length // limit)
     return min(limit, -(-length // (count * ALIGN)) * ALIGN)

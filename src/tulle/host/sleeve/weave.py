@@ -187,7 +187,7 @@ class WeaveTraffic:
             self._dropped += 1
             return False
         waiting = self._waiting[fitted.df]
-        waiting += [encode_frame(WeaveFrame(src, dst, piece)) for piece in fitted.frames]
+        waiting += [encode_frame(WeaveFrame(src, dst, chunk)) for chunk in fitted.frames]
         if len(waiting) >= _MAX_WAITING:
             self.flush()
         return True

@@ -19,7 +19,7 @@ from tulle.membership.ephemeral_hosts import GRANTS_LEASES, EphemeralHost
 from tulle.membership.members import View
 from tulle.membership.records import STATEMENT, statement_record
 from tulle.membership.sponsor import MAX_HOSTS
-from tulle.membership.statement import Place
+from tulle.membership.statement import StatementId
 from tulle.mesh.channel import OnlyUnicasts
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
@@ -142,7 +142,7 @@ class Leases(OnlyUnicasts):
             if is_back or name not in self._mesh.peers():
                 self.removed.remove(name)
 
-    def _is_saved(self, place: Place | None = None) -> bool:
+    def _is_saved(self, statement_id: StatementId | None = None) -> bool:
         """Whether this statement is on disk; None: all statements."""
-        key = None if place is None else statement_record(place, None).key
+        key = None if statement_id is None else statement_record(statement_id, None).key
         return not self._members.has_events and self._state.write_ahead.is_saved(STATEMENT, key)

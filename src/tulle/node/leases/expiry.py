@@ -78,12 +78,12 @@ class Expiry:
         if self._members.own.public not in view.present:  # this host is not a permanent member
             return
         agreed = self._agreed(self._report())
-        for name, place in self._sponsor.places().items():  # where each lease that we sponsor is stored
+        for name, statement_id in self._sponsor.statement_ids().items():
             host, verdict = view.ephemeral.get(name), agreed.get(name)
             # In a report, ``ended`` means that its author never renews the lease; ``blocks`` are its ranges.
             has_ended_without_addresses = verdict is not None and verdict.ended and not verdict.blocks
             if host is None or has_ended_without_addresses:
-                self._sponsor.withdraw(place)  # step 3
+                self._sponsor.withdraw(statement_id)  # step 3
             elif verdict is not None or host.lease.ended:
                 self._sponsor.end(name)  # step 1
         if self._me == view.coordinator:

@@ -1,6 +1,6 @@
 """Responds on a permanent host when ephemeral hosts ask to renew their host leases.
 
-Permanent hosts publish the lease as a statement, which has a ``Place`` as its key. It includes the ephemeral
+Permanent hosts publish the lease as a statement. It includes the ephemeral
 host's description of itself, which each renewal repeats.
 """
 
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.membership.channel import MembersChannel
-from tulle.membership.statement import Place
+from tulle.membership.statement import StatementId
 from tulle.mesh.channel import Outgoing, Unicast
 from tulle.mesh.peername import PeerName
 from tulle.node.leases.expiry import Expiry
@@ -25,7 +25,7 @@ class Grantor:
         ipam: Allocator,
         expiry: Expiry,
         outbox: list[Outgoing],
-        is_saved: Callable[[Place], bool],
+        is_saved: Callable[[StatementId], bool],
     ) -> None:
         self._members, self._ipam, self._expiry = members, ipam, expiry
         self._outbox, self._is_saved = outbox, is_saved
@@ -43,8 +43,8 @@ class Grantor:
 
         Without that wait, a crash could bring back an older description, which may say that the host left.
         """
-        places = self._members.sponsor.places() if self._waiting else {}
-        for name in [name for name in self._waiting if name not in places or self._is_saved(places[name])]:
+        ids = self._members.sponsor.statement_ids() if self._waiting else {}
+        for name in [name for name in self._waiting if name not in ids or self._is_saved(ids[name])]:
             renewal = self._waiting.pop(name)
             if self._may_grant(name, renewal):
                 self._expiry.granted(name, now)

@@ -9,7 +9,7 @@ import pytest
 from tulle.api.client import Client
 from tulle.cli.command_line import run
 from tulle.cli.commands import lock
-from tulle.cli.commands.members import _parse_time, _tell
+from tulle.cli.commands.members import _parse_time, _print_result
 from tulle.cli.program_name import TULLE
 from tulle.errors import UserError
 from tulle.membership.owner_key import parse_owner_key
@@ -34,12 +34,12 @@ def test_a_full_disk_does_not_lose_the_only_owner_key(capsys: pytest.CaptureFixt
 
 def test_revoke_prints_a_command_for_each_suspect(capsys: pytest.CaptureFixture[str]) -> None:
     response = {"password_file": "file", "outdated": [], "disconnected": [], "suspects": {"abcd-efgh": "h5"}}
-    _tell(response, as_json=False, revoked="h3")
+    _print_result(response, as_json=False, revoked="h3")
     assert "\n  tulle host revoke abcd-efgh    # h5\n" in capsys.readouterr().out
 
 
 def test_a_host_name_cannot_extend_the_command_for_a_suspect(capsys: pytest.CaptureFixture[str]) -> None:
     """An interactive zsh has no comments."""
     response = {"password_file": "file", "outdated": [], "disconnected": [], "suspects": {"abcd": "h5; id"}}
-    _tell(response, as_json=False, revoked="h3")
+    _print_result(response, as_json=False, revoked="h3")
     assert "revoke abcd    # 'h5; id'\n" in capsys.readouterr().out

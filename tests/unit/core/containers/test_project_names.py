@@ -28,7 +28,7 @@ def names_after_start(
 
     node, inventory = Mock(), Mock(__iter__=lambda _: iter(containers), of=lambda _: WEB)
     node.hosts.all.return_value = [Mock(id=MEMBER)]
-    node.networks.hosts.project_words.return_value = advertised
+    node.networks.hosts.project_entries.return_value = advertised
     records = [Record(KIND, key, value) for key, value in disk.items() if value]
     projects = ProjectNames(node, inventory, Mock(), Mock(), "tulle", records, keep)
     projects.start()

@@ -13,7 +13,7 @@ def notes(project: str, network: str) -> list[Problem]:
     """Of the other hosts, only h2 has containers, of the project "shop"."""
     labels = Labels.of({"com.docker.compose.project": project, "com.docker.compose.service": "hub"}, ())
     hub = ContainerInfo(id="1", runtime=Runtime.DOCKER, name="hub", labels=labels, networks=(network,))
-    advertised = SimpleNamespace(project_words=lambda name: {2: {name} & {"shop"}, 3: set()})
+    advertised = SimpleNamespace(project_entries=lambda name: {2: {name} & {"shop"}, 3: set()})
     hosts = {number: SimpleNamespace(display_name=f"h{number}") for number in (2, 3)}
     node = SimpleNamespace(networks=SimpleNamespace(hosts=advertised), hosts=hosts)
     return list(split_projects(SimpleNamespace(active=lambda: [hub]), node))

@@ -10,7 +10,7 @@ from tulle.host.dns import resolved
 async def test_the_server_is_set_last(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[tuple[str, ...]] = []
     monkeypatch.setattr(resolved, "_resolvectl", lambda *words: told.append(words))
-    await resolved.Resolved("nowhere", IPv4Address("169.254.53.53"), "tulle.internal").tell()
+    await resolved.Resolved("nowhere", IPv4Address("169.254.53.53"), "tulle.internal").configure()
     assert told[-1] == ("dns", "nowhere", "169.254.53.53")
 
 

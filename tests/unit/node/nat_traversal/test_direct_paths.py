@@ -12,9 +12,9 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.agreement import public_key
-from tulle.node.nat_traversal.encounter import Path
 from tulle.node.nat_traversal.path_offers import Candidate, Go, Offer, Origin, encode
 from tulle.node.nat_traversal.rendezvous import KEEP_LOST_SECONDS, TRY_TIMEOUT
+from tulle.node.nat_traversal.traversal import Path
 
 LOW, HIGH = PeerName(1), PeerName(2)
 IDS = {LOW: short_id(LOW), HIGH: short_id(HIGH)}
@@ -106,11 +106,11 @@ def test_peers_with_direct_paths_are_dialled_with_longer_pauses(world: World, lo
 
 def test_direct_path_status_for_users(world: World, low: Host) -> None:
     (before,) = low.direct_paths.views()
-    assert (before.endpoint, before.status, before.encounter.path) == (None, None, Path.NONE)
+    assert (before.endpoint, before.status, before.traversal.path) == (None, None, Path.NONE)
     world.run(4)
     (view,) = low.direct_paths.views()
     assert view.endpoint == UdpAddress("192.168.1.6", 6783)
-    assert view.encounter.path is Path.MET
+    assert view.traversal.path is Path.MET
     assert view.status is not None
     assert view.status.encrypted
     assert view.status.rtt is not None

@@ -76,8 +76,8 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def _is_successor(self, container_id: str, name: str, service: str, published: frozenset[str]) -> bool:
         if container_id == self.container_id:
             return True
-        is_namesake = self.name == name and not self.has_other_names
-        is_same = self.service == service if self.service else is_namesake
+        has_same_name = self.name == name and not self.has_other_names
+        is_same = self.service == service if self.service else has_same_name
         return is_same and self.published <= published
 
 

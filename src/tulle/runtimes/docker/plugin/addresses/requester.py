@@ -4,7 +4,7 @@ Before version 29, Docker does not tell an IPAM driver for which container an ad
 container's lock until the driver has responded, and ``inspect`` needs the lock (``containerStart`` and
 ``ContainerInspect`` in moby 28's daemon package). So the requester is among the containers whose inspection
 does not finish. Containers that start concurrently on one network cannot be told apart then. They get new
-addresses, unless they are replicas of one service. Such a group is a *crowd*.
+addresses, unless they are replicas of one service.
 
 A ``Holder`` is the last container that had an address. Its *successor* is that container after a restart, or
 its replacement. A ``Summary`` is a container in Docker's list, and is ``alive`` while it has processes.
@@ -41,9 +41,9 @@ containers."""
 LOCKED_AFTER, LAST_LOCKED_AFTER = 0.04, 0.01
 """Seconds to wait for the inspections of all candidates but one, and then for the last one. A candidate
 without a response by then may be locked."""
-CROWD_TIMEOUT = 0.3
+AMBIGUITY_TIMEOUT = 0.3
 """The timeout while several containers seem to wait for an address, as in ``docker compose restart``. Docker
-connects the containers of a network one by one, so only the first request of such a crowd waits."""
+connects the containers of a network one by one, so only the first request of such a group waits."""
 MAX_CANDIDATES = 32
 """Only the successors of the latest holders are inspected, because each start of any container waits for
 that."""
@@ -67,7 +67,7 @@ class Requester:
         self._engine, self._inventory, self._endpoints = engine, inventory, endpoints
         self._is_connected = is_connected
         self.engine_info: Info | None = None  # set from outside; needed to find the mounted containers
-        self._crowds: dict[str, dict[asyncio.Task[None], Summary]] = {}
+        self._ambiguous_groups: dict[str, dict[asyncio.Task[None], Summary]] = {}
         """By network ID: the containers that an earlier request found locked, until their inspections end."""
 
     async def predecessor(self, network: Network, holders: Sequence[Holder], name: str = "") -> Holder | None:
@@ -140,14 +140,14 @@ class Requester:
         """The containers that stay locked, of all that could request an address on this network."""
         veths = {endpoint.veth for endpoint in self._endpoints.on(network) if network.isolated}
         suspects = {summary.id: summary for summary in containers if _may_join(summary, network, veths)}
-        while len(locked := await inspections.locked(suspects, CROWD_TIMEOUT, at_most=1)) > 1:
-            if self._is_crowd(network, [suspects[ident] for ident in locked]):
-                crowd = {inspections.detach(ident): suspects[ident] for ident in locked}
-                self._remember_crowd(network, crowd)
+        while len(locked := await inspections.locked(suspects, AMBIGUITY_TIMEOUT, at_most=1)) > 1:
+            if self._is_ambiguous(network, [suspects[ident] for ident in locked]):
+                group = {inspections.detach(ident): suspects[ident] for ident in locked}
+                self._remember_group(network, group)
                 break
         return [suspects[ident] for ident in locked]
 
-    def _is_crowd(self, network: Network, locked: Collection[Summary]) -> bool:
+    def _is_ambiguous(self, network: Network, locked: Collection[Summary]) -> bool:
         """Whether several wait for an address. Running containers and those with an endpoint do not."""
         starting = sum(not summary.alive for summary in locked)
         # An endpoint whose container is not known yet belongs to a starting container that has its address.
@@ -155,25 +155,25 @@ class Requester:
         return starting - connected > 1
 
     def _is_still_ambiguous(self, network: Network, holders: Sequence[Holder]) -> bool:
-        """Whether the rest of a crowd cannot be told apart either, so that waiting again is useless."""
-        locked = self._crowds.get(network.id, {}).values()
+        """Whether the rest of a group cannot be told apart either, so that waiting again is useless."""
+        locked = self._ambiguous_groups.get(network.id, {}).values()
         starting = [summary for summary in locked if not summary.alive]
-        return self._is_crowd(network, starting) and _common_predecessor(holders, starting) is None
+        return self._is_ambiguous(network, starting) and _common_predecessor(holders, starting) is None
 
-    def _remember_crowd(self, network: Network, crowd: dict[asyncio.Task[None], Summary]) -> None:
-        """Remember a crowd for ``_is_still_ambiguous``. Each member leaves it when its inspection ends."""
+    def _remember_group(self, network: Network, group: dict[asyncio.Task[None], Summary]) -> None:
+        """Remember a group for ``_is_still_ambiguous``. Each member leaves it when its inspection ends."""
 
         def ended(inspection: asyncio.Task[None]) -> None:
-            summary = crowd.pop(inspection)
+            summary = group.pop(inspection)
             if not inspection.cancelled() and (error := inspection.exception()):
                 log.debug("%s was not inspected: %s", summary.name, error)
-            if not self._crowds.get(network.id):
-                self._crowds.pop(network.id, None)
+            if not self._ambiguous_groups.get(network.id):
+                self._ambiguous_groups.pop(network.id, None)
 
-        for former in self._crowds.get(network.id, ()):
+        for former in self._ambiguous_groups.get(network.id, ()):
             former.cancel()
-        self._crowds[network.id] = crowd
-        for inspection in crowd:
+        self._ambiguous_groups[network.id] = group
+        for inspection in group:
             inspection.add_done_callback(ended)
 
 

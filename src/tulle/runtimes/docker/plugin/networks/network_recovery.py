@@ -6,14 +6,14 @@ containers on the shared network, or make a second network with the name of a cl
 A *part* of the shared network is a Docker network whose containers are on the shared network.
 ``record.own_ipam`` says that a network has tulle's IPAM driver, not Docker's.
 
-The evidence is Docker's description of the network, and the cluster networks with its name (namesakes). The
+The evidence is Docker's description of the network, and the cluster networks with its name (candidates). The
 first row that applies decides:
 
 === ====================================================================== ============================
-1   A namesake fits: see ``_fits``                                         a copy of the best one
-2   There is no namesake, and other hosts may still report one             unknown for now
+1   A candidate fits: see ``_fits``                                        a copy of the best one
+2   There is no candidate, and other hosts may still report one            unknown for now
 3   It looks like a part of the shared network: see ``_may_be_shared``     shared
-4   There are namesakes, but all are less strict                           unknown
+4   There are candidates, but all are less strict                          unknown
 5   It has tulle's IPAM driver, so its definition came from another host   unknown
 6   It has Docker's IPAM driver, so a user has created it here             published again
 === ====================================================================== ============================
@@ -82,7 +82,7 @@ class NetworkRecovery:
             record = self._records.find(listed.id)
             if record is None or record.scope not in (Scope.UNKNOWN, Scope.SHARED):
                 continue
-            if (network := self._best_namesake(listed, record)) is not None:  # row 1
+            if (network := self._best_candidate(listed, record)) is not None:  # row 1
                 self._records.add(self._links.linked(record, network))
             elif record.scope is Scope.UNKNOWN:
                 decide = partial(self._decide_alone, listed, record, listed.id in learned)
@@ -91,21 +91,21 @@ class NetworkRecovery:
                 )
 
     async def _decide_alone(self, listed: ListedNetwork, record: NetworkRecord, has_learned: bool) -> None:
-        """Rows 2 to 6, for a network that no namesake fits. Raises UserError while it stays unknown."""
-        has_namesake = self._networks.channel.find(listed.name) is not None
-        if not (has_learned or has_namesake or listed.name == self._driver):
+        """Rows 2 to 6, for a network that no candidate fits. Raises UserError while it stays unknown."""
+        has_candidate = self._networks.channel.find(listed.name) is not None
+        if not (has_learned or has_candidate or listed.name == self._driver):
             raise UserError("its record was lost, and no other host has reported it yet")
         if self._may_be_shared(listed, record):
             self._records.add(msgspec.structs.replace(record, isolated=None))  # its scope becomes SHARED
-        elif has_namesake:
+        elif has_candidate:
             raise UserError("its record was lost, and on other hosts it is not internal, or not default-deny")
         elif record.own_ipam:  # Docker's address pool has the ID of the lost definition
             raise UserError("its record was lost, and no other host has it")
         else:
             self._publisher.publish_listed(listed)
 
-    def _best_namesake(self, listed: ListedNetwork, record: NetworkRecord) -> Network | None:
-        """The namesake that fits best. If it differs from the Docker network, that is replaced later.
+    def _best_candidate(self, listed: ListedNetwork, record: NetworkRecord) -> Network | None:
+        """The candidate that fits best. If it differs from the Docker network, that is replaced later.
 
         Which host has created it does not matter, because this host may have lost its peer ID too.
         """
@@ -135,19 +135,19 @@ class NetworkRecovery:
         return record.own_ipam and self._ipam.covers(record.subnet) and not is_copy
 
 
-def _fits(namesake: Network, listed: ListedNetwork, record: NetworkRecord, may_be_shared: bool) -> bool:
+def _fits(candidate: Network, listed: ListedNetwork, record: NetworkRecord, may_be_shared: bool) -> bool:
     """Whether a Docker network can be a copy of this cluster network. It must not lose a restriction.
 
     If it may also be a part of the shared network, it must have the subnet and the marks of such a copy.
     """
-    is_less_strict = (listed.is_default_deny and not namesake.closed) or (
-        listed.internal and not namesake.internal
+    is_less_strict = (listed.is_default_deny and not candidate.closed) or (
+        listed.internal and not candidate.internal
     )
-    if is_less_strict or namesake.engine == SWARM_ENGINE:
+    if is_less_strict or candidate.engine == SWARM_ENGINE:
         return False
     is_marked = _has_copy_marks(listed.labels, listed.is_default_deny)
-    lacks_marks = _has_copy_marks(namesake.labels, namesake.closed) and not is_marked
-    return not may_be_shared or (namesake.range == record.subnet and not lacks_marks)
+    lacks_marks = _has_copy_marks(candidate.labels, candidate.closed) and not is_marked
+    return not may_be_shared or (candidate.range == record.subnet and not lacks_marks)
 
 
 def _has_copy_marks(labels: Mapping[str, str] | None, is_default_deny: bool) -> bool:

@@ -79,7 +79,7 @@ async def test_the_requesting_container_is_identified(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(requester, "CROWD_TIMEOUT", 0.001)
+    monkeypatch.setattr(requester, "AMBIGUITY_TIMEOUT", 0.001)
     monkeypatch.setattr(requester, "LOCKED_AFTER", 0.001)
     if expected is None:
         monkeypatch.setattr(requester, "TIMEOUT", 0.1)
@@ -150,8 +150,8 @@ async def test_an_engine_that_tells_the_name_needs_no_guess(name: str, expected:
     assert await finder.predecessor(SHOP, [WEB, DB], name) == expected
 
 
-async def test_only_the_first_request_of_a_crowd_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requester, "CROWD_TIMEOUT", 0.001)
+async def test_only_the_first_request_of_a_group_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requester, "AMBIGUITY_TIMEOUT", 0.001)
     engine, endpoints = Engine([]), Endpoints()
     has_started = {name: asyncio.Event() for name in engine.all}
     inspected = []

@@ -61,10 +61,10 @@ class Here:
         self.channel.remove(network, NOW, pruned)
 
     def advertise_legacy_names(self, idents: set[str]) -> None:
-        self.channel.tell("legacy names", None, map(has_legacy_names, idents))
+        self.channel.advertise("legacy names", None, map(has_legacy_names, idents))
 
     def advertise_needed(self, source: str, idents: set[str]) -> None:
-        self.channel.tell(source, None, map(has_containers_on, idents))
+        self.channel.advertise(source, None, map(has_containers_on, idents))
 
     def restore(self, ident: str) -> None:
         self.channel.restore(ident)
@@ -213,7 +213,7 @@ def tell_from_elsewhere(engine: FakeEngine, *facts: Fact) -> None:
     hosts, other = engine.ours.networks.channel.hosts, NetworkChannel(TWO)
     hosts.peers_gone([TWO])
     hosts.known_peers({TWO})
-    other.tell("containers", None, facts)
+    other.advertise("containers", None, facts)
     for payload in other.hosts.encode_all("weave", NOW):
         hosts.merge("weave", payload, TWO, False, NOW)
 

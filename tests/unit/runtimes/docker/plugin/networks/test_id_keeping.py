@@ -61,7 +61,7 @@ async def test_half_of_the_scarce_subnets_are_left_to_bridges() -> None:
 @pytest.mark.parametrize("is_elsewhere", [False, True])
 async def test_a_scarce_subnet_yields_only_to_a_bridge_of_another_host(is_elsewhere: bool) -> None:
     engine = new_engine()
-    engine.ours.networks.channel.tell("routes", None, map(has_route, DOCKER[:16]))
+    engine.ours.networks.channel.advertise("routes", None, map(has_route, DOCKER[:16]))
     if is_elsewhere:
         tell_from_elsewhere(engine, has_route(DOCKER[15]))
     assert await create(engine, "job", str(DOCKER[15])) != is_elsewhere

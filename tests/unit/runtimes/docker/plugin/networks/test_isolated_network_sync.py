@@ -482,7 +482,7 @@ async def test_a_network_of_version_0_7_has_the_same_interface_names_on_all_host
     await engine.synchronize()
     here.channel.hosts.known_peers({TWO})
     other = NetworkChannel(TWO)
-    other.tell("legacy names", None, [has_legacy_names(old.id)])
+    other.advertise("legacy names", None, [has_legacy_names(old.id)])
     for payload in other.hosts.encode_all("weave", NOW):
         here.channel.hosts.merge("weave", payload, TWO, False, NOW)
     for _ in range(2):  # the second time, the engine gets both networks again while the other host is down

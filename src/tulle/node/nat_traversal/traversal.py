@@ -1,5 +1,4 @@
-"""The state of NAT traversal with one peer (an *encounter*): the message exchange, the path, and the next
-retry.
+"""The state of NAT traversal with one peer: the message exchange, the path, and the next retry.
 
 The initiator sends an offer with its addresses, the other end an answer, and the initiator a "go". Then both
 send UDP packets to each other: an *attempt*. ``RendezvousStep`` tracks the messages, and ``Path`` the result.
@@ -58,7 +57,7 @@ class Agreed(msgspec.Struct, frozen=True):
     endpoints: tuple[UdpAddress, ...]
 
 
-class EncounterView(msgspec.Struct, frozen=True):
+class TraversalView(msgspec.Struct, frozen=True):
     """The status of one peer. ``retry_at`` is monotonic; None if the other end decides or the path works."""
 
     peer: PeerName
@@ -69,7 +68,7 @@ class EncounterView(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class Encounter:
+class Traversal:
     """What ``Rendezvous`` remembers of its attempts at a direct path to one peer. Times are monotonic."""
 
     peer: PeerName
@@ -119,6 +118,6 @@ class Encounter:
             return False
         return self.path in (Path.MET, Path.LOST) and self.last_frame_at <= since
 
-    def view(self) -> EncounterView:
+    def view(self) -> TraversalView:
         waits = self.path is not Path.MET and self.due != math.inf
-        return EncounterView(self.peer, self.path, self.tries, self.reason, self.due if waits else None)
+        return TraversalView(self.peer, self.path, self.tries, self.reason, self.due if waits else None)
