@@ -117,7 +117,7 @@ class TracedPath:
     """The packets were sent from the destination instead, because the source's host could not be asked."""
     names: DnsAnswer | None = None
     """The DNS answer that the source gets for ``wanted_name``."""
-    namesakes: Mapping[str, Replies] = field(default_factory=dict)
+    same_named: Mapping[str, Replies] = field(default_factory=dict)
     """The replies of the other containers with that name, by address."""
     hops: Sequence[Hop] = ()
     drops: Mapping[str, Sequence[str]] = field(default_factory=dict)

@@ -31,7 +31,7 @@ def test_egress_that_br_netfilter_drops_is_reported(lab: Lab, servers: ExitStack
     host.launch()
     box = routed(host, "box")
     assert dropped(host) == []
-    for _ in range(2 * MIN_LOST - 1):  # if another packet starts a flow, two passages share the losses
+    for _ in range(2 * MIN_LOST - 1):  # if another packet starts a flow, two paths share the losses
         attempt(box, address, PORT, wait=0.01)
     assert len(dropped(host)) == 1
     assert "inet admin own" in provoked(Code.PACKETS_FILTERED, host.report())

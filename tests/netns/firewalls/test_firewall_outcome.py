@@ -25,7 +25,7 @@ from netns.support import Run
 from testlib.problem_codes import provoked, provoked_alone
 from tulle.host.firewall import lost_marks
 from tulle.host.firewall.foreign import outcome, reverse_path
-from tulle.host.firewall.foreign.checkpoints import EGRESS_ARRIVES, PASSAGES, Traffic
+from tulle.host.firewall.foreign.checkpoints import EGRESS_ARRIVES, STACK_PATHS, Traffic
 from tulle.host.firewall.foreign.outcome import MIN_LOST, losses_between
 from tulle.host.firewall.table import Firewall
 from tulle.problems import Code, Problem
@@ -115,7 +115,7 @@ def test_successful_traffic_is_never_a_loss(
         for _ in range(MIN_LOST):
             assert is_allowed({**boxes, "host": host}[client], *server)
         counts = await firewall.count()
-        assert any(counts[passage.left] for passage in PASSAGES)
+        assert any(counts[path.left] for path in STACK_PATHS)
         assert losses_between({}, counts) == []
 
     if rule:

@@ -160,7 +160,7 @@ def test_a_name_that_also_resolves_to_a_container_without_a_listener() -> None:
     opened = msgspec.structs.replace(ANSWERED, port="open")
     for port, replies, is_named in ((80, ANSWERED, True), (80, opened, False), (None, ANSWERED, False)):
         found = diagnose(
-            replace(HEALTHY, port=port, replies=opened, namesakes={"10.40.0.9": replies}),
+            replace(HEALTHY, port=port, replies=opened, same_named={"10.40.0.9": replies}),
         )
         assert found.reached
         assert ("db also resolves to 10.40.0.9" in "".join(lines(found))) == is_named

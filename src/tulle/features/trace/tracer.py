@@ -10,8 +10,7 @@ reply comes, both watch where further packets stop. ``tulle.trace.diagnosis`` dr
 
 Each step returns a copy of the ``TracedPath`` with more facts. ``there`` is a request about the path from
 start to end, and ``back`` about the reverse. ``peer``, ``me`` and ``router.name`` are peer IDs; ``host`` is
-the name that users see. ``try_call`` returns a response or None, and the error. A *namesake* is another
-container with the same name.
+the name that users see. ``try_call`` returns a response or None, and the error.
 """
 
 import asyncio
@@ -69,7 +68,7 @@ FOLLOW_UP_TIMEOUT = 2.0
 """Seconds for further tests after the first reply, and for the path to the host that sends."""
 _LOOKUP_TIMEOUT = SENDING + FOLLOW_UP_TIMEOUT
 MAX_HOPS = 8
-MAX_NAMESAKES = 4
+MAX_SAME_NAMED = 4
 """Other containers with the name of the end that are tested, too."""
 
 
@@ -381,7 +380,7 @@ class Tracer:
         )
         replies, names = await asyncio.gather(self._replies(start.location, there), self._dns_answer(path))
         path = replace(path, replies=replies, names=names)
-        path = replace(path, namesakes=await self._namesakes(path, there))
+        path = replace(path, same_named=await self._same_named(path, there))
         if end.interface is None or path.is_clear:  # ``is_clear``: the result needs no capture
             return path
         start_seen, end_seen, again = await asyncio.gather(
@@ -417,10 +416,10 @@ class Tracer:
         query = NameQuery(address=start.address, name=name)
         return (await self._rpc.try_call(start.peer, requests.NAMES, query, _LOOKUP_TIMEOUT))[0]
 
-    async def _namesakes(self, path: TracedPath, there: SendRequest) -> dict[str, Replies]:
+    async def _same_named(self, path: TracedPath, there: SendRequest) -> dict[str, Replies]:
         """The replies of other containers to which the name of the end resolves."""
         found = path.names.addresses if path.names is not None and path.wanted_name else []
-        others = [candidate for candidate in found if candidate != there.other][:MAX_NAMESAKES]
+        others = [candidate for candidate in found if candidate != there.other][:MAX_SAME_NAMED]
         probes = (
             msgspec.structs.replace(there, other=other, seconds=WATCHING, ipv6=False) for other in others
         )
@@ -481,12 +480,12 @@ async def _widen_to_common_network(
         sources = await search.with_other_networks(sources)
     if seem_isolated and _dns_name(targets[0], end):
         # The hosts that replied first may have the containers of another project.
-        namesakes, all_targets = await asyncio.gather(search.everywhere(start), search.everywhere(end))
+        same_named, all_targets = await asyncio.gather(search.everywhere(start), search.everywhere(end))
         is_alias = targets[0].name != end and bool(targets[0].network)
         if share_network(sources, all_targets):
             targets = all_targets
-        # The short name is only an alias on another network, or is meant for a namesake of the start.
-        elif "." not in end and (is_alias or share_network(namesakes, targets)):
+        # The short name is only an alias on another network, or is for a start with the same name.
+        elif "." not in end and (is_alias or share_network(same_named, targets)):
             return not_on_network(sources[0], end, targets[0])
     return sources, targets
 

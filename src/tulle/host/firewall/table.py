@@ -321,11 +321,11 @@ class Firewall:
     ) -> list[Problem]:
         """Where this traffic has not passed lately, or was just ``seen`` to stop."""
         tables, found = self.foreign.tables, []
-        for passage, loss in {loss.passage: loss for loss in (*seen, *self.check.outcome.losses())}.items():
-            if passage.traffic in traffic and passage.version in versions:
-                checks = reverse_path.without_exemption(tables, self._accepted().sources, passage.version)
+        for path, loss in {loss.path: loss for loss in (*seen, *self.check.outcome.losses())}.items():
+            if path.traffic in traffic and path.version in versions:
+                checks = reverse_path.without_exemption(tables, self._accepted().sources, path.version)
                 found.append(outcome.describe(loss, tables, self.config.bridge, next(checks, "")))
-        return list(dict.fromkeys(found))  # two passages can have the same description
+        return list(dict.fromkeys(found))  # two paths can have the same description
 
     # Comparisons for the reconciler
 

@@ -1,6 +1,6 @@
 """The nftables tables of the firewall check: they count packets where these enter and leave the IP stack.
 
-A ``Passage`` is the path of one kind of packets through the hooks of other firewalls. Its counter ``entered``
+A ``StackPath`` takes one kind of packets through the hooks of other firewalls. Its counter ``entered``
 comes before these hooks, and ``left`` after them. ``outcome`` reports a loss if only ``entered`` grows. For
 example, a container's SYN to the internet enters ``egress_arrives`` in the chain ``arrived``, and leaves it
 in ``routed``, unless a prerouting chain has dropped it. Two rules prevent false alarms:
@@ -59,7 +59,7 @@ class Traffic(StrEnum):
     HOST = auto()
 
 
-class Passage(NamedTuple):
+class StackPath(NamedTuple):
     """One kind of ``packets``, and the netfilter ``hooks`` between its two counters.
 
     ``from_container``: a container has sent them, and other firewalls' reverse-path checks may drop them.
@@ -74,7 +74,7 @@ class Passage(NamedTuple):
     is_reply: bool = False
     version: int = 4
 
-    def over(self, version: int) -> "Passage":
+    def over(self, version: int) -> "StackPath":
         return self._replace(version=version)
 
     @property
@@ -93,23 +93,25 @@ class Passage(NamedTuple):
 _FORWARDED = "prerouting", "forward", "postrouting"
 _TO_EXTERNAL = "new connections from containers to external networks"
 
-# Egress has a passage on each side of tulle's own forward chain, which drops what isolation forbids.
-EGRESS_ARRIVES = Passage("egress_arrives", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[:2], from_container=True)
-_EGRESS_LEAVES = Passage("egress_leaves", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[1:])
+# Egress has a path on each side of tulle's own forward chain, which drops what isolation forbids.
+EGRESS_ARRIVES = StackPath(
+    "egress_arrives", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[:2], from_container=True
+)
+_EGRESS_LEAVES = StackPath("egress_leaves", Traffic.EGRESS, _TO_EXTERNAL, _FORWARDED[1:])
 # A flow's first frame crosses the bridge to the VXLAN device before any host routes it. If br_netfilter lets
-# a firewall drop it there, no flow is cached, and the other two passages see nothing.
+# a firewall drop it there, no flow is cached, and the other two paths see nothing.
 _EGRESS_BRIDGED = _EGRESS_LEAVES._replace(name="egress_bridged")
-_EGRESS_REPLY = Passage(
+_EGRESS_REPLY = StackPath(
     "egress_reply", Traffic.EGRESS, "replies from external networks to containers", _FORWARDED
 )
-_CLIENT = Passage("client", Traffic.PUBLISHED, "new connections to published ports", _FORWARDED)
-_BACKEND = Passage(
+_CLIENT = StackPath("client", Traffic.PUBLISHED, "new connections to published ports", _FORWARDED)
+_BACKEND = StackPath(
     "backend", Traffic.PUBLISHED, "replies of published ports", _FORWARDED, from_container=True, is_reply=True
 )
-_HOST = Passage(
+_HOST = StackPath(
     "host", Traffic.HOST, "this host's connections to container addresses", ("output", "postrouting")
 )
-_HOST_REPLY = Passage(
+_HOST_REPLY = StackPath(
     "host_reply",
     Traffic.HOST,
     "containers' replies to this host",
@@ -118,10 +120,8 @@ _HOST_REPLY = Passage(
     is_reply=True,
 )
 _EGRESS = EGRESS_ARRIVES, _EGRESS_LEAVES, _EGRESS_BRIDGED, _EGRESS_REPLY
-PASSAGES = tuple(
-    passage.over(version)
-    for version in FAMILIES
-    for passage in (*_EGRESS, _CLIENT, _BACKEND, _HOST, _HOST_REPLY)
+STACK_PATHS = tuple(
+    path.over(version) for version in FAMILIES for path in (*_EGRESS, _CLIENT, _BACKEND, _HOST, _HOST_REPLY)
 )
 
 CHAINS = (
@@ -163,7 +163,7 @@ def table(
 
 
 class _Rules:
-    """Builds the counting rules of one IP version, with a method for each passage.
+    """Builds the counting rules of one IP version, with a method for each path.
 
     A rule is its chain, a comment, and its matches followed by the counters that it increments.
     """
@@ -190,9 +190,9 @@ class _Rules:
         yield from (*self._egress_reply(), *self._client(), *self._backend())
         yield from (*self._host(), *self._host_reply())
 
-    def _counters(self, passage: Passage) -> list[Expression]:
+    def _counters(self, path: StackPath) -> list[Expression]:
         """The statements that count ``entered``, ``left`` and ``unmarked``."""
-        own = passage.over(self._version)
+        own = path.over(self._version)
         return [{"counter": name} for name in (own.entered, own.left, own.unmarked)]
 
     def _needs_mark(self, address: Expression) -> list[Expression]:

@@ -1,5 +1,5 @@
 """Detects tulle's traffic that another firewall drops completely, for ``tulle status``: packets that enter a
-stretch of this host's IP stack (a *passage*) and never leave it.
+stretch of this host's IP stack and never leave it.
 
 It only reads the counters of ``checkpoints``. If even one packet passes, nothing is reported: the firewall
 then drops selectively, as for scans and bans. If none passes, the administrator may still intend that, so
@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from tulle.host.firewall.foreign.checkpoints import PASSAGES, Passage
+from tulle.host.firewall.foreign.checkpoints import STACK_PATHS, StackPath
 from tulle.host.firewall.foreign.foreign_rules import FAMILIES_OF, BaseChain, ForeignTable, Verdict
 from tulle.host.firewall.marks import MASK
 from tulle.problems import Code, Problem
@@ -32,12 +32,12 @@ Counts = Mapping[str, int]
 
 
 class Loss(NamedTuple):
-    """Packets that entered a passage while none left it.
+    """Packets that entered a path while none left it.
 
     ``is_unmarked``: a firewall has changed the marks of these packets, instead of dropping them.
     """
 
-    passage: Passage
+    path: StackPath
     packets: int
     is_unmarked: bool = False
 
@@ -46,9 +46,9 @@ def losses_between(before: Counts, after: Counts) -> list[Loss]:
     """Where packets have entered and none has left."""
     added = Counter(after) - Counter(before)
     return [
-        Loss(passage, added[passage.entered], bool(added[passage.unmarked]))
-        for passage in PASSAGES
-        if added[passage.entered] and not added[passage.left]
+        Loss(path, added[path.entered], bool(added[path.unmarked]))
+        for path in STACK_PATHS
+        if added[path.entered] and not added[path.left]
     ]
 
 
@@ -61,10 +61,10 @@ class Outcome:
         self._counts: Counts = {}
         self._read_at, self._all_packets = -math.inf, 0
         self._rules: object = None
-        self._passed_at: dict[Passage, float] = {}
-        """When a packet last left each passage."""
-        self._lost: dict[Passage, tuple[Loss, float]] = {}
-        """The sum of each passage's losses, and the time of the last one."""
+        self._passed_at: dict[StackPath, float] = {}
+        """When a packet last left each path."""
+        self._lost: dict[StackPath, tuple[Loss, float]] = {}
+        """The sum of each path's losses, and the time of the last one."""
 
     def resume(self, now: float) -> None:
         self.is_counting, self._earliest_pause = True, now + MIN_COUNTING
@@ -86,15 +86,15 @@ class Outcome:
         if Counter(before) - Counter(counts):  # a counter has decreased: it is gone, or a ruleset was loaded
             return
         added = Counter(counts) - Counter(before)
-        self._passed_at |= {passage: now for passage in PASSAGES if added[passage.left]}
+        self._passed_at |= {path: now for path in STACK_PATHS if added[path.left]}
         for loss in losses_between(before, counts):
-            earlier = self._lost[loss.passage][0].packets if loss.passage in self._lost else 0
-            self._lost[loss.passage] = loss._replace(packets=earlier + loss.packets), now
-        # Forget old losses, and those of passages that a packet has left recently.
+            earlier = self._lost[loss.path][0].packets if loss.path in self._lost else 0
+            self._lost[loss.path] = loss._replace(packets=earlier + loss.packets), now
+        # Forget old losses, and those of paths that a packet has left recently.
         self._lost = {
-            passage: (loss, last)
-            for passage, (loss, last) in self._lost.items()
-            if now - last < LOSS_LIFETIME and now - self._passed_at.get(passage, -math.inf) > PROOF_LIFETIME
+            path: (loss, last)
+            for path, (loss, last) in self._lost.items()
+            if now - last < LOSS_LIFETIME and now - self._passed_at.get(path, -math.inf) > PROOF_LIFETIME
         }
         if is_busy and not self._lost and now >= self._earliest_pause:
             self.is_counting = False
@@ -104,38 +104,38 @@ class Outcome:
 
 
 def describe(loss: Loss, tables: Sequence[ForeignTable], bridge: str, reverse_path_rule: str) -> Problem:
-    """The problem for a loss in this passage, with the chains that may cause it.
+    """The problem for a loss in this path, with the chains that may cause it.
 
     ``reverse_path_rule``: the name of another firewall's reverse-path check from which tulle could not exempt
     its packets; "" if there is none.
     """
-    passage = loss.passage
-    packets = f"{passage.packets} over IPv6" if passage.version == 6 else passage.packets
+    path = loss.path
+    packets = f"{path.packets} over IPv6" if path.version == 6 else path.packets
     if loss.is_unmarked:
         facts = f"all {packets} fail, because a firewall rule changes their mark"
         # A rule that sets a mark has no verdict.
-        chains = _chains(tables, passage._replace(hooks=("prerouting", *passage.hooks)), Verdict.NONE)
+        chains = _chains(tables, path._replace(hooks=("prerouting", *path.hooks)), Verdict.NONE)
         return Problem(
             Code.PACKETS_LOST, facts, f"let the rules in {chains} keep the bits {MASK:#x} of marks"
         )
-    *earlier, last = passage.hooks
+    *earlier, last = path.hooks
     facts = f"this host has dropped all recent {packets}, at the {', '.join(earlier)} or {last} hook"
-    if reverse_path_rule and passage.from_container:
+    if reverse_path_rule and path.from_container:
         remedy = f"exempt the interface {bridge} from the reverse-path check, {reverse_path_rule}"
         return Problem(Code.PACKETS_LOST, facts, remedy)
-    remedy = f"accept them in {_chains(tables, passage, Verdict.DROP)}"
-    if "output" in passage.hooks:
+    remedy = f"accept them in {_chains(tables, path, Verdict.DROP)}"
+    if "output" in path.hooks:
         remedy += ", by their destination: output chains see the uplink as their interface"
-    elif "prerouting" in passage.hooks:  # the passage includes the routing decision
+    elif "prerouting" in path.hooks:  # the path includes the routing decision
         remedy += ", or else check `ip rule list`, rp_filter, and the rules that change marks"
-    if passage.is_reply:
+    if path.is_reply:
         return Problem(Code.PACKETS_LOST, facts, remedy)
     return Problem(Code.PACKETS_FILTERED, facts, f"unless you intend that, {remedy}")
 
 
-def _chains(tables: Iterable[ForeignTable], passage: Passage, verdict: Verdict) -> str:
-    """The chains of a passage that have this verdict, hook by hook."""
-    families = FAMILIES_OF[f"ipv{passage.version}"]
+def _chains(tables: Iterable[ForeignTable], path: StackPath, verdict: Verdict) -> str:
+    """The chains of a path that have this verdict, hook by hook."""
+    families = FAMILIES_OF[f"ipv{path.version}"]
 
     def has_verdict(table: ForeignTable, base: BaseChain) -> bool:
         by_policy = base.has_drop_policy and verdict is Verdict.DROP
@@ -143,7 +143,7 @@ def _chains(tables: Iterable[ForeignTable], passage: Passage, verdict: Verdict) 
 
     names = [
         table.chain_name(base.name)
-        for hook in dict.fromkeys(passage.hooks)
+        for hook in dict.fromkeys(path.hooks)
         for table in tables
         for base in table.base_chains
         if table.family in families and base.hook == hook and has_verdict(table, base)
