@@ -14,7 +14,7 @@ WITH_NEW_ENGINE := engine=$$(scripts/docker-engine $(NEW_ENGINE)); PATH="$$engin
 unexport PYTHONDONTWRITEBYTECODE
 
 # All targets are commands.
-.PHONY: $(shell sed -nE 's/^([a-z-]+):.*/\1/p' Makefile)
+.PHONY: $(shell sed -nE 's/^([a-z0-9-]+):.*/\1/p' Makefile)
 
 COMMON_TARGETS := demo|demo-docker|test|unit|lint|format|test-slow|deb|docs|help-all
 
@@ -22,7 +22,7 @@ help:
 	@$(MAKE) --no-print-directory help-all | grep -E '^  make ($(COMMON_TARGETS)) '
 
 help-all: ## list all targets
-	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Demos
 
@@ -70,20 +70,11 @@ test-slow: ## all other end-to-end and Docker tests, the property tests, and the
 	@scripts/setup test
 	@$(WITH_NEW_ENGINE) $(VENV_PYTHON) -m pytest -q -n $(or $(JOBS),4) -m "slow and not long$(if $(MARKS), and ($(MARKS)))" $(TESTS)
 
-WIREGUARD_TESTS := tests/netns/tunnels/test_{wireguard*,relay_rules}.py tests/e2e/tunnels/test_wireguard*.py \
-  tests/netns/tunnels/test_vxlan_fast_path.py::test_through_wireguard \
-  tests/e2e/connections/test_{nat,ipv6,relay_repair}.py \
-  tests/e2e/tunnels/test_{path_mtu,transport_choice,encryption,datapath_page}.py \
-  tests/e2e/published_ports/test_{published_ports,failover,floating_address}.py \
-  tests/e2e/gateways/test_{egress,clients}.py tests/e2e/compatibility/test_rolling_upgrade.py \
-  tests/e2e/firewalls/test_{hardened_hosts,host_changes}.py \
-  tests/docker/gateways/test_egress_gateway.py
-
-test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those about paths, or any TESTS= (as root)
+test-wireguard: ## tests over kernel WireGuard, in user-mode Linux; by default those marked wireguard, or any TESTS= (as root)
 	@scripts/setup systems
 	@scripts/docker-compose >/dev/null
-	@$(WITH_NEW_ENGINE) TIMEOUT=$(or $(TIMEOUT),7200) scripts/wireguard-kernel $(VENV_PYTHON) -m pytest -q -m "not long" \
-	  $(if $(filter file,$(origin TESTS)),$(WIREGUARD_TESTS),$(TESTS))
+	@$(WITH_NEW_ENGINE) TIMEOUT=$(or $(TIMEOUT),7200) scripts/wireguard-kernel $(VENV_PYTHON) -m pytest -q \
+	  -m "$(if $(filter file,$(origin TESTS)),wireguard and )not long" $(TESTS)
 
 test-previous-release: ## the previous release's end-to-end tests, unchanged, against the current source (as root)
 	@scripts/setup test

@@ -19,13 +19,10 @@ import pytest
 import gate
 from lab import Lab, machine, probe
 from lab.mode import marked_mode
-from testlib.smoke import SMOKE_TESTS
 from tulle.host.concurrency import failures
 
 _CI = os.environ.get("CI") == "true"
-_SMOKE = {test for tests in SMOKE_TESTS.values() for test in tests}
 _TESTS = Path(__file__).parent
-_SMOKE_FILES = {_TESTS / test.partition("::")[0] for test in _SMOKE}
 _SLOW_DIRECTORIES = {_TESTS / "e2e", _TESTS / "docker"}
 _KERNEL_DIRECTORIES = {
     _TESTS / name for name in ("netns", "e2e", "docker", "systems/compose", "systems/nomad")
@@ -47,13 +44,13 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # of a command in the bac
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    gate_entries = gate.read_entries(gate.REQUIRED, gate.BY_COVERAGE)
+    chosen_files = gate.chosen_files()
     for item in items:
-        if gate.is_listed(item.nodeid, gate_entries):
-            item.add_marker(pytest.mark.gate)
+        if item.path in chosen_files:
+            item.add_marker(pytest.mark.gate(by_coverage=True))
         if not _KERNEL_DIRECTORIES.isdisjoint(item.path.parents):
             item.add_marker(pytest.mark.netns)
-        is_smoke = item.nodeid.removeprefix("tests/").partition("[")[0] in _SMOKE
+        is_smoke = item.get_closest_marker("smoke")
         is_property_test = hypothesis.is_hypothesis_test(getattr(item, "obj", None))
         if (
             is_property_test
@@ -65,10 +62,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Every process of ``make test`` imports every file, so leave out those with only slow tests."""
-    if config.option.markexpr != "not slow" or _SLOW_DIRECTORIES.isdisjoint(collection_path.parents):
+    """Every process imports every file, so ``make test`` and ``make test-wireguard`` skip files early."""
+    if config.option.markexpr == "wireguard and not long":
+        required = "mark.wireguard"
+    elif config.option.markexpr == "not slow" and not _SLOW_DIRECTORIES.isdisjoint(collection_path.parents):
+        required = "mark.smoke"
+    else:
         return None
-    return True if collection_path.match("test_*.py") and collection_path not in _SMOKE_FILES else None
+    return (
+        True if collection_path.match("test_*.py") and required not in collection_path.read_text() else None
+    )
 
 
 @pytest.hookimpl(wrapper=True)
@@ -84,7 +87,6 @@ def pytest_make_collect_report(
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "gate: listed in tests/gate, so that the gate of .ci/run has it")
     if machine.requires_wireguard() and not machine.has_link_kind("wireguard"):
         raise pytest.UsageError("LAB_WIREGUARD=required, but this kernel lacks it; use make test-wireguard")
 

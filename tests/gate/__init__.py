@@ -1,21 +1,13 @@
-"""Which slow tests the gate of ``.ci/run`` has. The others run in its nightly steps.
+"""Chooses slow tests for the gate of ``.ci/run``, in addition to those with the marker ``gate``.
 
-``required.txt`` is written by hand, and ``by_coverage.txt`` by ``make choose-gate``. Each line is a file,
-a test or one case of a test, relative to ``tests``.
+``make choose-gate`` writes ``by_coverage.txt``. Each line is a file, relative to ``tests``.
 """
 
-from collections.abc import Set
 from pathlib import Path
 
-REQUIRED = Path(__file__).with_name("required.txt")
 BY_COVERAGE = Path(__file__).with_name("by_coverage.txt")
 
 
-def read_entries(*lists: Path) -> set[str]:
-    lines = (line.partition("#")[0].strip() for file in lists for line in file.read_text().splitlines())
-    return set(filter(None, lines))
-
-
-def is_listed(node_id: str, entries: Set[str]) -> bool:
-    case = node_id.removeprefix("tests/")
-    return not entries.isdisjoint({case, case.partition("[")[0], case.partition("::")[0]})
+def chosen_files() -> set[Path]:
+    lines = BY_COVERAGE.read_text().splitlines()
+    return {BY_COVERAGE.parents[1] / line for line in lines if not line.startswith("#")}

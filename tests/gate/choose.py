@@ -7,7 +7,7 @@ from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
-from gate import BY_COVERAGE, REQUIRED, is_listed, read_entries
+from gate import BY_COVERAGE
 
 TOTAL_HITS = Path(__file__).parents[2] / "build/coverage/hits"
 RECORDS = TOTAL_HITS.with_name("tests")
@@ -24,11 +24,10 @@ class Measurement:
 
 def read_records() -> tuple[int, dict[str, Measurement]]:
     """The hits of the quick and the required tests, and the other tests by file."""
-    required = read_entries(REQUIRED)
     always, files = Measurement(), defaultdict[str, Measurement](Measurement)
     for records in RECORDS.glob("*.jsonl"):
         for record in map(json.loads, records.read_text().splitlines()):
-            is_optional = record["is_slow"] and not is_listed(record["node_id"], required)
+            is_optional = record["is_slow"] and not record["is_required"]
             file = record["node_id"].removeprefix("tests/").partition("::")[0]
             measurement = files[file] if is_optional else always
             measurement.seconds += record["seconds"]

@@ -41,6 +41,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     record = {
         "node_id": item.nodeid,
         "is_slow": item.get_closest_marker("slow") is not None,
+        "is_required": any("by_coverage" not in mark.kwargs for mark in item.iter_markers("gate")),
         "seconds": time.monotonic() - began,
         "hits": base64.b64encode(zlib.compress(_take_hits(), 1)).decode(),
     }

@@ -1,4 +1,4 @@
-"""The runner of CI's steps, and the lists of the gate."""
+"""The runner of CI's steps, and the list of the gate."""
 
 import shutil
 import subprocess
@@ -68,11 +68,8 @@ def test_an_unknown_step_is_refused_before_any_runs(checkout: Path) -> None:
 
 
 def test_the_gate_lists_only_tests_that_exist() -> None:
-    """A renamed test would otherwise leave the gate unnoticed."""
-    for entry in gate.read_entries(gate.REQUIRED, gate.BY_COVERAGE):
-        file, _, test = entry.partition("[")[0].partition("::")
-        source = (ROOT / "tests" / file).read_text()
-        assert not test or f"def {test}(" in source, entry
+    """A renamed file would otherwise leave the gate unnoticed."""
+    assert [file for file in gate.chosen_files() if not file.exists()] == []
 
 
 @pytest.mark.slow

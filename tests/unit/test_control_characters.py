@@ -15,6 +15,8 @@ from tulle.features.map.host_view import HostView
 from tulle.problems import Code, Problem
 from tulle.report import tables
 
+pytestmark = pytest.mark.gate
+
 FORGED = "x\x1b[2J\x1b]0;title\x07\x9b\r\nno problems\u202e"
 ESCAPED = r"x\x1b[2J\x1b]0;title\x07\u009b\r\nno problems\u202e"
 

@@ -87,6 +87,7 @@ def test_postgres_examples_can_start() -> None:
             assert "POSTGRES_PASSWORD=" in command
 
 
+@pytest.mark.gate
 def test_examples_are_safe_on_a_public_server() -> None:
     lines = [
         line for page in PAGES for block in blocks(page, "(?:sh|yaml|console)") for line in block.splitlines()

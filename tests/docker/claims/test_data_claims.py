@@ -27,6 +27,7 @@ from testlib.problem_codes import provoked
 from tulle.problems import Code
 
 
+@pytest.mark.smoke("claims")
 def test_a_second_start_is_refused_while_the_owner_keeps_the_data(joined: list[Engine]) -> None:
     first, second = joined
     create_network("shop", first, second)

@@ -5,7 +5,7 @@ import pytest
 from lab import wait_until
 from lab.engines import IMAGE, Engine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.gate, pytest.mark.slow]
 
 
 def test_a_name_takes_precedence_over_an_id_prefix(joined: list[Engine]) -> None:

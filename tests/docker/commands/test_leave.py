@@ -72,6 +72,7 @@ def test_the_printed_commands_connect_the_containers_again(lab: Lab) -> None:
     wait_until(lambda: client.pings("db"), 30)
 
 
+@pytest.mark.gate
 def test_running_and_stopped_containers_return_with_their_allow_rules(lab: Lab) -> None:
     (first,) = lab.cluster(1)
     (engine,) = engines(lab, 1)

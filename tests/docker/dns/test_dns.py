@@ -216,6 +216,7 @@ def test_a_project_resolves_its_own_services_and_each_replica_has_a_name(joined:
     two.docker("rm", "--force", "wiki-sql-1", "store-ui-1")
 
 
+@pytest.mark.gate
 def test_links_and_own_services_on_a_bridge_come_before_other_containers(
     joined: list[Engine], far: IPv4Address
 ) -> None:

@@ -28,6 +28,7 @@ RELOAD_EVERY = 10
 """The daemon slows down repairs that are needed more often."""
 
 
+@pytest.mark.gate
 @pytest.mark.timeout(600 + 10 * RULESETS)
 @pytest.mark.parametrize("lab", ["46"], indirect=True)
 @pytest.mark.parametrize("tool", TOOLS if "RULESETS" in os.environ else ["iptables-1.8.7"])

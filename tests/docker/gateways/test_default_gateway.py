@@ -209,6 +209,7 @@ def test_egress_survives_a_docker_restart(one: Engine) -> None:
     assert str(near) in done.stdout
 
 
+@pytest.mark.gate
 def test_docker_still_closes_ports_that_are_not_published(lab: Lab) -> None:
     """It does so if it turns on forwarding itself, even when tulle starts first, as at boot."""
     (engine,) = engines(lab, 1)

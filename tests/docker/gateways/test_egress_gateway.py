@@ -1,9 +1,13 @@
 """Containers of all hosts reach a site behind one of them."""
 
+import pytest
+
 from lab import Lab, wait_until
 from lab.engines import joined_engines
 from testlib.advice import followed
 from tulle.problems import Code
+
+pytestmark = pytest.mark.wireguard
 
 SITE = "192.168.8.7"
 

@@ -132,6 +132,7 @@ def site(shared_site: Site) -> Generator[Site]:
     shared_site.engine.docker("rm", "--force", "app", "vpn", check=False)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("network", ["front", "tulle"])
 @pytest.mark.parametrize("publishing", ["--publish={}", "--label=tulle.publish={}"])
 def test_the_kill_switch_stops_all_but_replies(site: Site, network: str, publishing: str) -> None:
@@ -152,6 +153,7 @@ def test_the_kill_switch_stops_all_but_replies(site: Site, network: str, publish
     assert not site.egress(app, port=SERVER_PORT), "even if it publishes that port"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("network", ["front", "back"])
 def test_either_of_two_networks_can_have_the_vpn_container(site: Site, network: str) -> None:
     app = site.start("app", "front")
@@ -183,6 +185,7 @@ def test_a_router_with_a_tunnel_address_masquerades_to_its_tulle_address(site: S
     wait_until(lambda: len(site.egress(app)) == 4, what="the VPN container forwards")
 
 
+@pytest.mark.gate
 def test_a_socket_that_binds_the_tulle_address_uses_the_containers_tunnel(site: Site) -> None:
     app = site.start("app", "front", "--publish=8080:80")
     for command in ("tuntap add tun0 mode tun", "link set tun0 up", "route replace default dev tun0"):

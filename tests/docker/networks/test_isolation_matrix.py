@@ -7,7 +7,7 @@ from lab.engines import Engine
 from testlib.isolation.promises import API, METRICS, SERVICE, Kind
 from testlib.isolation.site import LISTENERS, Site
 
-pytestmark = pytest.mark.mode(Mode.VXLAN | Mode.INSECURE_LISTENERS)
+pytestmark = [pytest.mark.gate, pytest.mark.mode(Mode.VXLAN | Mode.INSECURE_LISTENERS)]
 
 
 def test_isolation_holds_at_every_address(lab: Lab) -> None:

@@ -55,6 +55,7 @@ def use_gateway(engine: Engine, gateway: Host, network: str) -> None:
     )
 
 
+@pytest.mark.smoke("network_settings")
 def test_the_gateway_address_is_the_host_of_each_container(cluster: tuple[Engine, Host]) -> None:
     engine, other = cluster
     create(engine, "shop", "--subnet", "172.28.0.0/24", "--gateway", "172.28.0.1")
@@ -119,6 +120,7 @@ def test_ipv6_cannot_be_turned_off_silently_on_a_part_of_the_shared_network(
     engine.docker("network", "rm", "apart", "part")
 
 
+@pytest.mark.gate
 def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[Engine, Host]) -> None:
     engine, other = cluster
     create(engine, "backend", "--internal")

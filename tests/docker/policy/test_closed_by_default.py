@@ -40,6 +40,7 @@ def reaches(engine: Engine, client: str, server: str, port: int = 5432) -> bool:
     return engine.inside(client, "sh", "-c", f"echo hello | nc -w 2 {server} {port}", check=False) == "hello"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("on_bridge", [False, True], ids=["alone", "beside-a-bridge"])
 def test_clients_of_ports_are_outside(shared: tuple[Engine, Host, Host], on_bridge: bool) -> None:
     engine, office, stranger = shared
@@ -98,6 +99,7 @@ def test_ports_stay_open_on_a_default_deny_network(shared: tuple[Engine, Host, H
     engine.docker("rm", "--force", "proxy")
 
 
+@pytest.mark.gate
 def test_a_service_of_the_own_project_means_only_that_project(shared: tuple[Engine, Host, Host]) -> None:
     engine = shared[0]
     engine.docker("network", "create", "--driver", "tulle", "common")

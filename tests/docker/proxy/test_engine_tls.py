@@ -7,11 +7,15 @@ import ssl
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from lab import Host, Lab, wait_until
 from lab.certificates import make_certificates
 from lab.engines import Engine
 from testlib.problem_codes import provoked
 from tulle.problems import Code
+
+pytestmark = pytest.mark.gate
 
 ENGINE_PORT, PROXY_PORT = 2376, 12375
 

@@ -213,6 +213,7 @@ def test_the_address_stays_through_restarts(client: Client) -> None:
     client("rm", "--force", "again")
 
 
+@pytest.mark.gate
 def test_a_detached_container_cannot_attach_itself_again(client: Client) -> None:
     host = client.engine.host
     client.run("suspect", "--init")

@@ -2,10 +2,14 @@
 
 import json
 
+import pytest
+
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from testlib.boxes import Box, start
 from tulle.runtimes.docker.engine_settings import HOST_BINDING
+
+pytestmark = pytest.mark.gate
 
 
 def test_open_ports_are_reported_until_their_containers_restart(lab: Lab) -> None:

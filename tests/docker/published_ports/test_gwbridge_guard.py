@@ -50,6 +50,7 @@ def engine() -> Iterator[Engine]:
         yield joined_engines(lab, 1)[0]
 
 
+@pytest.mark.gate
 def test_forged_frames_do_not_reach_the_bridge(engine: Engine) -> None:
     """Docker gives containers raw sockets. With a neighbour's addresses, one would get its clients."""
     box = start(engine, "tulle", *PORTS)

@@ -97,7 +97,7 @@ def test_ports_leave_br_netfilter_off_and_the_bridge_goes_with_tulle(lab: Lab) -
     assert "docker_gwbridge" not in left.stderr
 
 
-@pytest.mark.parametrize("br_netfilter", [0, 1])
+@pytest.mark.parametrize("br_netfilter", [pytest.param(0, marks=pytest.mark.gate), 1])
 def test_a_later_swarm_keeps_its_overlays_apart(lab: Lab, br_netfilter: int) -> None:
     engine, machine = stock_engine(lab), lab.host()
     host = engine.host
@@ -191,6 +191,7 @@ def test_the_bridge_of_an_administrator_gets_no_rules(lab: Lab) -> None:
     assert gwbridge(engine)
 
 
+@pytest.mark.gate
 def test_the_rules_precede_docker_at_boot(lab: Lab) -> None:
     """Docker starts a swarm's containers before its API responds."""
     engine = stock_engine(lab)

@@ -170,6 +170,7 @@ def test_docker_user_applies(box: Box, client: Namespace) -> None:
     assert not seen
 
 
+@pytest.mark.gate
 def test_docker_user_applies_to_its_address(box: Box, client: Namespace) -> None:
     """First a ban, and then the rules of ufw-docker."""
     host, address = box.engine.host, box.address()
@@ -246,6 +247,7 @@ def test_the_default_gateway_offers_no_more_than_the_host(boxes: dict[str, Box])
     assert not exchange(Box(engine, "hermit"), (gateway, 99), engine.host, ("", 99))
 
 
+@pytest.mark.gate
 def test_other_networks_cannot_use_its_address_on_gwbridge(boxes: dict[str, Box]) -> None:
     box = boxes["overlaid"]
     box.engine.run("outsider", options=["--network", "tulle"])
@@ -254,6 +256,7 @@ def test_other_networks_cannot_use_its_address_on_gwbridge(boxes: dict[str, Box]
     assert not exchange(outsider, (box.gwbridge_address(), 82), box, ("", 82))
 
 
+@pytest.mark.gate
 def test_gwbridge_serves_only_the_published_ports(boxes: dict[str, Box], client: Namespace) -> None:
     box = boxes["overlaid"]
     wait_served(box, client)

@@ -282,6 +282,7 @@ def test_replicas_keep_their_port_on_further_networks_and_lose_it_while_paused(p
         engine.docker("rm", "-f", f"shop-cart-{engine.host.number}")
 
 
+@pytest.mark.smoke("labels")
 def test_labels_without_effect_are_reported(pair: list[Engine]) -> None:
     one, two = pair
     serve(one, "slip", "--label", "tulle.alow=web", "--label", f"{LABEL}=22")

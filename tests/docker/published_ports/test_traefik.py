@@ -11,6 +11,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from lab import Host, Lab, Mode, wait_until
@@ -76,6 +77,7 @@ def expect(host: Host, servers: dict[str, str]) -> None:
         wait_until(lambda url=url, wanted=wanted: pages(url) == wanted, 60, f"Traefik serves {url}")
 
 
+@pytest.mark.smoke("traefik")
 def test_sites_follow_their_containers() -> None:
     with Lab(mode=Mode.KERNEL_PATH) as lab:  # traffic must flow while a daemon is down
         one, two = joined_engines(lab, 2, "--status-addr", "0.0.0.0:6780")
@@ -114,6 +116,7 @@ def test_sites_follow_their_containers() -> None:
         assert_healthy(host, two.host)
 
 
+@pytest.mark.gate
 def test_constraints_select_sites_and_only_root_reads_passwords(lab: Lab) -> None:
     one, two = joined_engines(lab, 2, "--status-addr", "127.0.0.1:6780")
     host, url = one.host, "http://127.0.0.1:6780/proxy/traefik"

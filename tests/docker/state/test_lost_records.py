@@ -46,6 +46,7 @@ def query(engine: Engine, statement: str, *values: str) -> list[str]:
         return [row[0] for row in database.execute(statement, values)]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("starting", ["docker", "tulle"])
 def test_a_network_that_is_created_during_a_start_is_isolated(shop: list[Engine], starting: str) -> None:
     """A silent host delays the creation, so that tulle lists Docker's networks meanwhile."""

@@ -30,6 +30,7 @@ def hosts(lab: Lab) -> Iterator[list[Host]]:
         first.tulle("daemon", "stop")
 
 
+@pytest.mark.smoke("membership")
 def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     first, second = hosts
 

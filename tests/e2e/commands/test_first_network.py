@@ -6,6 +6,8 @@ import sys
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
+import pytest
+
 from lab import Host, Lab, wait_until
 from lab.families import also_over_ipv6
 
@@ -19,6 +21,7 @@ def test_detach_takes_an_interface_that_the_container_has_changed(pair: list[Hos
     assert box.addresses() == []
 
 
+@pytest.mark.smoke("core")
 @also_over_ipv6
 def test_two_commands_bring_up_a_cluster(lab: Lab) -> None:
     one, two = lab.make_hosts(2)

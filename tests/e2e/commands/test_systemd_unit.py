@@ -5,6 +5,8 @@ import signal
 import socket
 from pathlib import Path
 
+import pytest
+
 from lab import Host, Lab, wait_until
 from lab.host import tulle_program
 
@@ -63,6 +65,7 @@ def test_signals_do_not_look_like_a_stop_command(lab: Lab) -> None:
         assert systemd.recv(100) == b"STOPPING=1"
 
 
+@pytest.mark.gate
 def test_a_core_dump_gets_none_of_the_memory(lab: Lab) -> None:
     (host,) = lab.cluster(1)
     process = Path(f"/proc/{host.process.pid}")

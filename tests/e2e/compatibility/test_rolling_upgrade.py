@@ -9,6 +9,8 @@ from e2e.releases import PASSWORD, released_host
 from lab import Host, Lab, wait_until
 from lab.container import PingStream
 
+pytestmark = pytest.mark.wireguard
+
 
 @pytest.mark.parametrize("size", [2, pytest.param(SIZE, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_an_upgrade_and_a_downgrade_lose_no_packet_and_no_name(lab: Lab, size: int) -> None:

@@ -102,6 +102,7 @@ def test_tulle_relays_between_two_weave_net_peers(lab: Lab) -> None:
         assert one.where[two.container.mac] == two.name, "a relay does not change where a frame is from"
 
 
+@pytest.mark.gate
 @pytest.mark.mode(Mode.README)
 def test_a_new_cluster_refuses_weave_nets_handshake(lab: Lab) -> None:
     first, second, theirs = lab.make_hosts(3)

@@ -4,6 +4,8 @@ import pytest
 
 from lab import Host, Lab, Mode, probe, wait_until
 
+pytestmark = pytest.mark.wireguard
+
 
 def test_hosts_without_a_common_family_reach_each_other(lab: Lab) -> None:
     """The host between them has both. It is specified in each notation of an address."""

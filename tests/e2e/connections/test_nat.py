@@ -18,6 +18,8 @@ import pytest
 from lab import Container, Host, Lab, PingStream, wait_until
 from lab.nat import Kind, Nat, move
 
+pytestmark = pytest.mark.wireguard
+
 TIMEOUT = 60
 PINGS = 200
 """Many more than the other datagrams of their size that reach the open host in that time."""

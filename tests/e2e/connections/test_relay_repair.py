@@ -8,6 +8,8 @@ from lab import Lab, Mode, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 
+pytestmark = pytest.mark.wireguard
+
 WRONG_SECRETS = """
 import os
 from tulle.host.sleeve import decryption_failures

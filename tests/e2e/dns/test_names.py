@@ -15,6 +15,7 @@ from lab.namespace import NETNS_CONFIGURATION
 SO_NO_CHECK = 11
 
 
+@pytest.mark.smoke("discovery")
 def test_attached_containers_find_each_other_by_name(pair: list[Host]) -> None:
     one, two = pair
     client, server = one.container("client"), two.container("server")

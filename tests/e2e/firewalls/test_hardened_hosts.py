@@ -8,6 +8,8 @@ from lab import Lab, Mode, wait_until
 from lab.reach import Echo, is_allowed
 from lab.vpn_client import GatewayHost, VpnClient
 
+pytestmark = pytest.mark.wireguard
+
 HARDENING = """table inet admin {
     chain spoofing {
         type filter hook prerouting priority raw; icmpv6 type nd-neighbor-solicit accept

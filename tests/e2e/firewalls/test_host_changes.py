@@ -9,6 +9,8 @@ import pytest
 from lab import Host, Lab, wait_until
 from lab.container import Container
 
+pytestmark = pytest.mark.wireguard
+
 CHANGES = {
     "rules, addresses and routes, as by `netplan apply`": """
         ip rule flush; ip rule add pref 32766 lookup main; ip rule add pref 32767 lookup default

@@ -10,7 +10,7 @@ from lab import Host, Lab, Mode, Namespace, wait_until
 from lab.reachability import TCP, UDP, Observer, Probe, Target
 from lab.saved_firewall import assert_loads_at_boot
 
-pytestmark = pytest.mark.mode(Mode.VXLAN)
+pytestmark = [pytest.mark.gate, pytest.mark.mode(Mode.VXLAN)]
 
 RESOLVER, VXLAN, METRICS, API = "169.254.53.53", 6784, 6781, 6785
 LIKE_DOCKER = """table ip engine {

@@ -7,7 +7,7 @@ import pytest
 from lab import Lab, Mode
 from lab.saved_firewall import assert_loads_at_boot
 
-pytestmark = pytest.mark.mode(Mode.VXLAN)
+pytestmark = [pytest.mark.gate, pytest.mark.mode(Mode.VXLAN)]
 
 VXLAN = 6784
 MASQUERADE = """table ip engine {

@@ -49,6 +49,7 @@ def seen_as(host: Host, address: object, name: str, udp: bool = False) -> str:
     return wait_until(answer, what=f"{host.short} reaches {address}")
 
 
+@pytest.mark.smoke("host_access")
 def test_each_host_reaches_a_container(lab: Lab) -> None:
     one, two, _ = lab.hosts
     box = two.container("web")
@@ -113,6 +114,7 @@ def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     server.close()
 
 
+@pytest.mark.gate
 def test_no_binding_reaches_an_isolated_container_of_another_host(lab: Lab) -> None:
     """A process needs no privileges to bind the bridge or its address, and hosts overhear MAC addresses."""
     near, far, _ = lab.hosts

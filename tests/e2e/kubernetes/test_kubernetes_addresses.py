@@ -98,6 +98,7 @@ def _summary(wrong: Iterable[Arrival]) -> str:
     return "\n".join(f"{counts[pair]} like: {arrival}" for pair, arrival in examples.items())
 
 
+@pytest.mark.gate
 def test_network_policies_hold_at_every_address(lab: Lab) -> None:
     with ApiServer(lab) as api:
         matrix = Matrix(lab, api, "--ip-families=ipv4,ipv6")

@@ -147,6 +147,7 @@ def test_a_node_is_ready_only_while_it_can_connect_pods_and_follows_a_new_ca(lab
         node.cni("STATUS", plugin)
 
 
+@pytest.mark.gate
 def test_a_policy_arrives_after_the_watches_have_died_silently(lab: Lab) -> None:
     """A link that goes down takes the NAT entries of the connections to the API server with it."""
     with ApiServer(lab) as api:
@@ -166,6 +167,7 @@ def test_a_policy_arrives_after_the_watches_have_died_silently(lab: Lab) -> None
         wait_until(lambda: "default/deny" in node.run("nft", "list", "ruleset").stdout, interval=0.5)
 
 
+@pytest.mark.gate
 def test_packets_that_cannot_be_masqueraded_stay_on_the_node(lab: Lab) -> None:
     """Such as a FIN after conntrack has forgotten its connection."""
     with ApiServer(lab) as api:

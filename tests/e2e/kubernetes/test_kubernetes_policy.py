@@ -119,6 +119,7 @@ def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:
     wait_until(is_explained, interval=1)  # pods and policies arrive by separate watches
 
 
+@pytest.mark.gate
 def test_an_egress_rule_allows_the_addresses_of_a_node_only_with_its_internal_ip(nodes: Nodes) -> None:
     first, second = nodes
     pod, _ = first.pod("crawler")
@@ -177,6 +178,7 @@ def test_an_egress_rule_allows_the_addresses_of_a_node_only_with_its_internal_ip
         allows({"virtual IP"}, {"cidr": "203.0.113.0/24"})
 
 
+@pytest.mark.gate
 def test_an_isolated_pod_cannot_send_from_the_unspecified_address(nodes: Nodes) -> None:
     """Pods have CAP_NET_RAW by default, and the guard must allow that address for neighbour discovery."""
     node = nodes[0]
@@ -226,6 +228,7 @@ def test_other_nodes_forget_the_connections_of_a_former_pod(nodes: Nodes) -> Non
         wait_until(lambda: tracked_versions(kept) == {4, 6})
 
 
+@pytest.mark.gate
 def test_a_pod_does_not_inherit_connections_with_its_address(lab: Lab) -> None:
     with ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
         (node,) = start_nodes(lab, api, 1, "--ipalloc-range=10.244.8.0/29")

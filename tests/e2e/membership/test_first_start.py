@@ -3,6 +3,8 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from lab import Host, Lab, service, wait_until
 from lab.host import tulle_program
 
@@ -13,6 +15,7 @@ def start_service(host: Host, file: Path, **settings: str) -> "subprocess.Comple
     return host.run(*tulle_program(), *command, env=host.environment() | variables, check=False)
 
 
+@pytest.mark.gate
 def test_a_first_start_without_credentials_is_refused(lab: Lab, tmp_path: Path) -> None:
     host = lab.host()
     links = host.run("ip", "-br", "link").stdout

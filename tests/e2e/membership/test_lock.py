@@ -202,6 +202,7 @@ def test_a_host_behind_a_relay_becomes_a_member_and_weave_net_does_not(lab: Lab)
     assert names == {one.short, relay.short, far.short}
 
 
+@pytest.mark.gate
 def test_a_host_that_was_off_admits_no_host_that_was_left_out(lab: Lab) -> None:
     hosts = one, off, guest = lab.cluster(3)
     for host in hosts:
@@ -216,6 +217,7 @@ def test_a_host_that_was_off_admits_no_host_that_was_left_out(lab: Lab) -> None:
     assert guest.short not in one.view("members").split()
 
 
+@pytest.mark.gate
 def test_an_empty_option_ends_the_trusted_subnets_of_the_command(lab: Lab) -> None:
     (host,) = lab.cluster(1)
     host.tulle("cluster", "encrypt", "--yes", "--trusted-subnets", "10.99.0.0/16")

@@ -10,6 +10,7 @@ from testlib.health import assert_healthy
 from tulle.host.state import safeguards
 
 
+@pytest.mark.gate
 @pytest.mark.mode(Mode.UNAUTHENTICATED)  # after it has left
 def test_a_host_that_lost_its_state_does_not_start_until_it_has_credentials_or_leaves(lab: Lab) -> None:
     one, two = lab.cluster(2, "--password", "correct horse")

@@ -24,6 +24,7 @@ def upgraded_host(lab: Lab) -> Host:
     return host
 
 
+@pytest.mark.gate
 def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peers(lab: Lab) -> None:
     host, other = upgraded_host(lab), lab.host()
     host.nft(DEFAULT_DENY)
@@ -49,6 +50,7 @@ def test_the_firewall_opens_to_public_addresses_only_after_a_user_specifies_peer
     assert "not set up" not in host.view("status")
 
 
+@pytest.mark.gate
 def test_a_public_peer_of_a_private_host_fails_the_check(lab: Lab) -> None:
     host, other = upgraded_host(lab), lab.host()
     other.ip(

@@ -75,6 +75,8 @@ def wait_served(cluster: Cluster, host: Host, *served: str) -> None:
     wait_until(lambda: answering() == served, 60)
 
 
+@pytest.mark.smoke("overlaps")
+@pytest.mark.gate
 def test_a_port_reaches_its_own_network_or_is_refused(cluster: Cluster) -> None:
     for host, served, refused in zip(
         cluster.hosts, ("shop", "blog", "shop"), ("blog", "shop", "blog"), strict=True
@@ -125,6 +127,7 @@ def test_a_new_local_container_takes_the_address_from_a_backend(cluster: Cluster
     wait_served(cluster, third, "shop")
 
 
+@pytest.mark.gate
 def test_an_egress_gateway_sends_no_reply_to_another_network(cluster: Cluster) -> None:
     first, second, third = cluster.hosts
     for network in ("shop", "blog"):

@@ -36,6 +36,7 @@ def is_reset(client: Container | Host, address: object, port: int) -> bool:
     return wait_until(lambda: attempt(client, address, port) == RESET, what=f"a reset for {client}")
 
 
+@pytest.mark.smoke("policy")
 def test_only_allowed_senders_can_connect(hosts: list[Host]) -> None:
     one, two = hosts
     place = Place(hosts)
@@ -123,6 +124,7 @@ def test_a_default_deny_network_is_opened_step_by_step(hosts: list[Host]) -> Non
     assert "names no port from 1 to 65535" in str(one.refuses("policy", "add", "store", "web:http"))
 
 
+@pytest.mark.gate
 def test_a_name_on_two_networks_changes_no_policy(hosts: list[Host]) -> None:
     """Such as `db` in two Compose projects."""
     host, shop, blog = hosts[0], Place(hosts), Place(hosts)
@@ -297,6 +299,7 @@ def attach_passing_program(host: Host, veth: str, direction: Direction) -> None:
         os.close(program)
 
 
+@pytest.mark.gate
 def test_programs_of_other_tools_do_not_skip_the_policy(hosts: list[Host]) -> None:
     one, _ = hosts
     place = Place(hosts)

@@ -209,6 +209,7 @@ def test_no_gateway_lets_a_container_pose_as_an_external_client(lab: Lab, shared
             assert arrived(thief, db, frames, harmless) == set()
 
 
+@pytest.mark.gate
 def test_spoofed_names_and_addresses_do_not_bypass_the_rules(hosts: list[Host]) -> None:
     one, two = hosts
     place, elsewhere = Place(hosts), Place(hosts)

@@ -13,6 +13,8 @@ from lab import Host, Lab, Mode, wait_until
 from lab.echo import serve
 from testlib.health import assert_healthy
 
+pytestmark = pytest.mark.wireguard
+
 DOCS = Path(__file__).parents[3] / "docs"
 FLOATING = {socket.AF_INET: "10.99.0.60", socket.AF_INET6: "fd99::60"}
 PATIENCE = 60

@@ -20,6 +20,7 @@ def programs() -> Path:
     return firewalls.unpack()
 
 
+@pytest.mark.gate
 def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> None:
     host = lab.host(kind=EngineHost)
     firewalls.start_ufw(host, programs)

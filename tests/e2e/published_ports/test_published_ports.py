@@ -11,6 +11,8 @@ from e2e.port_backends import CLIENT, CLIENT_6, Answering, ask
 from lab import Host, Lab, Mode, wait_until
 from lab.host import tulle_program
 
+pytestmark = pytest.mark.wireguard
+
 MOVING = "10.99.0.60"
 
 
@@ -33,6 +35,7 @@ def hosts() -> Iterator[list[Host]]:
         yield made
 
 
+@pytest.mark.smoke("published_ports")
 def test_a_client_reaches_containers_through_each_host(hosts: list[Host]) -> None:
     client = hosts[0].client  # type: ignore[attr-defined]
     servers = []

@@ -97,6 +97,7 @@ spec:
 """
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("kind", [PodmanHost, NewPodmanHost])
 def test_labels_health_and_stop_are_read_from_the_files_of_podman(lab: Lab, kind: type[PodmanHost]) -> None:
     host = lab.host(kind=kind)

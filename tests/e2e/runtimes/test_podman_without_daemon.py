@@ -13,6 +13,7 @@ from tulle.problems import Code
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "kind", [pytest.param(PodmanHost, marks=pytest.mark.long), NewPodmanHost], ids=["bolt", "sqlite"]
 )

@@ -7,6 +7,8 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from lab import Host, Lab, run, wait_until
 from lab.host import tulle_program
 from lab.mode import INIT
@@ -29,6 +31,7 @@ def wait_for_copy(original: Path, copy: Path) -> None:
     wait_until(lambda: copy.exists() and copy.read_text() == original.read_text(), what=f"it has {copy.name}")
 
 
+@pytest.mark.gate
 def test_only_a_complete_backup_starts_a_new_machine(lab: Lab, tmp_path: Path) -> None:
     lost, new = lab.make_hosts(2)
     lost.tulle(*INIT)

@@ -53,6 +53,7 @@ def test_the_page_follows_the_cluster(lab: Lab) -> None:
         assert browser.console == []
 
 
+@pytest.mark.smoke("map")
 def test_only_the_link_opens_the_page(lab: Lab) -> None:
     """Other users of the machine can reach the port, but do not know the secret."""
     (one,) = lab.cluster(1)

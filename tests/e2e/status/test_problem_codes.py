@@ -4,6 +4,8 @@ import os
 import signal
 import time
 
+import pytest
+
 from lab import Lab, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -48,6 +50,7 @@ def test_a_hung_daemon_is_reported_as_such(lab: Lab) -> None:
     wait_until(lambda: "hangs" not in one.tulle("status"), 60, interval=1)
 
 
+@pytest.mark.smoke("limits")
 def test_a_limit_that_is_reached_is_reported(lab: Lab) -> None:
     hub, limited, third = hosts = lab.make_hosts(3)
     hub.begin_launch("--no-discovery")

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from e2e.traffic_report import traffic
 from lab import Lab, wait_until
 
@@ -12,6 +14,7 @@ def partners(said: dict[str, Any], container: str) -> dict[str, dict[str, Any]]:
     return {one["name"]: one for container in found for one in container["partners"]}
 
 
+@pytest.mark.smoke("traffic")
 def test_each_host_knows_the_partners_of_its_containers(lab: Lab) -> None:
     one, two = lab.cluster(2)
     web, near, db = one.container("web"), one.container("near"), two.container("db")

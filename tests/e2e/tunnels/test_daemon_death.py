@@ -86,6 +86,7 @@ def test_no_multicast_is_lost_when_a_daemon_exits(lab: Lab) -> None:
     assert [sorted(payloads) for payloads in heard] == [sorted(sent)] * 3
 
 
+@pytest.mark.smoke("core")
 @also_over_ipv6
 def test_a_new_daemon_takes_over_without_losing_a_packet(lab: Lab) -> None:
     hosts = lab.cluster(3)

@@ -4,8 +4,12 @@ import json
 import re
 from pathlib import Path
 
+import pytest
+
 from lab import Host, Lab, wait_until
 from tulle.host.wireguard.device import TABLE as WIREGUARD_TABLE
+
+pytestmark = pytest.mark.wireguard
 
 PAGE = (Path(__file__).parents[3] / "docs" / "dev" / "datapath.md").read_text()
 CHAIN_ROW = re.compile(r"^\| (\w+) \| (-?\d+) \| `([\w-]+ \w+)` \|", re.MULTILINE)

@@ -15,6 +15,8 @@ from lab import Host, Lab, Mode, wait_until
 from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available
 
+pytestmark = pytest.mark.wireguard
+
 PASSWORD = "swordfish-in-the-dark"
 
 
@@ -36,6 +38,7 @@ def line(request: pytest.FixtureRequest) -> Generator[list[Host]]:
         yield [one, two, three]
 
 
+@pytest.mark.smoke("core")
 def test_nothing_readable_leaves_a_host(line: list[Host]) -> None:
     marker = secrets.token_hex(16)
     one, two, three = line
@@ -182,6 +185,7 @@ def test_refused_commands_say_that_a_host_is_revoked(lab: Lab) -> None:
     wait_until(lambda: "cluster leave --force" in str(outcast.refuses("join", one.address)), 60)
 
 
+@pytest.mark.gate
 def test_no_third_host_reads_unicast_for_a_host_that_is_down_or_removed(lab: Lab) -> None:
     marker = secrets.token_bytes(16)
     one, two, three = lab.cluster(3, "--password", PASSWORD, "--no-fastdp")

@@ -109,6 +109,7 @@ def test_tcp_skips_the_bridge(host: Host, shared: bool) -> None:
             connection.talk(20, size=60_000)
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("one_cpu")
 @pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
 def test_a_firewall_rule_for_a_port_refuses_connections(site: Site, ipv6: bool) -> None:
@@ -146,6 +147,7 @@ def test_a_firewall_rule_for_a_pair_stops_open_connections(site: Site) -> None:
             wait_until(has_stopped, what="the connection stops")
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("one_cpu")
 def test_allow_rules_apply_to_a_busy_pair(site: Site) -> None:
     with site.connect() as busy, Echo(site.db, 22):
@@ -179,6 +181,7 @@ def captured(wire: socket.socket) -> bytes:
         return frames
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("one_cpu")
 def test_forged_and_foreign_segments_are_dropped(site: Site) -> None:
     _, neighbour = site.place.start(site.host, "neighbour")

@@ -18,6 +18,8 @@ from lab import Container, Host, Lab, Mode, wait_until
 from lab.lab import Router
 from lab.machine import is_guest
 
+pytestmark = pytest.mark.wireguard
+
 WIDEST = 9000
 NO_ICMP = "icmp type destination-unreachable drop"
 NO_FRAGMENTS = "ip frag-off & 0x3fff != 0 drop"

@@ -9,7 +9,7 @@ import pytest
 from lab import Container, Host, Lab, Mode, wait_until
 from lab.families import also_over_ipv6
 
-pytestmark = pytest.mark.mode(Mode.VXLAN)
+pytestmark = [pytest.mark.wireguard, pytest.mark.mode(Mode.VXLAN)]
 
 BLOCK = "table inet block { chain input { type filter hook input priority -300; udp dport 6784 drop; }; }"
 

@@ -11,6 +11,7 @@ HIDDEN = 'mount --bind /dev/null "$(ldconfig -p | sed -n "s/.*libbpf.so.1 .*=> /
 WITHOUT_LIBBPF = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", f'{HIDDEN} && exec "$@"', "sh"]
 
 
+@pytest.mark.gate
 def test_a_first_start_without_libbpf_is_refused(lab: Lab) -> None:
     host = lab.host()
     host.daemon_wrapper = WITHOUT_LIBBPF

@@ -15,7 +15,10 @@ from tulle.host.wireguard.device import is_available
 from tulle.host.wireguard.netlink import Device, WireguardSocket
 from tulle.node.nat_traversal.agreement import public_key
 
-pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+pytestmark = [
+    pytest.mark.wireguard,
+    pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard"),
+]
 
 
 def key_of(host: Host) -> bytes:

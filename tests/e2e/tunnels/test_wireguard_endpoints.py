@@ -6,7 +6,10 @@ from lab import Host, Lab, probe, wait_until
 from lab.switch import Switch
 from tulle.host.wireguard.device import is_available
 
-pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+pytestmark = [
+    pytest.mark.wireguard,
+    pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard"),
+]
 
 
 def private_share(host: Host) -> float:

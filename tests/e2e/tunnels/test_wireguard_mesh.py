@@ -13,6 +13,7 @@ from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available
 
 pytestmark = [
+    pytest.mark.wireguard,
     pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard"),
 ]
 

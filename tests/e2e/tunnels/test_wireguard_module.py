@@ -15,6 +15,7 @@ from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import NO_MODULE, is_available
 
 pytestmark = [
+    pytest.mark.wireguard,
     pytest.mark.skipif(not machine.is_guest(), reason=f"{probe.GUEST_ONLY}changes the machine"),
 ]
 

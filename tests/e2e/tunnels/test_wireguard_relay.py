@@ -12,7 +12,10 @@ from lab.nat import Kind, Nat
 from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available
 
-pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+pytestmark = [
+    pytest.mark.wireguard,
+    pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard"),
+]
 
 
 def uses_kernel_relay(host: Host) -> bool:

@@ -279,6 +279,7 @@ def test_a_restored_route_keeps_its_metric(host: Namespace, subnet: str) -> None
     assert ("metric 5 " in listed, "metric 700 " in listed) == (True, True)
 
 
+@pytest.mark.gate
 def test_foreign_routing_rules_with_similar_marks_stay(host: Namespace, run: Run) -> None:
     """In tulle's bits, these marks equal its own. Without the first rule, traffic would bypass a VPN."""
     host.ip("rule add pref 200 not fwmark 0x1234 table 77", "rule add pref 100 fwmark 0x3214 table 78")

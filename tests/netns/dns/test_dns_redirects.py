@@ -321,6 +321,7 @@ def test_the_engine_gets_only_names_of_neighbours_from_internal_networks(
         serve(work)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("options", ["", "options ndots:1\n", "options ndots:0\n"])
 def test_search_domains_hide_no_containers(
     serve: Serve, container: Space, options: str, monkeypatch: pytest.MonkeyPatch
@@ -476,6 +477,7 @@ def test_once_the_daemon_is_dead_queries_wait_and_then_go_to_the_other_server(
         serve(work)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("server", [ENGINES, OVER_IPV6])
 def test_no_other_server_gets_a_nearest_name(
     serve: Serve, container: Space, asks: Callable[[str], None], server: str
@@ -643,6 +645,7 @@ def test_the_redirection_resumes_soon_after_a_short_outage(serve: Serve, contain
     serve(work)
 
 
+@pytest.mark.gate
 def test_a_kill_switch_that_follows_the_manual_leaks_no_query(
     serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None]
 ) -> None:

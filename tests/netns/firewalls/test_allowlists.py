@@ -69,6 +69,7 @@ def remedy(line: str) -> str:
     return line.split("`")[1]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("tool", PORT_LISTS)
 def test_a_list_for_the_mesh_port_holds(host: Namespace, boxes: Boxes, problems: Problems, tool: str) -> None:
     with Echo(host, 6783):
@@ -81,6 +82,7 @@ def test_a_list_for_the_mesh_port_holds(host: Namespace, boxes: Boxes, problems:
             assert is_allowed(boxes["outside"], HERE, 6783, udp=udp)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_exposed", [False, True], ids=["", "exposed"])
 @pytest.mark.parametrize("tool", EGRESS_LISTS)
 def test_a_list_for_egress_holds(boxes: Boxes, problems: Problems, tool: str, is_exposed: bool) -> None:

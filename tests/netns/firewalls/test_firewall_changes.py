@@ -28,6 +28,7 @@ __all__ = ["boxes"]
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("private_only", [False, True])
 def test_the_usual_port_of_the_api_stays_behind_a_default_deny(
     host: Namespace, run: Run, boxes: Boxes, private_only: bool
@@ -81,6 +82,7 @@ def test_ports_are_published(run: Run, boxes: Boxes, case: str, monkeypatch: pyt
         assert is_allowed(boxes["outside"], HERE, 8080)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("name", "port", "route", "is_uplink"),
     [

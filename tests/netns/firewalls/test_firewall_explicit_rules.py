@@ -18,6 +18,8 @@ from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.nftables import nft
 from tulle.problems import Code, Problem
 
+pytestmark = pytest.mark.gate
+
 GATEWAY = Gateway("tulle", MAC, DEFAULT_RESOLVER, IPv4Network("10.32.0.0/12"))
 CONFIG = FirewallConfig("tulle", resolver=DEFAULT_RESOLVER, gateway=GATEWAY)
 PEER, PEER_6 = "192.0.2.7", "2001:db8::7"

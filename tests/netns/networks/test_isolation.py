@@ -182,6 +182,7 @@ def test_networks_with_equal_addresses_are_isolated_over_the_sleeve(lab: Lab) ->
         check_apart(shop, blog)
 
 
+@pytest.mark.gate
 def test_networks_on_one_host_stay_isolated_without_a_daemon_and_after_a_restart(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     shop, blog, shared = ([join(node, number, one) for number in (1, 2)] for one in (SHOP, BLOG, SHARED))
@@ -194,6 +195,7 @@ def test_networks_on_one_host_stay_isolated_without_a_daemon_and_after_a_restart
     assert node.path.counters()[Counter.DROP_FORGED]
 
 
+@pytest.mark.gate
 def test_no_container_can_take_an_address_of_the_same_network(lab: Lab) -> None:
     """By ARP or by using it, from any host; but all may use one that the operator has released for them."""
     nodes = make_nodes(lab, 2)

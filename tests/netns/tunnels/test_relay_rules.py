@@ -23,7 +23,7 @@ from tulle.host.wireguard.relay import RelayRules
 from tulle.mesh.peername import PeerName
 
 MESH_PORT, WIREGUARD_PORT, ALIAS_PORT = 6783, 6786, 900
-pytestmark = pytest.mark.parametrize("lab", ["4", "6"], indirect=True)
+pytestmark = [pytest.mark.wireguard, pytest.mark.parametrize("lab", ["4", "6"], indirect=True)]
 
 
 class Cluster:

@@ -234,6 +234,7 @@ def test_a_new_tap_does_not_double_the_counters(lab: Lab) -> None:
     assert before <= one.path.traffic(two.id).tx_bytes < 2 * before
 
 
+@pytest.mark.gate
 def test_a_thread_that_invalidates_flows_does_not_undo_the_fence(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     with ThreadPoolExecutor(1) as thread:
@@ -245,6 +246,7 @@ def test_a_thread_that_invalidates_flows_does_not_undo_the_fence(lab: Lab) -> No
             node.path.set_fence(deadline)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("cause", ["another tool adds a filter", "notifications are lost"])
 def test_removed_programs_of_a_veth_are_restored(lab: Lab, cause: str) -> None:
     (node,) = make_nodes(lab, 1)

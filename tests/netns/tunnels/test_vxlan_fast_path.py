@@ -549,6 +549,7 @@ def test_kinds_of_uplinks(lab: Lab, kind: str) -> None:
     send_both_ways(*(node.containers[0] for node in nodes))
 
 
+@pytest.mark.wireguard
 @pytest.mark.skipif(not has_wireguard(), reason=f"{probe.KERNEL_LACKS} WireGuard")
 @pytest.mark.slow
 def test_through_wireguard(lab: Lab) -> None:

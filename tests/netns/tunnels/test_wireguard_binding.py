@@ -14,6 +14,8 @@ from tulle.datapath.tables import Hop, ShortId, Tables, Tree
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted, whole_table
 from tulle.host.nftables import nft
 
+pytestmark = [pytest.mark.wireguard, pytest.mark.gate]
+
 OWN, PEER = IPv4Address("241.0.0.1"), IPv4Address("247.1.2.3")
 TUNSETIFF, IFF_TUN = 0x400454CA, 1
 SECRET = b"for the other container only"

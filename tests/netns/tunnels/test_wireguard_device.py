@@ -21,7 +21,10 @@ from tulle.host.wireguard.netlink import Peer, WireguardSocket
 from tulle.node.nat_traversal.agreement import public_key
 from tulle.node.wireguard_keys import private_key
 
-pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+pytestmark = [
+    pytest.mark.wireguard,
+    pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard"),
+]
 
 FULL_SIZE = MTU - 28
 

@@ -20,6 +20,8 @@ from tulle.host.firewall.table import Firewall
 from tulle.host.nftables import nft
 from tulle.host.wireguard import device
 
+pytestmark = pytest.mark.wireguard
+
 SLEEVE += [bytes([kind, 0, 0, 0, 0, 1]) + b"a Weave Net peer with such a name" for kind in (1, 2, 3, 4)]
 
 

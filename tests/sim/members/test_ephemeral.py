@@ -115,6 +115,7 @@ def return_to_full_network(name: str, is_only_name: bool = False) -> Fleet:
     return fleet
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 def test_an_ephemeral_hosts_names_resolve_only_on_itself_until_the_fence_opens() -> None:
     fleet = return_to_full_network("web")
@@ -136,6 +137,7 @@ def test_an_ephemeral_hosts_names_resolve_only_on_itself_until_the_fence_opens()
     assert first.networks.hosts.shared_holder(job.ip) == name_of(3)
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["web", "_oneoff.web"], ids=["DNS name", "identity for policy"])
 def test_its_names_do_not_pass_to_the_heirs_of_its_addresses(name: str) -> None:

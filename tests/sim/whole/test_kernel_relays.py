@@ -60,6 +60,7 @@ def lost_pings(cluster: Cluster, *steps: Operation | float) -> float:
     return round(2 * (clock.mono - began)) - (replies.total() - before)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("host", [1, 2, 3])
 def test_traffic_continues_without_a_daemon(host: int) -> None:
     cluster = relayed_cluster()
@@ -159,6 +160,7 @@ def test_the_sleeve_stays_if_a_host_cannot_take_part(older: int) -> None:
     assert not hosts_with_tables(cluster)
 
 
+@pytest.mark.gate
 def test_the_sleeve_stays_if_the_relay_forwards_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster(3, sites=behind_symmetric_nat(2, 3), **WIREGUARD)
     monkeypatch.setattr(cluster.world.machines[1].kernel.wireguard, "second_leg", lambda *_: None)
@@ -209,6 +211,7 @@ def send_again(cluster: Cluster, sender: int, source: int, target: int, content:
     cluster.world.machines[sender].call(lambda: mesh._wake(link))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("message", ["release", "own grant", "relay's grant"])
 def test_a_repeated_message_ends_no_working_path(message: str) -> None:
     cluster = relayed_cluster(4)

@@ -71,6 +71,7 @@ def test_random_histories(cluster: int) -> None:
     _play_histories([seed for seed in ci_histories.SEEDS if seed // SEEDS_PER_CLUSTER == cluster])
 
 
+@pytest.mark.gate
 @pytest.mark.timeout(1800)  # minutes of CPU time, beside three other workers
 def test_the_histories_that_catch_the_mutants() -> None:
     """The gate's sample of the histories above."""

@@ -13,6 +13,7 @@ from testlib.health import assert_healthy
 SUITES = os.environ.get("SUITES", "bookworm trixie sid").split()
 
 
+@pytest.mark.gate
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("suite", SUITES)
 def test_from_the_package_to_a_ping_by_name(

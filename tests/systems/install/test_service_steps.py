@@ -162,6 +162,7 @@ def test_set_ends_the_trusted_subnets_of_cluster_encrypt(machine: Debian) -> Non
     assert not report(machine)["Router"]["TrustedSubnets"]
 
 
+@pytest.mark.gate
 def test_commands_use_the_paths_and_the_bridge_of_the_service(machine: Debian) -> None:
     machine.sh(
         "echo 'TULLE_OPTIONS=--bridge tl0 --socket /run/tulle/other.sock' >/etc/default/tulle;"
@@ -190,6 +191,7 @@ def test_an_interrupted_first_start_is_undone_or_encrypted(
     assert runs_after_boot(machine)
 
 
+@pytest.mark.gate
 @SIGNALS
 def test_an_interrupted_leave_boots_no_unauthenticated_daemon(machine: Debian, signal: str) -> None:
     machine.sh("tulle set --nickname 'compass 1'; tulle init")  # "pass 1" is no password

@@ -14,6 +14,8 @@ from tulle.cli.program_name import TULLE, WEAVE, Personality
 from tulle.cli.service import systemctl
 from tulle.config.options import LaunchOptions, closed_listeners, parse_options
 
+pytestmark = pytest.mark.gate
+
 Launch = Callable[..., LaunchOptions]
 PRIVATE = "TULLE_PUBLISHED_ADDRESSES=127.0.0.1"
 

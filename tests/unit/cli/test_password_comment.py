@@ -7,6 +7,8 @@ import pytest
 from tulle.cli.password_file import read_new_password, read_password, warn_of_mistakes
 from tulle.errors import UserError
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.mark.parametrize(
     "comment", ["# Ansible managed", "#managed", "#", "; by Puppet", "---", "// do not edit"]

@@ -302,6 +302,7 @@ def test_a_host_is_reached_through_the_kernel_of_its_only_neighbour() -> None:
     assert dict(network.broadcast(1)) == {2: 1, 3: 1, 4: 1}
 
 
+@pytest.mark.gate
 def test_a_relay_gets_no_frames_that_it_could_read() -> None:
     """The daemon that would decrypt them has stopped, and WireGuard encrypts only as far as the relay."""
     network = Network([(1, 2), (2, 3)])

@@ -10,6 +10,7 @@ import pytest
 CHECK = Path(__file__).parents[3] / "scripts" / "check-elf"
 
 
+@pytest.mark.gate
 @pytest.mark.skipif(shutil.which("ld") is None, reason="needs binutils")
 def test_libraries_must_declare_a_non_executable_stack(tmp_path: Path) -> None:
     subprocess.run(["as", "-o", "empty.o", "/dev/null"], cwd=tmp_path, check=True)

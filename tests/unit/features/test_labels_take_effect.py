@@ -187,6 +187,7 @@ def test_each_network_option_is_in_effect_refused_or_reported(
         assert is_in_effect != (f"the option {name!r} of the network shop" in subjects), name
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("key", MISSPELT_ALLOW)
 def test_a_misspelt_allow_label_allows_nobody(key: str) -> None:
     decision = policy_of(Labels.of({key: "web"}, ()))
@@ -198,6 +199,7 @@ def test_other_labels_leave_a_container_open(key: str) -> None:
     assert policy_of(Labels.of({key: "80"}, ())) == OPEN
 
 
+@pytest.mark.gate
 def test_the_label_of_the_image_restricts_but_never_opens() -> None:
     labels = Labels.of({ALLOW: "web"}, [(ALLOW, "web")])
     assert policy_of(labels).rules == parse_rules("web")

@@ -96,6 +96,7 @@ def before_the_last_step(monkeypatch: pytest.MonkeyPatch, change: Callable[[], N
     monkeypatch.setattr(HostKeySession, "_check_and_admit", late)
 
 
+@pytest.mark.gate
 def test_a_token_ends_during_the_handshake(
     lab: Lab, token: Invitation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,6 +132,7 @@ def test_revoking_a_token_expels_a_host_that_joined_behind_a_partition(lab: Lab,
     assert all(GUEST in host.view.former_members for host in lab.hosts.values())
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("by_token", [False, True])
 def test_it_stays_revoked_when_its_revoker_is_revoked(by_token: bool) -> None:
     """Its sponsor h3 is off meanwhile, and so has not ended the lease."""

@@ -17,6 +17,8 @@ from tulle.membership.host_key import HostKey
 from tulle.membership.seniority import FINAL_AFTER
 from tulle.membership.statement import ADMISSION, ADOPTION, MAX_VERSION, REVOCATION, Statement, sign
 
+pytestmark = pytest.mark.gate
+
 CLUSTERS, BATCHES = 20, 4
 
 

@@ -11,6 +11,8 @@ from tulle.membership.host_key import HostKey
 from tulle.membership.statement import ADMISSION, REVOCATION, Statement, encode, sign
 from tulle.mesh.peername import PeerName
 
+pytestmark = pytest.mark.gate
+
 
 def test_revocations_by_unknown_keys_are_not_kept() -> None:
     lab = Lab(2)

@@ -41,6 +41,7 @@ def restarted(lab: Lab, me: ThisHost) -> MembersChannel:
     return MembersChannel(me, lab.rng, [(*key, value) for key, value in lab.records[9].items()])
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("has_record", [True, False], ids=["current", "upgraded"])
 def test_the_forgotten_creator_of_a_token_stays_removed(has_record: bool) -> None:
     lab = Lab(1)

@@ -191,6 +191,7 @@ def set_clock(lab: Lab, wall: float) -> None:
     lab.now = Instant(lab.now.mono, wall)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("rebooted", [1, 2])
 def test_an_expired_token_stays_expired_after_a_boot_with_an_old_clock(rebooted: int) -> None:
     lab, invitation = lab_with_invitation(2)

@@ -50,6 +50,7 @@ def test_a_rotation_that_a_host_cannot_read_still_ends_the_old_password() -> Non
     assert lab.hosts[2].password == b"second"
 
 
+@pytest.mark.gate
 def test_a_host_that_is_revoked_during_its_handshake_gets_no_password() -> None:
     lab = Lab(2)
     lab.introduce()
@@ -60,6 +61,7 @@ def test_a_host_that_is_revoked_during_its_handshake_gets_no_password() -> None:
     assert not any(admission.password_share for _, admission in admissions)
 
 
+@pytest.mark.gate
 def test_a_removed_host_gets_no_later_password() -> None:
     lab = Lab(2)
     meet_briefly(lab)
@@ -88,6 +90,7 @@ def obtainable(lab: Lab, by: int, member: int) -> set[bytes | None]:
     return {passwords.read(content) for share in shares if passwords.store_key(content, share)}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("trick", ["none", "signs it itself", "hides it behind its own", "revokes itself"])
 @pytest.mark.parametrize("asking", [3, 4], ids=["revoked host", "its second key"])
 def test_a_member_that_missed_the_revocation_does_not_pass_on_the_password(asking: int, trick: str) -> None:

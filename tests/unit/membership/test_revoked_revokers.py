@@ -132,6 +132,7 @@ def test_removing_the_first_host_does_not_yield_the_owner_key() -> None:
         lab.hosts[2].commands.set_owner(b"o" * 32)
 
 
+@pytest.mark.gate
 def test_the_owner_key_decides_about_the_first_host() -> None:
     lab = Lab(4)
     lab.introduce()

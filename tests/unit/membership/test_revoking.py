@@ -51,6 +51,7 @@ def test_a_host_that_came_back_does_not_expel_itself() -> None:
     assert lab.members(1) == lab.members(2) == {1, 2}
 
 
+@pytest.mark.gate
 def test_hosts_that_the_revoked_host_removed_come_back_only_on_request() -> None:
     lab = Lab(3)
     lab.introduce()
@@ -65,6 +66,7 @@ def test_hosts_that_the_revoked_host_removed_come_back_only_on_request() -> None
     assert lab.members(1) == {1, 3}
 
 
+@pytest.mark.gate
 def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects() -> None:
     """h3 is revoked. h2 and h4 have used the password, and h5 a token. Only h4 vouches for h6."""
     lab = Lab(6)
@@ -82,6 +84,7 @@ def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects(
     assert lab.hosts[1].commands.revoking(keys[3], since=lab.now.wall + 1).suspects == set()
 
 
+@pytest.mark.gate
 def test_the_revoked_host_cannot_hide_a_suspect_by_claiming_to_have_joined_later() -> None:
     lab = Lab(3)
     lab.introduce()
@@ -90,6 +93,7 @@ def test_the_revoked_host_cannot_hide_a_suspect_by_claiming_to_have_joined_later
     assert numbers(lab, lab.hosts[1].commands.revoking(revoked.public).suspects) == {3}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("trick", ["no description", "unreadable admission", "false token"])
 def test_a_key_that_the_revoked_host_has_just_admitted_is_excluded(trick: str) -> None:
     lab = Lab(2)
@@ -143,6 +147,7 @@ def test_a_host_that_the_revoker_has_admitted_again_can_still_be_excluded() -> N
     assert lab.members(1) == {1}
 
 
+@pytest.mark.gate
 def test_a_repeated_revocation_ends_the_join_tokens_again() -> None:
     """Only h3, which the repetition excludes, has published that one of them is used up."""
     lab = Lab(3)

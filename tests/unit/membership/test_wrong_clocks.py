@@ -90,6 +90,7 @@ def test_an_impossible_date_hides_no_host(when: int) -> None:
     assert lab.hosts[1]._store.seniority.joined(lab.hosts[3].own.public) <= LATEST
 
 
+@pytest.mark.gate
 def test_the_join_time_of_a_revoked_host_does_not_move_later_hosts() -> None:
     lab = Lab(4)
     lab.groups = [{1, 2}]
@@ -126,6 +127,7 @@ def test_a_host_can_be_revoked_again_to_bring_others_back() -> None:
     assert SECRET != lab.hosts[4].password == lab.hosts[1].password
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("in_1970", [1, 3])
 def test_a_first_start_in_1970_counts_from_when_it_really_was(in_1970: int) -> None:
     """Also for hosts that are launched without peers, and connected later."""

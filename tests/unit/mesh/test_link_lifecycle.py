@@ -466,6 +466,7 @@ def test_a_host_that_is_repeatedly_refused_for_its_gossip_is_logged_once() -> No
     assert _logged(stage) == ["connected", "another ring"], "after a working link, a refusal is news again"
 
 
+@pytest.mark.gate
 def test_unauthenticated_connections_cannot_fill_the_log() -> None:
     """Their addresses and their reasons can differ each time."""
     stage, lines = Stage(), []

@@ -103,6 +103,7 @@ def test_any_text_is_an_address_or_not(text: str) -> None:
     parse_address(text)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("zone", ["a\nPostUp = id", "a b", "$(id)", "a]"])
 def test_a_zone_is_only_the_name_of_an_interface(zone: str) -> None:
     """Addresses are written into the settings file, and into files for wg-quick."""

@@ -105,6 +105,7 @@ def test_a_link_with_that_alias_keeps_its_container() -> None:
     assert ask(answers, IN_SHOP, "nearest.cache") == {"10.1.0.101"}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("first", [True, False])
 @pytest.mark.parametrize("kind", ["A", "AAAA", "HTTPS", "TXT"])
 @pytest.mark.parametrize("client", [IN_SHOP, ANYBODY])

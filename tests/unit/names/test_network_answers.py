@@ -83,6 +83,7 @@ def test_podmans_suffix_changes_no_answer() -> None:
         assert made.answer_udp(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) is Verdict.FORWARD
 
 
+@pytest.mark.gate
 def test_unreachable_containers_are_not_resolved() -> None:
     made = answers()
     assert ask(made, IN_SHOP, "db.shop.tulle.internal") == {"10.1.0.1"}
@@ -163,6 +164,7 @@ def test_changes_apply_immediately() -> None:
     assert ask(made, IN_SHOP, "db") == {"10.2.0.1"}
 
 
+@pytest.mark.gate
 def test_queries_of_internal_networks_do_not_leave() -> None:
     made, query = answers(), dns.message.make_query("www.example", "A").to_wire()
     unknown = IPv4Address("10.1.0.7")  # the daemon has just started

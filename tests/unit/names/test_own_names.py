@@ -10,6 +10,7 @@ from tulle.names.visible import View, Zone
 VIEW = View(frozenset({Zone("shop", SHOP, name="shop.com")}), own_names=frozenset({"db", "app", "store-db"}))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("rtype", ["A", "AAAA", "TXT", "HTTPS"])
 @pytest.mark.parametrize(
     "name", ["db.shop", "DB.Shop", "tasks.app", "tasks.app.shop", "store-db-1.shop", "db.shop.com"]

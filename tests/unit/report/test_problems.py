@@ -443,6 +443,7 @@ def test_a_host_name_of_two_lost_peers_is_not_used_in_a_remedy() -> None:
     assert ["`tulle host rm --force 02:00:00:00:00:0" in line for line in lines] == [True, True]
 
 
+@pytest.mark.gate
 def test_an_unauthenticated_cluster_is_no_problem_but_says_so() -> None:
     assert openness(recorded("encrypted")) == ""
     report = recorded("three-peers")

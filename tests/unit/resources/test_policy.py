@@ -22,6 +22,8 @@ from tulle.resources.policy import (
     prefixed_addresses,
 )
 
+pytestmark = pytest.mark.gate
+
 SHOP = Network(name="shop", subnet="10.9.0.0/24")
 WEB = "10.9.0.7"
 

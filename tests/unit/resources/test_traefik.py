@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 from tulle.errors import UserError
 from tulle.resources.traefik import Labelled, Options, configuration, parse_labels, without_effect
 
+pytestmark = pytest.mark.gate
+
 
 def container(address: str = "10.32.0.1", name: str = "web", **labels: str) -> Labelled:
     return Labelled(name, address, {f"traefik.{key.replace('_', '.')}": one for key, one in labels.items()})

@@ -6,6 +6,8 @@ from tulle.errors import UserError
 from tulle.resources.traefik import Labelled
 from tulle.resources.traefik_constraints import check, constraints_of, selects
 
+pytestmark = pytest.mark.gate
+
 SITE = Labelled(
     "site", "10.0.0.2", {"traefik.zone": "public"}, other_labels={"stage": "test-1", "q": 'a"b&&'}
 )

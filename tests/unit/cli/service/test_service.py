@@ -63,6 +63,7 @@ def test_the_daemon_can_write_hosts_files_in_the_usual_data_roots_of_docker() ->
     assert any(line.startswith("ReadWritePaths=") and "-/usr/local" in line.split() for line in settings)
 
 
+@pytest.mark.gate
 def test_other_users_cannot_read_a_join_token(machine: Path) -> None:
     settings = machine / "default"
     settings.touch()
@@ -455,6 +456,7 @@ def test_up_needs_credentials_on_a_new_host(
     assert list(systemd.parent.iterdir()) == [systemd]
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "status"),
@@ -547,6 +549,7 @@ def starting(*shown: str) -> Callable[..., object]:
     return respond
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("systemd")
 @pytest.mark.parametrize(("responding", "status"), [(None, 0), (7, 0), (8, 1)])
 def test_set_restarts_a_starting_service(

@@ -101,6 +101,7 @@ HIDDEN = [
 """A mistake in another line hides the password."""
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("data", [*(data for data, _ in LOST), *HIDDEN], ids=repr)
 def test_the_service_never_starts_without_a_password_that_got_lost(
     tulle: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes

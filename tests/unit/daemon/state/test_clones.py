@@ -14,6 +14,8 @@ from tulle.host.state.store import STATE_FILE, Record, Store
 from tulle.ipam.stored_addresses import RING, RING_KEY
 from tulle.mesh.peername import PeerName
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.mark.parametrize("is_ephemeral", [False, True])
 @pytest.mark.parametrize("machine", [b"original", b"other"])

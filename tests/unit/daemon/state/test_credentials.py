@@ -71,6 +71,7 @@ def test_a_password_that_a_revoked_host_knows_is_not_used_again(options: LaunchO
     assert credentials(options, []) == Credentials(b"current", from_file=True)
 
 
+@pytest.mark.gate
 def test_a_replaced_password_is_refused_in_the_state_directory_too(options: LaunchOptions) -> None:
     """``join --password-file`` writes it there."""
     safeguards.record_encryption(options.state_dir, {safeguards.digest(b"former")})

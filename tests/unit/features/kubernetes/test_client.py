@@ -110,6 +110,7 @@ async def test_a_rotated_token_is_used_and_a_refusal_is_reported(script: Script)
     assert not script.watch.problem
 
 
+@pytest.mark.gate
 async def test_versions_that_have_gone_back_cause_a_list(script: Script) -> None:
     """As after a restore of etcd."""
     restores = []

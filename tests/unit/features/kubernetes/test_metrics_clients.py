@@ -6,6 +6,8 @@ import pytest
 from tulle.features.kubernetes.metrics_clients import is_inside_cluster
 from tulle.resources.kubernetes import Node
 
+pytestmark = pytest.mark.gate
+
 ADDRESSES = [
     {"type": "ExternalIP", "address": "203.0.113.7"},
     {"type": "InternalIP", "address": "2001:db8::7"},

@@ -11,6 +11,8 @@ from tulle.features.membership.cluster_query import Answer
 from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, to_pass_on, with_inherited
 from tulle.host.state.store import Record
 
+pytestmark = pytest.mark.gate
+
 NEW = {"container_ipv6": "on-request", "weave_net_peers": "refuse"}
 LIMITS = {"published_addresses": "10.0.0.0/8,2001:db8::7/128", "published_ports": "443,8000-8009"}
 ANSWERS: dict[str, dict[str, str] | None] = {

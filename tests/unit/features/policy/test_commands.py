@@ -29,6 +29,7 @@ async def policy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
     copying.cancel()
 
 
+@pytest.mark.gate
 async def test_a_response_means_that_the_copy_is_written(policy: Policy, tmp_path: Path) -> None:
     def restored() -> str | None:
         stored = PolicyStore([], Mock())

@@ -178,6 +178,7 @@ async def test_rules_that_the_kernel_refuses_fail_closed_and_are_retried(
     assert rig.rules.problems == {}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("labels", "has_ebpf", "refusal"),
     [
@@ -199,6 +200,7 @@ def test_a_container_whose_rules_would_not_apply_does_not_start(
     assert not rules.refuses_start(old)
 
 
+@pytest.mark.gate
 def test_any_new_docker_endpoint_waits_until_docker_has_listed_its_containers(rig: PolicyRig) -> None:
     assert not rig.rules.awaits_docker()
     rig.hears_docker = False

@@ -12,6 +12,8 @@ from tulle.networks.network import SHARED
 from tulle.resources.labels import Labels
 from tulle.resources.published_ports import claim_name
 
+pytestmark = pytest.mark.gate
+
 ENDPOINT = Endpoint(Container("web", "", ""), SHARED, (IPv4Interface("10.32.0.2/12"),), "", "", "veth", 1)
 
 

@@ -219,6 +219,7 @@ async def test_a_host_confirms_only_once_it_is_up_to_date(
     ports.assert_awaited_with([APP.address])
 
 
+@pytest.mark.gate
 async def test_a_new_daemon_ends_no_quarantine_before_it_knows_the_hosts() -> None:
     creator = Creator()
     creator.members, creator.node.names.is_learning = {ME, LIVE}, True

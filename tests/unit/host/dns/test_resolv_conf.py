@@ -189,6 +189,7 @@ def test_a_directory_leaks_no_descriptor(tmp_path: Path) -> None:
     assert len(os.listdir("/proc/self/fd")) < before + 20
 
 
+@pytest.mark.gate
 def test_a_special_file_of_a_container_is_not_opened(tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "resolv.conf")
     with pipe.open("r+b", buffering=0) as writer:

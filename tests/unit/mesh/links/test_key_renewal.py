@@ -19,6 +19,8 @@ from tulle.mesh.peername import PeerName
 from tulle.sim.settings import Settings
 from tulle.sim.world import World
 
+pytestmark = pytest.mark.gate
+
 
 class PathEnd:
     def __init__(self, is_initiator: bool, clock: Clock) -> None:

@@ -180,6 +180,7 @@ def test_a_lost_direct_path_to_a_lost_peer_is_closed_after_a_while(world: World,
     assert low.open_paths == []
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("member", [LOW, HIGH])
 def test_a_member_meets_no_peer_without_a_host_key(member: PeerName) -> None:
     world = World((member,))

@@ -64,15 +64,18 @@ def test_what_the_runtime_passes() -> None:
     assert (made.addresses, made.mac, made.publishes) == (("10.32.0.9",), "02:00:00:00:00:01", True)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("arguments", "rules"), [("TULLE_ALLOW=;IP=", ""), ("IP=", None)])
 def test_empty_rules_deny_everything_like_an_empty_label(arguments: str, rules: str | None) -> None:
     assert connect_request({**PLACE, "CNI_ARGS": arguments}, Configuration()).allow == rules
 
 
+@pytest.mark.gate
 def test_null_rules_deny_everything() -> None:
     assert connect_request(PLACE, parse(b'{"allow": null}')).allow == ""
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("key", "arguments", "meant"),
     [

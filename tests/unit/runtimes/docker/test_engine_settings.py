@@ -12,6 +12,8 @@ from runtimes.docker.dockerd_process import dockerd_process
 from tulle.errors import UserError
 from tulle.runtimes.docker.engine_settings import find_engine, tls_of
 
+pytestmark = pytest.mark.gate
+
 VERIFIES = {"tlsverify": True}
 
 

@@ -199,6 +199,7 @@ async def serves_plaintext(port: int) -> bool:
     return False
 
 
+@pytest.mark.gate
 async def test_tls_of_an_engine_that_starts_after_the_proxy(
     tmp_path: Path, certificates: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,6 +246,7 @@ async def test_tls_of_an_engine_that_starts_after_the_proxy(
         assert not await listens()
 
 
+@pytest.mark.gate
 async def test_own_tls_options_without_a_ca_open_no_listener(tmp_path: Path, certificates: Path) -> None:
     port, files = free_port(), {name: str(certificates / file) for name, file in SERVER.items()}
     async with proxied(tmp_path, proxy_listen=(TcpAddress(LOCAL, port),), **files) as made:

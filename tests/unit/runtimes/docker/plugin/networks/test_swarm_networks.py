@@ -79,6 +79,7 @@ async def test_a_network_of_an_earlier_version_stays_shared(
     assert not swarm.networks.channel.live
 
 
+@pytest.mark.gate
 async def test_a_network_that_may_be_new_is_refused_after_an_engine_error(swarm: SwarmNetworks) -> None:
     swarm.has_engine_started = True
     with pytest.raises(UserError, match="cannot be used yet"):
