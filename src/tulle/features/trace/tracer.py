@@ -461,7 +461,13 @@ async def _prefer_own_project(search: Search, starts: Found, end: str, ends: Fou
     """
     own = [] if is_ip(end) else search.recorded.in_own_project(starts.locations, end)
     if isinstance(own, Trace):
-        return own
+        # A host with version 0.15 has no records. If the service runs there, a stopped copy must not start.
+        running = [
+            location
+            for location in await search.everywhere(end)
+            if share_network(starts.locations, [location]) and not search.recorded.project_at(location)
+        ]
+        return Found(locations=running) if running else own
     # On a network that projects share, the source may use another project's container on purpose.
     if share_network(starts.locations, ends.locations) and not share_network(starts.locations, own):
         return ends
