@@ -31,7 +31,10 @@ def problem_lines(report: Report) -> list[str]:
         }
         lines.append(f" * {listed(sorted(hosts))}: more such problems; see `tulle status` there [{code}]")
     if any(problem.reported_by[0] != me for problem in problems):
-        lines.append("Each problem is described as its first host sees it. Apply the remedy on that host.")
+        lines.append(
+            "Each problem is described as its first host sees it. Apply the remedy on that host, unless the"
+            " problem is about another host."
+        )
     return lines
 
 
@@ -39,9 +42,9 @@ def no_response_line(report: Report) -> str:
     """The line of the summary about the hosts whose problems are unknown; "" if there are none."""
     if report.cluster is None or not report.cluster.no_response:
         return ""
-    names = _host_names(report)
-    hosts = some_of(names.get(host.name, host.name) for host in report.cluster.no_response)
-    return f"No response from {hosts}, so problems there are not listed"
+    names, silent = _host_names(report), report.cluster.no_response
+    hosts = some_of(names.get(host.name, host.name) for host in silent)
+    return f"No response from {hosts}, so problems there are not listed ({silent[0].reason})"
 
 
 def _host_names(report: Report) -> dict[str, str]:

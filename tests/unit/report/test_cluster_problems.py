@@ -1,11 +1,16 @@
 """The problems of all hosts in ``tulle status``: each once, and with its host."""
 
+from typing import Any
+
 import msgspec
 
 from report.reports import recorded
 from testlib.problem_codes import provoked
+from tulle.daemon.status import cluster_metrics
+from tulle.features.map import host_views
 from tulle.features.map.cluster_status import with_cluster
-from tulle.features.map.host_view import HostView
+from tulle.features.map.host_view import HostView, PathView
+from tulle.node import rpc_channel
 from tulle.problems import Code, Problem
 from tulle.report.problem_list import problem_report
 from tulle.report.schema import HostReport, ProblemReport, Report
@@ -48,16 +53,22 @@ def test_another_hosts_problem_is_listed_with_that_host() -> None:
     report = cluster(view(), view(TYPO), view())
     text = summary(report)
     assert " * h2: the label tulle.alow of db is unknown [setting-unapplied]\n" in text
-    assert "Apply the remedy on that host" in text
     assert "no problems" not in text
     assert report.problems == []
     assert "no problems" in summary(cluster(view(), view(), view()))
+
+
+def test_the_note_does_not_redirect_a_remedy_that_names_another_host() -> None:
+    """A restart of the host that reports a hanging daemon would cause a second outage."""
+    hung = Problem(Code.DAEMON_HUNG, "the daemon of h9 hangs", "restart it there", (peer(9),))
+    assert "unless the problem is about another host" in summary(cluster(view(), view(hung)))
 
 
 def test_a_host_without_a_response_is_listed_and_nothing_is_promised() -> None:
     text = summary(cluster(view(), view(), "h3 has not answered within 0.8 s"))
     assert "No response from h3" in text
     assert "no problems" not in text
+    assert "h2 runs Weave Net" in summary(cluster(view(), "h2 runs Weave Net, which cannot answer"))
 
 
 def test_a_failed_host_is_listed_once_whatever_each_host_calls_it() -> None:
@@ -128,6 +139,22 @@ def test_the_previous_release_has_no_details_and_repeats_no_failed_host() -> Non
     assert len(lines(view(), old)) == 2
 
 
+def test_a_bad_path_between_two_hosts_of_the_previous_release_is_listed_once() -> None:
+    def listed(**path: Any) -> list[str]:
+        ends = (HostView(paths=[PathView(peer=peer(other), **path)]) for other in (3, 2))
+        return lines(view(), *ends)
+
+    (blocked,) = listed(reason="UDP is dropped")
+    assert blocked.startswith(" * h2, h3: no frames get through to h3;")
+    assert blocked.endswith("[path-blocked]")
+    (slow,) = listed(transport="sleeve", reason="port 6784 is closed")
+    assert slow.endswith("[transport-degraded]")
+    (lossy,) = listed(transport="wireguard", loss=0.4)
+    assert "loses packets to h3" in lossy
+    assert listed(transport="wireguard", loss=0.0) == listed(via="h1", reason="both are behind NAT") == []
+    assert lines(view(), HostView(clock=NOW, paths=[PathView(peer=peer(3), reason="no reply")])) == []
+
+
 def test_a_large_cluster_fills_no_pages_and_hides_no_code() -> None:
     typos = [view(Problem(Code.SETTING_UNAPPLIED, f"typo {number}")) for number in range(7)]
     listed = lines(view(), *typos, view(Problem(Code.STATE_UNWRITABLE, "the disk is full")))
@@ -146,3 +173,9 @@ def test_the_clock_that_differs_from_the_majority_is_reported() -> None:
     assert "the clock of h1 (+60 min) differs" in reported(-3600, -3601)
     assert "the clock of h2 (-2 min) differs" in reported(-120)
     assert lines(view(), HostView(clock=NOW + 5), HostView()) == []
+
+
+def test_readers_without_credentials_leave_room_for_other_requests() -> None:
+    """A loop of `status` and scrapes must not use up the limit that traces and confirmations share."""
+    assert host_views.ROUNDS_PER_SECOND + cluster_metrics.PER_SECOND < rpc_channel.PER_SECOND
+    assert host_views.ROUND_BURST + cluster_metrics.BURST < rpc_channel.BURST

@@ -24,8 +24,9 @@ WITHOUT_TRAFFIC = "without traffic"
 """The request body for a view without traffic, which takes a second to measure."""
 MAX_CONCURRENT = 128
 """Requests of one round at a time. Up to this many hosts can hang without delaying the others."""
-ROUND_BURST, ROUNDS_PER_SECOND = 16, 6
-"""The rate limit for ``query_all``. A script in a loop must leave room in the other hosts' limit for RPCs."""
+ROUND_BURST, ROUNDS_PER_SECOND = 16, 4
+"""The rate limit for ``query_all``. Together with scrapes of the metrics, a script in a loop must leave room
+in the other hosts' limit for RPCs."""
 IDLE_TIMEOUT = 10.0
 """Seconds for which other hosts are queried after the last request of a page."""
 
