@@ -91,9 +91,10 @@ def _listed(problem: ProblemReport, reported_by: list[str]) -> ClusterProblem:
 
 
 def _is_more_specific(problem: ProblemReport, listed: ProblemReport) -> bool:
-    """Only the hosts that dial a failed host find out that its machine responds."""
-    is_about_daemon = problem.code in (str(Code.DAEMON_UNREACHABLE), str(Code.DAEMON_HUNG))
-    return is_about_daemon and listed.code == str(Code.HOST_UNREACHABLE) and listed.hosts == problem.hosts
+    """Only the hosts that dial a failed host find out that its machine responds, or why it refuses."""
+    codes = Code.DAEMON_UNREACHABLE, Code.DAEMON_HUNG, Code.CONNECTION_REFUSED
+    has_cause = problem.code in map(str, codes)
+    return has_cause and listed.code == str(Code.HOST_UNREACHABLE) and listed.hosts == problem.hosts
 
 
 def _kind(problem: ProblemReport) -> str:

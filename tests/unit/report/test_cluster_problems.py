@@ -87,6 +87,9 @@ def test_the_host_that_knows_most_about_a_failure_describes_it() -> None:
     assert lines(vague, view(about(Code.DAEMON_UNREACHABLE, "h9 has no daemon", 9)), vague) == [
         " * h2, h1, h3: h9 has no daemon [daemon-unreachable]"
     ]
+    assert lines(vague, view(about(Code.CONNECTION_REFUSED, "h9 has another password", 9))) == [
+        " * h2, h1: h9 has another password [connection-refused]"
+    ]
 
 
 def test_both_ends_of_a_path_share_a_line_but_other_paths_do_not() -> None:
