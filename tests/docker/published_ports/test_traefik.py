@@ -1,4 +1,4 @@
-"""docs/reference/traefik.md: Traefik's HTTP provider serves the containers of all hosts, by their labels.
+"""docs/reverse-proxy.md: Traefik's HTTP provider serves the containers of all hosts, by their labels.
 
 If ``TRAEFIK`` names the executable, or it is installed, the test runs it, too.
 """
@@ -18,7 +18,9 @@ from lab import Host, Lab, Mode, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 from testlib.health import assert_healthy
 
-PAGE = (Path(__file__).resolve().parents[3] / "docs" / "reference" / "traefik.md").read_text()
+PAGE = (
+    (Path(__file__).resolve().parents[3] / "docs/reverse-proxy.md").read_text().split("### HTTP provider")[1]
+)
 PROGRAM = os.environ.get("TRAEFIK") or shutil.which("traefik")
 SITE = "shop.example.org"
 LABELS = dict(re.findall(r"^ +(traefik\.\S+): (.*)$", PAGE, re.MULTILINE)) | {

@@ -1,4 +1,4 @@
-"""The set-up of docs/floating-address.md, with real keepalived."""
+"""The floating address of docs/published-ports.md, with real keepalived."""
 
 import re
 import socket
@@ -33,7 +33,7 @@ table bridge floating {
 
 def start_keepalived(host: Host) -> "subprocess.Popen[str]":
     """With the guide's file and sysctl."""
-    (sysctl,) = re.findall(r"net\.netfilter\.\w+=1", (DOCS / "floating-address.md").read_text())
+    (sysctl,) = re.findall(r"net\.netfilter\.\w+=1", (DOCS / "published-ports.md").read_text())
     host.run("sysctl", "-qw", sysctl)
     text = (DOCS / "examples" / "keepalived.conf").read_text()
     text = text.replace("192.0.2.50", FLOATING[socket.AF_INET])

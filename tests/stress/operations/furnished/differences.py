@@ -54,13 +54,13 @@ ACCEPTED = (
     Difference(
         rf"{_REPORTED_BINDING}|\S+ (to|from) {_ON_TULLE} {_BINDING_DIFFERS}: .* / (nothing|absent)",
         "reference/docker.md",
-        "a swarm's bridge lacks it",
+        "If Swarm created it, the binding does not apply",
         cause=_REPORTED_BINDING,
     ),
     Difference(
         rf"{_BOUND_OVERLAYS}|\S+ (to|from) \S+@overlay\d {_BINDING_DIFFERS}: (nothing|absent) / .*",
         "reference/docker.md",
-        "also for a later swarm's overlays",
+        "the binding applies to Swarm overlays too",
         cause=_BOUND_OVERLAYS,
         outlasts_tulle=True,
     ),
