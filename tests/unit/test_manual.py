@@ -139,7 +139,7 @@ def test_the_promises_are_the_invariants_of_the_simulator() -> None:
     assert f"become {promises.OVERLOADED:g} s" in section
     readme = " ".join((ROOT / "README.md").read_text().split())
     assert f"fail over within {promises.FAILOVER:g} seconds" in readme
-    limits = (ROOT / "docs" / "limits.md").read_text()
+    limits = " ".join((ROOT / "docs" / "failover.md").read_text().split())
     assert f"connections within {promises.FAILOVER:g} s" in limits
     assert all(f"within {promises.WAN_FAILOVER:g} s" in page for page in (readme, limits))
     assert all(f"promises only {promises.OVERLOADED:g} s" in page for page in (readme, limits))

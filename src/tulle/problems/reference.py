@@ -10,7 +10,7 @@ _INTRODUCTION = """\
 # Problem codes
 
 `tulle status` prints each problem's code in brackets. Use the code to
-[alert on a problem or ignore it](../monitoring.md#problems). Codes are stable; messages may change.
+[alert on a problem or ignore it](../troubleshooting.md#problems). Codes are stable; messages may change.
 
 | Severity | Meaning |
 |---|---|

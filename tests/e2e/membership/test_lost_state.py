@@ -65,7 +65,7 @@ def test_a_replacement_with_the_same_name_and_address(lab: Lab) -> None:
 
 @pytest.mark.long
 def test_a_lost_cluster_is_restored_from_one_backup(lab: Lab) -> None:
-    """The steps of "Restore a backup" in docs/backup.md."""
+    """The steps of "Restore a backup" in docs/operations.md."""
     one, two, new, added = lab.make_hosts(4)
     one.tulle(*INIT)
     two.launch(*shlex.split(one.tulle("host", "invite"))[2:])

@@ -72,7 +72,7 @@ def test_prometheus_scrapes_every_host_through_one(lab: Lab, programs: Path) -> 
     old = released_host(lab)
     lab.form_cluster([one, two, three, old], "--metrics-addr", ADDRESS)
     two.attach(two.container("db"))
-    manual = (ROOT / "docs" / "monitoring.md").read_text().partition("```yaml")[2].partition("```")[0]
+    manual = (ROOT / "docs/troubleshooting.md").read_text().partition("```yaml")[2].partition("```")[0]
     settings = yaml.safe_load(manual)
     start_prometheus(one, programs, {**SETTINGS, "scrape_configs": settings["scrape_configs"]}, lab.directory)
 
