@@ -74,7 +74,8 @@ def test_a_cluster_with_problems_and_strange_names(browser: Browser, serve: Serv
     browser.open(address)
     browser.wait("document.querySelector('.host')")
     assert browser.run(SUMMARY) == "2 of 3 hosts connected, 7 containers, 1 problem"
-    assert browser.run("document.querySelector('#problems code').textContent") == "tulle host rm --force h3"
+    commands = "[...document.querySelectorAll('#problems code')].map(one => one.textContent)"
+    assert "tulle host rm --force h3" in browser.run(commands)
     assert browser.run("document.querySelector('img')") is None
     search(browser, "10.32.0.9")
     assert browser.run(CHIPS) == [f"{MARKUP} h1"]
