@@ -11,7 +11,7 @@ import os
 import re
 import stat
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from pathlib import Path, PurePath
 
@@ -19,13 +19,14 @@ import msgspec
 from msgspec import structs
 
 from tulle.host.system.system_calls import call_libc
+from tulle.networks.container_reference import is_engine_id
 from tulle.resources.containers.record import Location
 
 log = logging.getLogger(__name__)
 
 _SYSTEM_TREES = re.compile(
-    r"/(boot|dev|etc|lib|proc|run(?!/media/)|sys|tmp/\.X11-unix|usr/(bin|lib|share/zoneinfo)|var/log|var/run"
-    r"|var/lib/docker/containers)(/|\Z)"
+    r"/(boot|dev|etc|lib|lib64|proc|run(?!/media/)|sys|tmp/\.X11-unix|var/log|var/run"
+    r"|usr/(bin|lib|share/(ca-certificates|fonts|zoneinfo))|var/lib/(containerd|dbus|docker/containers))(/|\Z)"
 )
 _SYSTEM_DIRECTORIES = {"/", "/tmp", "/var/lib/containers", "/var/lib/docker", "/var/lib/docker/volumes"}
 """These and the ``_SYSTEM_TREES`` hold sockets, settings and logs, not a service's data."""
@@ -66,7 +67,7 @@ def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[D
     for mount in writable:
         # A project may be in a system directory, such as /etc/compose/shop.
         is_own = mount.volume or (
-            project_directory and PurePath(mount.path).is_relative_to(project_directory)
+            project_directory not in ("", "/") and PurePath(mount.path).is_relative_to(project_directory)
         )
         if not is_own and (mount.path in _SYSTEM_DIRECTORIES or _SYSTEM_TREES.match(mount.path)):
             continue
@@ -79,19 +80,29 @@ def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[D
     return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
 
 
-def has_files_before(mounts: Iterable[DataMount], moment: float) -> bool:
-    """Whether a directory has an entry that has not changed since before this time of the host's clock."""
-    for mount in mounts:
-        try:
-            with os.scandir(_find(mount.path)[0] + mount.path) as entries:
-                times = (
-                    entry.stat(follow_symlinks=False).st_ctime for entry in islice(entries, _MAX_ENTRIES)
-                )
-                if any(changed < moment - _CLOCK_STEP for changed in times):
-                    return True
-        except OSError as error:  # mostly, the engine has not created it yet
-            log.debug("the age of %s is not known: %s", mount.path, error)
-    return False
+def has_files_before(mounts: Sequence[DataMount], moment: float) -> bool:
+    """Whether a service had data before this time of the host's clock.
+
+    Users copy directories with settings or code to each host, beside the Compose file, so these prove
+    nothing. If a service has named volumes, only they count. Otherwise none of its directories may be new.
+    """
+    moment -= _CLOCK_STEP
+    if named := [mount for mount in mounts if mount.volume and not is_engine_id(mount.volume)]:
+        return any(_has_entry_before(mount, moment) for mount in named)
+    older = [mount for mount in mounts if _has_entry_before(mount, moment)]
+    others = (_find(mount.path)[1] for mount in mounts if not mount.volume and mount not in older)
+    return bool(older) and all(status is not None and status.st_ctime < moment for status in others)
+
+
+def _has_entry_before(mount: DataMount, moment: float) -> bool:
+    """Whether a directory has an entry that has not changed since before this time."""
+    try:
+        with os.scandir(_find(mount.path)[0] + mount.path) as entries:
+            times = (entry.stat(follow_symlinks=False).st_ctime for entry in islice(entries, _MAX_ENTRIES))
+            return any(changed < moment for changed in times)
+    except OSError as error:  # mostly, the engine has not created it yet
+        log.debug("the age of %s is not known: %s", mount.path, error)
+        return False
 
 
 def locate(path: str) -> Location | None:

@@ -25,10 +25,15 @@ def test_directories_are_data_even_before_the_engine_creates_them(tmp_path: Path
 
 
 @pytest.mark.parametrize(
-    "path", ["/", "/tmp", "/var/run/docker.sock", "/etc/ssl", "/var/log", "/lib/modules"]
+    "path",
+    [
+        *("/", "/tmp", "/var/run/docker.sock", "/etc/ssl", "/var/log", "/lib/modules", "/lib64"),
+        *("/var/lib/containerd", "/var/lib/dbus", "/usr/share/ca-certificates", "/usr/share/fonts"),
+    ],
 )
-def test_the_systems_directories_are_not_data(path: str) -> None:
-    assert not local_data([DataMount(path)], "/srv/shop")
+@pytest.mark.parametrize("project_directory", ["/srv/shop", "/"])
+def test_the_systems_directories_are_not_data(path: str, project_directory: str) -> None:
+    assert not local_data([DataMount(path)], project_directory)
 
 
 def test_a_project_in_a_system_directory_has_data() -> None:
@@ -55,11 +60,27 @@ def test_volumes(driver: str, options: dict[str, str], path: str | None) -> None
 
 
 def test_data_is_older_than_a_container_only_if_it_has_an_earlier_file(tmp_path: Path) -> None:
-    mounts, now = [DataMount(str(tmp_path)), DataMount(str(tmp_path / "missing"))], time.time()
+    mounts = [DataMount(str(tmp_path), "shop_data"), DataMount(str(tmp_path / "missing"), "shop_logs")]
+    now = time.time()
     assert not has_files_before(mounts, now + 3600)
     (tmp_path / "rows").touch()
     assert has_files_before(mounts, now + 3600)
     assert not has_files_before(mounts, now)
+
+
+@pytest.mark.parametrize("volume", ["shop_data", ""])
+def test_a_directory_with_settings_does_not_make_an_empty_database_older(tmp_path: Path, volume: str) -> None:
+    """As with ./init:/docker-entrypoint-initdb.d, which is copied to each host with the Compose file."""
+    init, backups, data = (tmp_path / name for name in ("init", "backups", "data"))
+    for directory in (init, backups):
+        directory.mkdir()
+    (init / "schema.sql").touch()
+    anonymous = DataMount(str(tmp_path / "new"), "0" * 64)
+    mounts = [DataMount(str(init)), DataMount(str(backups)), DataMount(str(data), volume), anonymous]
+    assert not has_files_before(mounts, time.time() + 3600)
+    data.mkdir()
+    (data / "rows").touch()
+    assert has_files_before(mounts, time.time() + 3600)
 
 
 def test_data_on_a_disk_that_is_not_mounted_is_not_deleted(tmp_path: Path) -> None:
