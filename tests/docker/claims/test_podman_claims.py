@@ -36,3 +36,14 @@ def test_a_second_start_is_refused_until_the_service_moves(lab: Lab) -> None:
     wait_until(
         lambda: second.short not in second.tulle("project", "ls"), what="the claim ends with the volume"
     )
+
+
+def test_another_projects_published_port_is_refused(lab: Lab) -> None:
+    host = lab.host(kind=podman.NewPodmanHost)
+    host.launch()
+    web = "--network", "tulle", "--label", "tulle.publish=8001"
+    host.start_container("shop_web_1", *web, *labels("shop", "web"))
+    wait_owners(host, host)
+    with pytest.raises(CommandFailed, match="port 8001/tcp of all hosts belongs to the project shop"):
+        host.start_container("staging_web_1", *web, *labels("staging", "web"))
+    host.podman("restart", "--time=0", "shop_web_1")

@@ -75,9 +75,12 @@ class PortOwnership:
             self.check.request()
 
     def refusal(self, container: ContainerInfo) -> str:
-        """Why a container must not start; "" if no other project has its ports."""
+        """Why a container must not start; "" if no other project has its ports. A container from before the
+        upgrade may serve other clients while it waits for a port, so it can restart."""
+        if container.id in self._pre_upgrade or not container.labels.own or self._is_connected(container):
+            return ""
         project = container.labels.project
-        for port in () if container.runs else self._ports_of(container):
+        for port in self._ports_of(container):
             if owner := self._other_owner(port, project):
                 return f"port {port} of all hosts belongs to the project {owner}; {_remedy(port, project)}"
         return ""
@@ -105,6 +108,11 @@ class PortOwnership:
             for record, port, backend in self._backends()
             if (owner := self._blocking(backend, record)) is not None
         ]
+
+    def _is_connected(self, container: ContainerInfo) -> bool:
+        """Whether it runs on a tulle network. A Podman container counts as running while it starts."""
+        record = self._channel.get(self._me, container.id) if container.runs else None
+        return record is not None and record.runs
 
     def _ports_of(self, container: ContainerInfo) -> list[Port]:
         """Empty if its label is invalid, which ``PublishLabels`` reports."""

@@ -109,6 +109,23 @@ def test_another_projects_port_is_refused_in_any_form(site: Site, project: str, 
     assert site.refusal("shop", label) == site.refusal(project, "443/udp,444") == ""
 
 
+def test_a_podman_container_is_refused_although_it_counts_as_running_while_it_starts(site: Site) -> None:
+    site.run(web("shop"))
+    site.describe(web("staging"))
+    assert "belongs to the project shop" in site.ownership.refusal(web("staging"))
+    site.run(web("staging"))
+    assert site.ownership.refusal(web("staging")) == "", "it can be connected to a further network"
+
+
+def test_a_container_from_before_the_upgrade_can_restart_and_waits(site: Site) -> None:
+    site.ownership = PortOwnership(site.rig.runner, site.rig.records, {web("staging").id})
+    site.run(web("shop"))
+    assert site.refusal("staging") == ""
+    site.run(web("staging"))
+    site.remove(web("shop"))
+    assert site.served_by() == ""
+
+
 def test_a_port_is_free_some_minutes_after_the_last_container_was_removed(site: Site) -> None:
     site.run(web("shop"))
     site.describe(web("shop", state=RunState.STOPPED))
