@@ -16,8 +16,8 @@ GENERIC_NAMES = frozenset(
         *("app", "application", "apps", "code", "current", "project", "repo", "server", "source", "src"),
         *("compose", "container", "containers", "docker", "docker-compose", "podman", "services", "stack"),
         *("config", "deploy", "deployment", "devops", "infra", "infrastructure", "ops"),
-        *("dev", "main", "prod", "production", "staging", "test"),
-        *("html", "opt", "root", "srv", "tmp", "web", "www"),
+        *("dev", "main", "master", "prod", "production", "staging", "test"),
+        *("backend", "frontend", "html", "opt", "root", "srv", "tmp", "web", "www"),
     }
 )
 """Directory names that say nothing about the project in them. Compose names a project after its directory."""
