@@ -5,6 +5,7 @@ from unittest.mock import Mock, patch
 
 from lab.namespace import Namespace
 from tulle.host.containers import port_redirect
+from tulle.host.containers.port_redirect_plan import Redirect
 from tulle.host.nftables import nft
 from tulle.host.nftables.nfnetlink import DELTABLE
 from tulle.networks.network import SHARED
@@ -12,7 +13,7 @@ from tulle.networks.port_ranges import port_ranges
 
 
 def test_only_an_existing_table_is_deleted(host: Namespace) -> None:
-    redirect = port_redirect.Redirect(1, 1, IPv4Address("172.18.0.2").packed, bytes(4), 0, bytes(6), 0)
+    redirect = Redirect(1, 1, IPv4Address("172.18.0.2").packed, bytes(4), 0, bytes(6), 0)
     endpoint = Mock(network=SHARED, addresses=[IPv4Interface("10.32.0.2/12")])
     subnet, ports = IPv4Network("172.18.0.0/16"), port_ranges([("tcp", 80)])
     with patch.object(nft, "send", wraps=nft.send) as send:

@@ -1,0 +1,212 @@
+"""Decides which steps give a container the redirect of its ``ports`` (``port_redirect``). It does no I/O."""
+
+from dataclasses import replace
+from enum import Enum, auto
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+import msgspec
+
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.requests import Request
+from tulle.host.netlink.values import Route
+
+ANY_LENGTH = 0xFFFFFFFF
+
+
+class Redirect(NamedTuple):
+    """The settings of a container's eBPF programs (``struct port_redirect``)."""
+
+    tulle_if: int  # the indexes of the container's two interfaces
+    gwbridge_if: int
+    address: bytes  # the container's address on docker_gwbridge
+    gateway: bytes  # the host's address there
+    max_length: int  # longer frames are not handed to ``tulle_if``
+    tulle_mac: bytes
+    gwbridge_veth: int  # the index of the host's end of ``gwbridge_if``
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    redirect: Redirect | None  # None if the container has no working interface on docker_gwbridge
+    bridge_mac: str
+    hide: bool  # whether to hide the address on docker_gwbridge
+    guard: bool  # whether to restrict that interface to replies
+    is_starting: bool = False  # the caller runs ``forget_early_clients`` later
+
+
+class TulleInterface(msgspec.Struct, frozen=True):
+    """A tulle interface in the container, and its program for replies."""
+
+    index: int
+    address: IPv4Address
+    has_program: bool = False
+    is_at_right_hook: bool = False
+    settings: Redirect | None = None
+
+
+class Sandbox(msgspec.Struct, frozen=True):
+    """The observed state of a container. Without a wanted redirect, only ``interfaces`` is read."""
+
+    interfaces: list[TulleInterface]  # the first serves the ports
+    former: Redirect | None = None  # the settings of the program on docker_gwbridge
+    default_routes: tuple[Route, ...] = ()  # of the main table
+    # The first tulle interface:
+    is_up: bool = True
+    mtu: int = 0
+    has_neighbour: bool = False  # the gateway's entry, which a link that goes down loses with its routes
+    # The interface on docker_gwbridge:
+    gwbridge_name: str = ""
+    gwbridge_mtu: int = 0
+    gwbridge_routes: tuple[
+        Route, ...
+    ] = ()  # those with a gateway, in any table, unless the address is hidden
+    has_arp_programs: bool = False
+    has_dnat: bool = False
+    can_disable_rp_filter: bool = False  # only if ``all`` is off, because the higher of both values applies
+
+    @property
+    def has_lost_interface(self) -> bool:
+        """Whether Docker has disconnected the tulle interface that had the ports."""
+        return self.former is not None and all(self.former.tulle_if != each.index for each in self.interfaces)
+
+    @property
+    def must_wait(self) -> bool:
+        """Whether the disconnected interface still has a default route that the container has set itself.
+
+        Docker calls the driver's ``Leave`` before it removes the interface (``sbLeave`` in moby 28's
+        libnetwork/endpoint.go). A second default route would leak traffic whenever the first gateway does not
+        answer ARP. Docker's event for the disconnect causes the next check.
+        """
+        if self.former is None or not self.has_lost_interface:
+            return False
+        index, gateway = self.former.tulle_if, str(IPv4Address(self.former.gateway))
+        return any(route.link == index and route.gateway != gateway for route in self.default_routes)
+
+
+class Action(Enum):
+    """The steps without arguments. UPDATE_GUARD to EXEMPT_REPLIES, and HIDE, skip what is already done."""
+
+    DISABLE_RP_FILTER = auto()
+    LOOSEN_RP_FILTER = auto()
+    ATTACH_REPLY_PROGRAMS = auto()
+    ATTACH_REQUEST_PROGRAM = auto()
+    ATTACH_ARP_PROGRAMS = auto()
+    UPDATE_GUARD = auto()
+    RESTRICT_IPV6_ROUTE = auto()
+    EXEMPT_REPLIES = auto()
+    HIDE = auto()
+    WRITE_DNAT = auto()
+    FORGET_EARLY_CLIENTS = auto()
+    VERIFY_REPLIES = auto()
+    REMOVE_DNAT = auto()
+
+
+class ChangeRoutes(msgspec.Struct, frozen=True):
+    requests: list[Request]
+
+
+class Reveal(msgspec.Struct, frozen=True):
+    """Let the container see its address on docker_gwbridge, and report why."""
+
+    cause: str
+    remedy: str
+
+
+class MarkAsSetUp(msgspec.Struct, frozen=True):
+    """Attach a reply program without settings, which only shows that ``set_up`` has run."""
+
+    index: int
+
+
+Step = Action | ChangeRoutes | Reveal | MarkAsSetUp
+
+
+def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
+    """The steps that redirect the ports to the first tulle interface, or that end the redirect."""
+    redirect = wanted.redirect
+    if redirect is None:
+        return _leave_to_bridge(sandbox) if sandbox.interfaces else []
+    # Strict mode would drop the host's ARP requests, as the route to the host uses tulle. Frames above
+    # ``max_length`` stay on docker_gwbridge, where any mode drops them if the interface has no address.
+    has_large_frames = redirect.max_length != ANY_LENGTH
+    is_off = has_large_frames and sandbox.can_disable_rp_filter
+    steps: list[Step] = [Action.DISABLE_RP_FILTER if is_off else Action.LOOSEN_RP_FILTER]
+    if sandbox.must_wait:
+        return steps
+    is_changed = sandbox.former != redirect
+    is_outdated = is_changed or not all(
+        each.is_at_right_hook and each.settings == redirect for each in sandbox.interfaces
+    )
+    if is_outdated:
+        steps.append(Action.ATTACH_REPLY_PROGRAMS)
+    # At other times the container, such as a VPN client, may have changed its routes on purpose.
+    moves_routes = (is_changed or not sandbox.has_neighbour) and sandbox.is_up
+    moved = _dockers_default_routes(sandbox, redirect) if moves_routes else []
+    if moves_routes:
+        steps.append(_move_routes(sandbox, redirect, wanted.bridge_mac, moved))
+    if is_outdated:
+        steps.append(Action.ATTACH_REQUEST_PROGRAM)
+    if not sandbox.has_arp_programs:
+        steps.append(Action.ATTACH_ARP_PROGRAMS)
+    steps += [Action.UPDATE_GUARD, *([Action.RESTRICT_IPV6_ROUTE] if wanted.guard else [])]
+    steps += [Action.EXEMPT_REPLIES, _visibility(sandbox, wanted, moved, has_large_frames and not is_off)]
+    if is_changed or not sandbox.has_arp_programs or not sandbox.has_dnat:
+        steps += [Action.WRITE_DNAT, *([] if wanted.is_starting else [Action.FORGET_EARLY_CLIENTS])]
+    return [*steps, Action.VERIFY_REPLIES]
+
+
+def _leave_to_bridge(sandbox: Sandbox) -> list[Step]:
+    """One of Docker's bridges has the ports, and Docker has replaced the default route."""
+    steps: list[Step] = []
+    for interface in sandbox.interfaces:
+        if interface.settings:
+            to_gateway = netlink.overriding_route(interface.index, IPv4Address(interface.settings.gateway))
+            steps.append(ChangeRoutes([netlink.route_removal(to_gateway)]))
+        if not interface.has_program:
+            steps.append(MarkAsSetUp(interface.index))
+    return [*steps, Action.REMOVE_DNAT]
+
+
+def _dockers_default_routes(sandbox: Sandbox, redirect: Redirect) -> list[Route]:
+    """The default routes to Docker's gateway that are not on the right interface yet."""
+    gateway = str(IPv4Address(redirect.gateway))
+    return [
+        each for each in sandbox.default_routes if each.gateway == gateway and each.link != redirect.tulle_if
+    ]
+
+
+def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, moved: list[Route]) -> ChangeRoutes:
+    """Move Docker's gateway to the tulle interface: from another, or from a tulle interface that is gone.
+
+    A default route that the container has replaced or deleted stays so. The route to the gateway is not in
+    the main table, where it would keep Docker from connecting the container to docker_gwbridge again.
+    """
+    index, gateway = redirect.tulle_if, IPv4Address(redirect.gateway)
+    to_gateway, source = netlink.overriding_route(index, gateway), str(sandbox.interfaces[0].address)
+    requests = [
+        netlink.permanent_neighbour(index, gateway, bridge_mac),
+        replace(to_gateway, attributes=[*to_gateway.attributes, ("RTA_PREFSRC", source)]),
+        *(netlink.route_removal(netlink.main_default_route(route.link, gateway)) for route in moved),
+    ]
+    if moved or sandbox.has_lost_interface:
+        default = netlink.main_default_route(index, gateway)
+        if sandbox.gwbridge_mtu < sandbox.mtu:  # replies must fit both, because a redirect does not fragment
+            mtu = "RTA_METRICS", {"attrs": [("RTAX_MTU", sandbox.gwbridge_mtu)]}
+            default = replace(default, attributes=[*default.attributes, mtu])
+        requests.append(default)
+    return ChangeRoutes(requests)
+
+
+def _visibility(sandbox: Sandbox, wanted: Wanted, moved: list[Route], needs_address: bool) -> Step:
+    if not wanted.hide:
+        return Reveal("Docker needs it to restore the container", "start Docker")
+    if needs_address:
+        return Reveal(
+            "before Linux 5.12, its rp_filter needs that address",
+            "create it with `--sysctl net.ipv4.conf.all.rp_filter=0`, or upgrade the kernel",
+        )
+    # A link loses its routes with its last address. The removals match only routes of Docker's protocol.
+    if any(route not in moved or route.protocol != netlink.PROTO_BOOT for route in sandbox.gwbridge_routes):
+        cause = f"it has added a route through {sandbox.gwbridge_name}"
+        return Reveal(cause, "move that route to its tulle interface")
+    return Action.HIDE
