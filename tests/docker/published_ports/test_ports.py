@@ -228,8 +228,9 @@ def test_the_limits_of_host_access(boxes: dict[str, Box], client: Namespace) -> 
     assert "reaches its own containers" in wait_until(lambda: host.tulle("trace", host.short, box.name))
     host.tulle("policy", "add", box.name, "nobody-else")
     wait_until(lambda: not is_reached(), what="policy applies")
-    wait_served(box, client)
+    wait_until(lambda: not box.sees(client), what="policy applies to the clients of its ports")
     host.tulle("policy", "reset", box.name)
+    wait_served(box, client)
 
 
 def test_the_default_gateway_offers_no_more_than_the_host(boxes: dict[str, Box]) -> None:
