@@ -28,6 +28,9 @@ def test_from_the_package_to_a_ping_by_name(
             assert "on the first host: tulle init" in said
             assert "tulle enable" not in said
             machine.sh(f"tulle {'join' if peer else 'init'} --unauthenticated {peer}")
+        manual = "/usr/share/doc/tulle/docs"
+        one.sh(f"cd {manual} && ls index.md images/map.png examples/playbook.yaml ../CHANGELOG.md")
+        assert f"{manual}/index.md" in one.sh("zcat /usr/share/man/man1/tulle.1.gz").stdout
         connect_containers(one, two)
         assert one.sh("weave dns-lookup web").stdout == one.sh("tulle dns lookup web").stdout != ""
         stack = one.sh("grep -F '[stack]' /proc/$(systemctl show --value --property=MainPID tulle)/maps")
