@@ -60,7 +60,6 @@ def install(
     peers: tuple[str, ...],
     invitation: str | None,
     shared: Mapping[str, str | None],
-    cni: bool | None = None,
     unauthenticated: bool = False,
 ) -> None:
     """Store these settings, and start or restart the service, now and at boot. Raises UserError.
@@ -85,17 +84,12 @@ def install(
             "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; after"
             " that, use `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`"
         )
-    changes = _changed_settings(peers, cni, invitation, given)
+    changes = _changed_settings(peers, invitation, given)
     service_settings.checked_content(changes)
     if systemctl.is_masked(UNIT):
         raise UserError(MASKED)
     if not session.client.is_running():
         refuse_unusable_state(state_dir_of(session), has_bridge(session))
-    if invitation is not None and is_unauthenticated(session):  # a join token alone does not make it leave
-        raise UserError(
-            "this host is in an unauthenticated cluster already: `tulle join --invitation TOKEN ADDRESS...`"
-            " moves it to the other cluster, and its containers stay connected"
-        )
     program = _own_executable()
     _require_visible_to_service(program)
     installed = _executable_of_unit()  # what the service starts so far
@@ -108,7 +102,7 @@ def install(
             replace_file(WRITTEN_UNITS / name, with_checksum(units[name].encode()), 0o644)
     elif installed != program:  # units left by another installation would hide the package's units
         _remove_written_units()
-    InstalledFiles("tulle", cni).install_plugins()
+    InstalledFiles("tulle").install_plugins()
     if changes:
         change_settings(changes)
     # 3. Start the responder for Docker, and the service.
@@ -291,11 +285,10 @@ def units_for(program: str) -> dict[str, str]:
 
 
 def _changed_settings(
-    peers: tuple[str, ...], cni: bool | None, invitation: str | None, shared: Mapping[str, str]
+    peers: tuple[str, ...], invitation: str | None, shared: Mapping[str, str]
 ) -> dict[str, str | None]:
     """What ``install`` writes into the settings file; other settings stay."""
-    options = shared if cni is None else {**shared, "cni": str(int(cni))}
-    changes = changed_variables(service_settings.variables(), options)
+    changes = changed_variables(service_settings.variables(), shared)
     if peers:
         changes["TULLE_PEERS"] = " ".join(peers)
     if invitation is not None:

@@ -11,7 +11,7 @@ from tulle.cli.flags import shared_options, unauthenticated_option
 from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.service.service_options import current_options
 from tulle.cli.session import Session, inform, json_option, note, pass_session, say_result, text_output
-from tulle.cli.setup.admission import UNAUTHENTICATED, wait_for_admission
+from tulle.cli.setup.admission import UNAUTHENTICATED
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 
@@ -80,26 +80,13 @@ def down(session: Session, as_json: bool) -> None:
 
 
 @click.command()
-@click.option("--invitation", metavar="TOKEN", help="Use a join token; `host invite` prints the command.")
 @unauthenticated_option
 @shared_options
 @click.argument("peers", nargs=-1, metavar="[ADDRESS...]")
-@click.option(
-    "--cni/--no-cni",
-    default=None,
-    help="Offer the networks to containerd, nerdctl, Nomad, CRI-O and Podman 4, or remove them.",
-)
 @json_option()
 @pass_session
 def enable(
-    session: Session,
-    /,
-    peers: tuple[str, ...],
-    cni: bool | None,
-    invitation: str | None,
-    unauthenticated: bool,
-    as_json: bool,
-    **shared: str | None,
+    session: Session, /, peers: tuple[str, ...], unauthenticated: bool, as_json: bool, **shared: str | None
 ) -> None:
     """Install and start the service, now and at boot. Use `init`, `join`, `set` and `up` instead.
 
@@ -107,24 +94,11 @@ def enable(
     settings there stay.
     """
     service.adopt_settings(session)
-    if invitation is not None:
-        from tulle.cli.setup.cluster_options import Credentials, if_reachable, without_defaults
-        from tulle.membership.invitation import bare_token
-
-        invitation = bare_token(invitation)
-        shared |= without_defaults(
-            if_reachable(shared, peers, Credentials(None, invitation), service_settings.variables())
-        )
     # In an unauthenticated cluster, 0.15's `host add` writes only the peers, and gives no argument.
-    elif not peers:
+    if not peers:
         has_peers = bool(service_settings.variables().get("TULLE_PEERS"))
         unauthenticated |= has_peers and not service_settings.has_credentials()
-    service.install(session, peers, invitation, shared, cni, unauthenticated)
-    if invitation is not None:
-        if reason := wait_for_admission(session):
-            note(f"no host has admitted this host yet, and the daemon keeps trying: {reason}")
-        else:
-            service_settings.change_settings({"TULLE_INVITATION": None})
+    service.install(session, peers, None, shared, unauthenticated)
     _print_running(session, as_json)
 
 

@@ -1,4 +1,4 @@
-"""``enable`` and ``disable``: what they write, and what they say where they cannot work."""
+"""The commands for the service: what they write, and what they say where they cannot work."""
 
 import errno
 import json
@@ -16,7 +16,7 @@ from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
 from tulle.cli.service import service, service_settings, systemctl
 from tulle.cli.service.settings_file import read_settings
-from tulle.cli.setup import service_commands
+from tulle.cli.session import Session
 from tulle.errors import UserError
 from tulle.features.membership.joining import trusted_subnets_record
 from tulle.host import kernel_features
@@ -176,11 +176,9 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     cat = f"[Service]\nExecStart={other} launch\n"
     monkeypatch.setattr(systemctl, "run", answering(cat, failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
-    assert run(TULLE, ["enable", "192.0.2.1", "--cni"]) == 0, capsys.readouterr().err
+    assert run(TULLE, ["enable", "192.0.2.1"]) == 0, capsys.readouterr().err
     assert f"ExecStart={service._own_executable()} daemon run" in (machine / "tulle.service").read_text()
-    assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1", "TULLE_CNI": "1"}
-    assert run(TULLE, ["enable", "--no-cni"]) == 0, capsys.readouterr().err
-    assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1", "TULLE_CNI": "0"}
+    assert service_settings.variables() == {"TULLE_PEERS": "192.0.2.1"}
 
 
 def test_a_machine_that_cannot_run_the_daemon(
@@ -203,34 +201,18 @@ def answering(text: str, failing: tuple[str, ...] = ()) -> Callable[..., object]
     return lambda *words: subprocess.CompletedProcess(words, int(words[0] in failing), text, "")
 
 
-def test_an_invited_host_needs_no_other_password(
-    machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """What ``invite`` prints is all that a new host has to know, and the join token is removed when used."""
-    monkeypatch.setattr(systemctl, "SYSTEMD", machine)
-    monkeypatch.setattr(systemctl, "run", answering(""))
-    monkeypatch.setattr(kernel_features, "_missing", list)
-    monkeypatch.setattr(service_commands, "wait_for_admission", lambda _: "no response")
-    (machine / "default").write_text('TULLE_PASSWORD="old"\nTULLE_MTU="1400"\n')
+def test_an_invited_host_needs_no_other_password(systemd: Path) -> None:
+    systemd.write_text('TULLE_PASSWORD="old"\nTULLE_MTU="1400"\n')
     invitation = Invitation(PeerName(1), bytes(32), bytes(16)).token()
-    words = [
-        "--invitation",
-        invitation,
-        "--mtu",
-        "9000",
-        "--ipalloc-range",
-        "",
-        "192.0.2.1",
-        "192.0.2.2:7000",
-    ]
-    assert run(TULLE, ["enable", *words]) == 0, capsys.readouterr().err
-    assert (machine / "default").read_text().splitlines() == [
+    options = {"mtu": "9000", "ipalloc_range": ""}
+    service.install(Session(TULLE), ("192.0.2.1", "192.0.2.2:7000"), invitation, options)
+    assert systemd.read_text().splitlines() == [
         'TULLE_MTU="9000"',
         "TULLE_OPTIONS=\"--ipalloc-range ''\"",
         'TULLE_PEERS="192.0.2.1 192.0.2.2:7000"',
         f'TULLE_INVITATION="{invitation}"',
     ]
-    assert run(TULLE, ["enable", "--invitation", "tulle1x", "192.0.2.1"]) == 2
+    assert run(TULLE, ["join", "--invitation", "tulle1x", "192.0.2.1"]) == 2
     assert run(TULLE, ["enable", "--mtu", "wide"]) == 2
 
 
@@ -490,24 +472,22 @@ def test_an_unusable_backup_enables_no_service(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["join", "enable"])
 @pytest.mark.parametrize("saved", ["{}\r", "\ufeff{}\r\n", " '{}'\n"], ids=repr)
 def test_a_join_token_from_a_windows_file_works(
-    systemd: Path, monkeypatch: pytest.MonkeyPatch, command: str, saved: str
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, saved: str
 ) -> None:
     stored = []
     monkeypatch.setattr(
         systemctl, "restart", lambda: stored.append(service_settings.variables()["TULLE_INVITATION"])
     )
-    monkeypatch.setattr(service_commands, "wait_for_admission", lambda _: "")
     monkeypatch.setattr("tulle.cli.setup.new_host.wait_for_admission", lambda _: "")
     monkeypatch.setattr("tulle.cli.setup.new_host.DEFAULT_STATE_DIR", str(systemd.with_name("state")))
     token = Invitation(PeerName(1), bytes(32), bytes(16)).token()
-    assert run(TULLE, [command, "--invitation", saved.format(token), "192.0.2.1"]) == 0
+    assert run(TULLE, ["join", "--invitation", saved.format(token), "192.0.2.1"]) == 0
     assert stored == [token]
 
 
-@pytest.mark.parametrize("words", [["join"], ["enable"], ["daemon", "run"]], ids=" ".join)
+@pytest.mark.parametrize("words", [["join"], ["daemon", "run"]], ids=" ".join)
 @pytest.mark.parametrize("empty", ["", "\r"], ids=repr)
 def test_an_empty_join_token_is_called_empty(
     systemd: Path, capsys: pytest.CaptureFixture[str], words: list[str], empty: str
@@ -640,10 +620,14 @@ def test_set_refuses_an_option_that_contradicts_the_peers(systemd: Path) -> None
     assert run(TULLE, ["set", "--resume", "--unset", "peers"]) == 0
 
 
-def test_enable_turns_off_cni_in_the_options_too(systemd: Path) -> None:
-    systemd.write_text('TULLE_OPTIONS="--cni"\n')
-    assert run(TULLE, ["enable", "--no-cni"]) == 0
-    assert service_settings.variables() == {"TULLE_OPTIONS": "", "TULLE_CNI": "0"}
+@pytest.mark.parametrize(
+    ("option", "advice"), [("--invitation", "`tulle join --invitation"), ("--cni", "`tulle set --cni`")]
+)
+def test_a_removed_option_of_enable_names_its_successor(
+    systemd: Path, capsys: pytest.CaptureFixture[str], option: str, advice: str
+) -> None:
+    assert run(TULLE, ["enable", option]) == 2
+    assert advice in capsys.readouterr().err
 
 
 def test_set_replaces_options_that_span_lines(systemd: Path) -> None:
