@@ -10,8 +10,6 @@ COPIED_KEY = (
     " until then"
 )
 
-UPGRADE = "run `tulle host upgrade root@HOST`"
-
 START = "`tulle up`, or without systemd with your `tulle daemon run` command"
 """How to start the daemon of another host."""
 

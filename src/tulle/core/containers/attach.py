@@ -58,7 +58,7 @@ class Containers(AttachmentReconciler):
             before = self.attachments.get(ref.id, network)
             if before is not None and request.engine.routed:  # Podman and CNI; users may attach again
                 shown = request.network or "tulle"
-                raise UserError(f"the container is on the network {shown} already", 409, Kind.EXISTS)
+                raise UserError(f"the container is on the network {shown} already", 409)
             if before is None and network.isolated:
                 others = (each.network for each in self.endpoints.of(ref.id) if each.network.isolated)
                 connected = {other.range: other for other in others if other.name != network.name}

@@ -1,9 +1,8 @@
 """The protocol of one connection of a host with a key, without I/O.
 
-Both ends send "weave", the lowest and highest supported version, and a public key. Weave Net and older
-versions of tulle read this as version 2. If the other end supports only version 2, ``WeaveSession`` is used.
-Otherwise the hosts authenticate each other (``Handshake``). The messages after that are the same in both
-versions.
+Both ends send "weave", the lowest and highest supported version, and a public key. Weave Net reads this as
+version 2. If the other end supports only version 2, ``WeaveSession`` is used. Otherwise the hosts
+authenticate each other (``Handshake``). The messages after that are the same in both versions.
 
 In version 2, each end sends a message that is encrypted with the password, and this allows an attacker to
 test guesses. Weave Net sends it immediately. This end first waits for the message of the

@@ -2,8 +2,8 @@
 
 Each end makes a key pair (X25519) and sends the public key over the mesh. The keys are derived (HKDF with
 SHA-256, RFC 5869) from the shared secret, both public keys, both peer IDs, and an authentication secret: a
-secret derived from the host keys, or the cluster's password if there is one. So a relay that forwards the
-public keys can neither compute the secret nor impersonate an end.
+secret derived from the host keys. So a relay that forwards the public keys can neither compute the secret nor
+impersonate an end.
 """
 
 from hashlib import sha256

@@ -27,8 +27,8 @@ MAX_CANDIDATES = 16
 _HEAD = struct.Struct(">BBQ")
 _CANDIDATES = {
     IPV4_ONLY: (struct.Struct(">B4sH"), 8),
-    BOTH_FAMILIES: (struct.Struct(">B16sH"), 16),
-    SIGNED: (struct.Struct(">B16sH"), 16),
+    BOTH_FAMILIES: (struct.Struct(">B16sH"), MAX_CANDIDATES),
+    SIGNED: (struct.Struct(">B16sH"), MAX_CANDIDATES),
 }
 """The layout of a candidate, and their maximum number, by version."""
 
