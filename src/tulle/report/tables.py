@@ -86,7 +86,7 @@ def sections(report: Report, as_weave_net: bool = False) -> str:
         found.append(
             [
                 ("Service", "ipam"),
-                ("Status", ipam_status(report)),
+                ("Status", ipam_status(report, as_weave_net)),
                 ("Range", report.ipam.range),
                 ("DefaultSubnet", report.ipam.default_subnet),
             ]

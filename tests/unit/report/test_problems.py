@@ -27,7 +27,7 @@ from tulle.report.schema import (
     Report,
     UnreachableReport,
 )
-from tulle.report.tables import status
+from tulle.report.tables import sections, status
 
 
 def find_problems(report: Report) -> list[Problem]:
@@ -86,7 +86,7 @@ STATES: list[tuple[dict[str, Any], str]] = [
 
 @pytest.mark.parametrize(("changes", "text"), STATES)
 def test_the_state_of_allocation_has_weave_nets_wording(changes: dict[str, Any], text: str) -> None:
-    assert ipam_status(with_ipam(**changes)) == text
+    assert ipam_status(with_ipam(**changes), as_weave_net=True) == text
 
 
 def test_a_waiting_allocation_reports_the_unreachable_owner() -> None:
@@ -521,3 +521,10 @@ def test_an_unneeded_seed_is_no_problem(unneeded: bool) -> None:
     attempt = replace(lost("", DialFailure.SILENT, "timed out"), unneeded=unneeded)
     report = replace(report, router=replace(report.router, connections=[attempt]))
     assert (Code.CONNECTION_DOWN in {problem.code for problem in find_problems(report)}) != unneeded
+
+
+def test_only_weave_is_advised_weave_nets_command() -> None:
+    report = with_ipam(entries=[entry("02:00:00:00:00:09", known=False)], pending_allocates=["c1"])
+    for text in (sections(report), waiting_for(report)):
+        assert "use `tulle host rm` if they are dead" in text
+    assert "use 'rmpeer' if they are dead" in sections(report, as_weave_net=True)
