@@ -7,19 +7,23 @@ from pathlib import Path
 from lab.lab import Lab
 from lab.nat import Kind, Nat
 
-_GUIDE = Path(__file__).parents[2] / "docs/kubernetes-nat.md"
+_PAGE = Path(__file__).parents[2] / "docs/kubernetes.md"
+
+
+def _guide() -> str:
+    return _PAGE.read_text().partition("\n## Nodes behind NAT\n")[2].partition("\n## ")[0]
 
 
 def guide_commands(containing: str) -> str:
     """The one shell block of the guide that has this text."""
-    blocks = re.findall(r"```sh\n(.*?) *```", _GUIDE.read_text(), re.DOTALL)
+    blocks = re.findall(r"```sh\n(.*?) *```", _guide(), re.DOTALL)
     (block,) = (block for block in blocks if containing in block)
     return textwrap.dedent(block)
 
 
 def guide_firewall() -> str:
     """nftables rules that admit only replies, and the ports of the guide's first step."""
-    (step,) = re.findall(r"^1\. .*", _GUIDE.read_text(), re.MULTILINE)
+    (step,) = re.findall(r"^1\. .*", _guide(), re.MULTILINE)
     ports = [f"{protocol} dport {port} accept" for port, protocol in re.findall(r"(\d+)/(tcp|udp)", step)]
     return "; ".join(["ct state established,related accept", *ports, "drop"])
 

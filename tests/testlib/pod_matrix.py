@@ -1,7 +1,7 @@
 """Which packets may arrive in a Kubernetes cluster, at every address that its kernels list.
 
 The expectation is NetworkPolicy's specification (``policy_model``) and the table "Policy rules" in
-docs/reference/kubernetes.md. It shares no code with tulle.
+docs/kubernetes.md. It shares no code with tulle.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

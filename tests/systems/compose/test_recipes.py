@@ -172,7 +172,7 @@ def test_a_second_traefik_is_no_problem(cluster: list[Engine]) -> None:
 def test_kamals_commands(cluster: list[Engine]) -> None:
     """As in lib/kamal/commands of Kamal 2.12. Its proxy gets a container's short ID as the target."""
     first, second = cluster
-    type_command(first, first.host.directory, block("deployment-tools.md", "Kamal"))
+    type_command(first, first.host.directory, block("deploy.md", "Kamal"))
     server = SERVER["command"].split()
     for engine in cluster:
         engine.wait_network("kamal")
@@ -199,7 +199,7 @@ def test_komodos_commands(cluster: list[Engine]) -> None:
 
 def test_coolifys_commands(cluster: list[Engine]) -> None:
     """As in StandaloneDocker.php and ApplicationDeploymentJob.php of Coolify 4.3."""
-    type_command(cluster[0], cluster[0].host.directory, block("deployment-tools.md", "Coolify"))
+    type_command(cluster[0], cluster[0].host.directory, block("deploy.md", "Coolify"))
     for engine, uuid in zip(cluster, ("database1", "application1"), strict=True):
         engine.docker("network", "create", "--attachable", "coolify")
         engine.run("coolify-proxy", options=["--network=coolify", "--publish=8082:80"])

@@ -24,8 +24,8 @@ _MOUNTS = {
 }
 
 
-def shell_blocks(heading: str) -> list[str]:
-    section = (ROOT / "docs/kubernetes.md").read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
+def shell_blocks(page: str, heading: str) -> list[str]:
+    section = (ROOT / "docs" / page).read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
     return [textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?) *```", section, re.DOTALL)]
 
 
@@ -82,7 +82,7 @@ def check_pods(pods: list[Pod]) -> None:
 
 
 def migrate(cluster: Cluster, manifest: str, cleanup: contextlib.ExitStack) -> None:
-    prepare, install, drain, resume, finish = shell_blocks("From Weave Net")
+    prepare, install, drain, resume, finish = shell_blocks("migrate.md", "Kubernetes from Weave Net")
     pods = [start_server(cluster, cleanup, f"old-{node.short}", node) for node in cluster.nodes]
     check_pods(pods)
     (cluster.directory / "tulle.yaml").write_text(manifest)
@@ -106,7 +106,7 @@ def migrate(cluster: Cluster, manifest: str, cleanup: contextlib.ExitStack) -> N
 
 
 def uninstall(cluster: Cluster) -> None:
-    in_cluster, on_node = shell_blocks("Uninstall")
+    in_cluster, on_node = shell_blocks("kubernetes.md", "Uninstall")
     cluster.shell(in_cluster)
     node = cluster.nodes[1]
     daemons = "/api/v1/namespaces/kube-system/pods?labelSelector=name%3Dtulle"

@@ -143,7 +143,8 @@ def install_policy_and_ingress(cluster: Cluster) -> None:
 def migrate(
     cluster: Cluster, traffic: Traffic, subnets: dict[Node, str], flanneld: contextlib.ExitStack
 ) -> None:
-    blocks = re.findall(r"```sh\n(.*?) *```", (ROOT / "docs/flannel.md").read_text(), re.DOTALL)
+    section = (ROOT / "docs/migrate.md").read_text().partition("\n## Kubernetes from flannel\n")[2]
+    blocks = re.findall(r"```sh\n(.*?) *```", section.partition("\n## ")[0], re.DOTALL)
     install, move, status, clean_up, finish = map(textwrap.dedent, blocks)
     first, second, third = cluster.nodes
     with traffic.open_connection():
