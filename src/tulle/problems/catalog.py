@@ -317,12 +317,12 @@ class Code(Enum):
     REMOVAL_BLOCKED = (
         Severity.WARNING,
         "Ephemeral hosts that are gone keep their addresses, because a permanent host cannot confirm it.",
-        "Start or upgrade the permanent host. If it is gone for good, run `tulle host rm --force HOST`.",
+        "Start the permanent host. If it is gone for good, run `tulle host rm --force HOST`.",
     )
     EPHEMERAL_UNSUPPORTED = (
         Severity.WARNING,
         "A permanent host does not support ephemeral hosts, so its containers may not reach theirs.",
-        "Upgrade the permanent host, and leave address allocation on.",
+        "Turn address allocation on there.",
     )
     TOKEN_EXPIRING = (
         Severity.WARNING,
