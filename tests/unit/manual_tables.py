@@ -99,7 +99,8 @@ def _metrics(_present: Rows) -> Rows:
 
 
 TABLES: dict[str, tuple[str, Callable[[Rows], Rows]]] = {
-    "reference/limits.md": ("| Area | Limit | Value | At the limit |", _limits),
+    "reference/platforms.md": ("| Area | Limit | Value | At the limit |", _limits),
+    "dev/limits.md": ("| Area | Limit | Value | At the limit |", _limits),
     "reference/metrics.md": ("| Metric | Labels | Meaning |", _metrics),
 }
 """For each page, the header of its table, and the function that makes the new rows from the present rows."""

@@ -192,3 +192,13 @@ def test_the_pages_link_to_all_example_files() -> None:
     """Other tests run the files."""
     linked = {name for page in PAGES for name in re.findall(r"examples/([\w.-]+)\)", prose(page))}
     assert {file.name for file in (ROOT / "docs" / "examples").glob("*.*")} == linked
+
+
+def test_the_readme_is_short() -> None:
+    assert len((ROOT / "README.md").read_text().split()) <= 800
+
+
+def test_warnings_are_rare_enough_to_be_read() -> None:
+    """Before you add one, try to change the default that makes it necessary."""
+    warnings = [line for page in PAGES for line in prose(page).splitlines() if line.startswith("> **")]
+    assert 0 < len(warnings) <= 12

@@ -37,7 +37,7 @@ from tulle.resources.kubernetes import KeyValues, Node
 
 LABEL = "tulle/migration"
 ON_FLANNEL, ON_TULLE, CLEANUP = _STAGES = "flannel", "tulle", "cleanup"
-GUIDE = '"Migrate from flannel" in the manual'
+GUIDE = '"Kubernetes from flannel" in the manual'
 _INTERVAL, _SHORT_INTERVAL = 300.0, 5.0
 """Seconds between two checks, without and with a migration or leftovers."""
 _MAX_PREFIX_LENGTH = 29  # of the smallest block that tulle uses

@@ -35,7 +35,7 @@ ACCEPTED = (
     ),
     Difference(
         rf"{_FILTERED_ROUTER}|app\d@{BRIDGE_NETWORK} to outside at vxlan/4: nothing / .*",
-        "reference/security.md",
+        "dev/cluster.md",
         "replies from port 6784 of any machine look forged",
         cause=_FILTERED_ROUTER,
     ),

@@ -9,7 +9,7 @@ class FurnishedModel(Model):
     cluster: FurnishedCluster
 
     def changing_networks(self) -> set[str]:
-        """Also networks that got a subnet on each side of a partition, as reference/networks.md says of "a
+        """Also networks that got a subnet on each side of a partition, as docs/dev/docker.md says of "a
         route to all of 10.0.0.0/8". `status` must still report these splits."""
         splits = split_networks(self.containers) & self.cluster.chosen_in_partition
         return super().changing_networks() | splits
