@@ -104,3 +104,14 @@ def test_join_says_if_the_host_has_none_of_the_addresses(lab: Lab) -> None:
     assert joined.stderr.count("published ports open only on 127.0.0.1") == 1
     assert str(first.address) in provoked(Code.PORTS_LOOPBACK_ONLY, new.report())
     assert "127.0.0.1" not in first.view("status")
+
+
+def test_a_host_that_first_starts_in_a_partition_gets_the_limits_later(lab: Lab) -> None:
+    first, new = lab.make_hosts(2)
+    first.launch("--published-addresses", f"{first.address}/32")
+    lab.partition([first], [new])
+    new.begin_launch(first, token=first.invite())
+    new.wait_ready()
+    lab.heal()
+    wait_until(lambda: "published ports open only on 127.0.0.1" in new.try_tulle("status").stdout)
+    lab.wait_connected([first, new])

@@ -34,7 +34,13 @@ def wait_for_admission(session: Session) -> str:
     show_step("waiting for a host of the cluster to admit this host")
     shown = False
     while True:
-        report = session.client.get_json("report")
+        try:
+            report = session.client.get_json("report")
+        except UserError:  # the daemon restarts if it learns the cluster's options only now
+            if time.monotonic() - started > TIMEOUT:
+                raise
+            time.sleep(_PAUSE)
+            continue
         router = report["Router"]
         connections = router["Connections"] or ()
         is_connected = any(connection["State"] in _CONNECTED for connection in connections)

@@ -3,6 +3,10 @@
 When a host first starts, or moves to another cluster, it asks its peers for their values. If it has no peers,
 or none responds, it gets those of a new cluster. A flag always takes precedence.
 
+A join token proves that the cluster exists. So if no peer responds to a host with a token, its record is
+*provisional*, and the first host that it connects to decides. With only a password, this host may be the
+cluster's first, and must not take the limits of a later one.
+
 A host without the record was upgraded from 0.15, or is a Kubernetes node. It keeps the values of
 ``LaunchOptions``, which a peer also means if it announces none.
 """
@@ -28,6 +32,7 @@ log = logging.getLogger(__name__)
 
 NEW_CLUSTER = {"container_ipv6": ON_REQUEST, "weave_net_peers": REFUSE}
 _KIND, _KEY = "daemon", "inherited-options"
+_PROVISIONAL = "provisional"
 _ASKING_TIME = 8.0
 """Seconds after which no further peer is asked, because the start waits for the answer."""
 _DOCKER_TIMEOUT = 3.0
@@ -73,7 +78,28 @@ def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchO
 async def inherit(options: LaunchOptions, password: bytes | None) -> Record:
     """The record for a host that enters a cluster. ``password``: None with a join token, or without any."""
     peers = [*options.peers, *(await _swarm_managers(options) if options.plugin_v2 else ())]
-    values = await asyncio.to_thread(_ask_peers, peers, options, password)
+    return _record(await asyncio.to_thread(_ask_peers, peers, options, password), options)
+
+
+def is_provisional(records: Sequence[Record]) -> bool:
+    return _PROVISIONAL in msgspec.json.decode(next(saved_values(records, _KIND, _KEY), b"{}"))
+
+
+def final_record(options: LaunchOptions, cluster_options: str) -> Record | None:
+    """What replaces a provisional record, from a neighbour's handshake; None if that has no valid options."""
+    try:
+        announced = msgspec.json.decode(cluster_options, type=dict[str, str])
+        _parsed(announced)
+    except (msgspec.MsgspecError, UserError):
+        return None
+    return _record({field: text for field, text in announced.items() if field in INHERITED}, options)
+
+
+def has_same_values(record: Record, records: Sequence[Record]) -> bool:
+    return _decoded(record.value) == _decoded(next(saved_values(records, _KIND, _KEY)))
+
+
+def _record(values: dict[str, str], options: LaunchOptions) -> Record:
     for field in options.given.intersection(INHERITED):
         if field in NEW_CLUSTER:  # a supervisor may omit the flag of `init` later
             values[field] = getattr(options, field)
@@ -99,7 +125,7 @@ def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | N
             fallback["weave_net_peers"] = ALLOW  # this host is replacing Weave Net
         if time.monotonic() > deadline:
             break
-    return fallback
+    return fallback | {_PROVISIONAL: "true"} if options.invitation is not None else fallback
 
 
 async def _swarm_managers(options: LaunchOptions) -> list[str]:

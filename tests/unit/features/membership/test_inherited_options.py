@@ -1,6 +1,8 @@
 """Which defaults a new host stores, depending on what its peers answer."""
 
+import json
 from dataclasses import replace
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -9,6 +11,8 @@ from tulle.config.shared_options import INHERITED
 from tulle.features.membership import inherited_options
 from tulle.features.membership.cluster_query import Answer
 from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, to_pass_on, with_inherited
+from tulle.features.membership.joining import Move
+from tulle.features.membership.late_inheritance import LateInheritance
 from tulle.host.state.store import Record
 
 pytestmark = pytest.mark.gate
@@ -84,3 +88,35 @@ async def test_a_damaged_record_opens_nothing() -> None:
     assert INHERITED_RECORD.substitute is not None
     repaired = damaged._replace(value=INHERITED_RECORD.substitute(damaged))
     assert values(repaired) == NEW | {"published_addresses": "127.0.0.1/32"}
+
+
+async def connected_later(announced: dict[str, str], has_token: bool) -> tuple[Record, bool]:
+    """A host's record after it has connected to a peer that was down at first, and whether it restarts."""
+    options = LaunchOptions(peers=("down",), invitation=MagicMock() if has_token else None)
+    core, move, restart = (
+        MagicMock(options=options, records=[await inherit(options, None)]),
+        Move(),
+        MagicMock(),
+    )
+    core.runner.node.mesh.links.return_value = [
+        MagicMock(cluster_options=text)
+        for text in ("", json.dumps(ANSWERS["garbled"]), json.dumps(announced))
+    ]
+    LateInheritance(core, move, restart).start()
+    saves = move.next([]) if move.next else [call.args[0] for call in core.runner.node.keep.call_args_list]
+    record = Record(saves[0].kind, saves[0].key, saves[0].value or b"") if saves else core.records[0]
+    assert not inherited_options.is_provisional([record])
+    return record, restart.called
+
+
+@pytest.mark.parametrize(("announced", "restarts"), [(NEW | LIMITS, True), ({}, True), (NEW, False)])
+async def test_a_host_with_a_token_inherits_when_its_peer_becomes_reachable(
+    announced: dict[str, str], restarts: bool
+) -> None:
+    record, has_restarted = await connected_later(announced, has_token=True)
+    assert (values(record), has_restarted) == (announced, restarts)
+
+
+async def test_a_host_that_may_be_the_first_takes_no_limits_from_a_later_one() -> None:
+    record, has_restarted = await connected_later(NEW | LIMITS, has_token=False)
+    assert (values(record), has_restarted) == (NEW, False)
