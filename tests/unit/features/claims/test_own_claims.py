@@ -14,6 +14,7 @@ from tulle.core.node.runner import now
 from tulle.features.claims import own_claims
 from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.own_claims import OwnClaims
+from tulle.features.claims.refusals import data_elsewhere
 from tulle.features.claims.subjects import Subject
 from tulle.host.containers.local_data import DataMount, locate
 from tulle.mesh.peername import PeerName
@@ -38,6 +39,7 @@ class Site:
         data.mkdir()
         self.rig, self.data, self.passes = RecordsRig(), data, 0
         self.rig.node.hosts = MagicMock(me=ME)
+        self.rig.node.hosts.__getitem__.return_value.name = "h2"
         self.ledger, self.tasks = Ledger(self.rig.node), list[asyncio.Task[None]]()
         self.rig.runner.spawn = lambda work: self.tasks.append(asyncio.create_task(work))
 
@@ -62,9 +64,9 @@ class Site:
         self.rig.inventory.put(self.db())
         assert await self.own.check.catch_up()
 
-    def hear_of_owner(self) -> None:
+    def hear_of_owner(self, **fields: object) -> None:
         other = ContainersChannel(HostRecord(host=OTHER))
-        other.claim(claim_on("shop", tenure=5))
+        other.claim(claim_on("shop", **{"tenure": 5} | fields))
         for payload in other.encode_all("weave", now()):
             self.rig.channel.merge("weave", payload, OTHER, False, now())
 
@@ -98,6 +100,31 @@ async def test_a_claim_that_moves_to_a_running_second_copy_gets_its_directories(
     site.rig.channel.claim(claim_on("shop", generation=2))
     assert await site.own.check.catch_up()
     assert site.ledger.own(DB).locations == (locate(str(site.data)),)
+
+
+@pytest.mark.parametrize(
+    ("rival", "own_directory", "wins"),
+    [
+        ({"tenure": 1}, "data", True),
+        ({"tenure": 1}, "another", False),
+        ({"tenure": 1, "has_older_data": True}, "data", False),
+        ({"tenure": 1, "generation": 2}, "data", False),
+        ({"tenure": 1, "is_shared": True}, "data", False),
+        ({"tenure": 5}, "data", False),  # an established member of a clustered server
+    ],
+)
+async def test_an_update_that_changes_the_host_name_and_reaches_an_empty_host_first(
+    site: Site, rival: dict[str, object], own_directory: str, wins: bool
+) -> None:
+    await site.start()
+    (directory := site.data.with_name(own_directory)).mkdir(exist_ok=True)
+    site.rig.channel.claim(
+        claim_on("shop", subject="db hostname=old", tenure=9, locations=(locate(str(directory)),))
+    )
+    site.hear_of_owner(**rival)
+    assert bool(data_elsewhere(site.db(), site.ledger)) is not wins
+    await site.run_db()
+    assert bool(site.ledger.owners_elsewhere(DB)) is not wins
 
 
 async def test_claims_without_containers_are_limited_and_the_established_ones_stay(
