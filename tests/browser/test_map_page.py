@@ -11,7 +11,7 @@ from browser.map_page import CHIPS, DETAILS, OUTSIDE, SUMMARY, button, by_id, ch
 from tulle.features.gateways.egress import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.map.host_list import host_rows
-from tulle.features.map.host_view import host_view
+from tulle.features.map.host_view import HostView, host_view
 from tulle.features.published_ports.reports import PortReport
 from tulle.problems import Code, Problem
 from tulle.report.schema import MemberReport
@@ -107,11 +107,22 @@ def test_problems_have_the_severities_and_codes_of_status(browser: Browser, serv
     ]
 
 
+def test_a_host_without_a_response_is_not_called_healthy(browser: Browser, serve: Serve) -> None:
+    address, daemon = serve(small())
+    daemon.host_views.told = {}
+    browser.open(address)
+    browser.wait("document.querySelector('.host')")
+    assert browser.run(SUMMARY) == "3 hosts connected, 8 containers, checking for problems"
+    daemon.show(small(silent=(1,)))
+    browser.wait(f"{SUMMARY} === '3 hosts connected, 8 containers, no response from h2'", 10)
+    assert browser.run(f"{by_id('summary')}.className") == "warning"
+
+
 def test_a_missing_ephemeral_host_is_no_error(browser: Browser, serve: Serve) -> None:
     address, daemon = serve(small(gone=(2,)))
     member = MemberReport(name=name_of(2), nick_name="h3", key="", state="ephemeral")
     daemon.current = with_problems(replace(daemon.current, members=[member]))
-    daemon.host_views.told = {}
+    daemon.host_views.told = {name_of(1): HostView()}
     browser.open(address)
     browser.wait("document.querySelector('.host.away')?.innerText.includes('missing')")
     assert browser.run("document.getElementById('summary').className") == "good"
@@ -149,7 +160,9 @@ def test_a_large_cluster_is_shown(browser: Browser, serve: Serve) -> None:
     address, _ = serve(large())
     browser.open(address)
     browser.wait("document.querySelector('.host')")
-    assert browser.run(SUMMARY) == "98 of 100 hosts connected, 1,960 containers, 3 problems"
+    assert (
+        browser.run(SUMMARY) == "98 of 100 hosts connected, 1,960 containers, 3 problems, no response from h6"
+    )
     assert browser.run("document.querySelectorAll('*').length") < 2000
     assert "h17 – h1, h2, h3 and 94 more" in browser.run("document.getElementById('problems').innerText")
     assert "h6 20 ?" in browser.run("document.getElementById('hosts').innerText").replace("\n", " ")

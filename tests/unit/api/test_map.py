@@ -9,9 +9,10 @@ from report.reports import troubled, with_problems
 
 from api.conftest import Ask
 from api.fake_daemon import FakeDaemon
-from tulle.features.map.host_view import ContainerView, HostView, PathView
+from tulle.features.map.host_view import ContainerView, HostView, PathView, recorded_view
 from tulle.features.traffic.schema import HostTraffic, TrafficReport
 from tulle.problems import Code, Problem
+from tulle.resources.containers.record import ContainerRecord, EndpointRecord
 
 
 @pytest.fixture
@@ -51,6 +52,18 @@ async def test_gossip_supplies_unreachable_hosts(ask: Ask, daemon: FakeDaemon) -
     assert two["paths"] == [[one["number"], ""]]  # it says that no frames pass
     assert host(found, "h4")["state"] == "unreachable"
     assert any("h4" in problem for problem in one["problems"])
+
+
+async def test_a_host_is_awaited_until_its_first_response(ask: Ask, daemon: FakeDaemon) -> None:
+    """The page must not say "no problems" before that."""
+    daemon.current = troubled()
+    found = await data(ask)
+    assert [host(found, name).get("awaited") for name in ("h1", "h2", "h4")] == [None, True, None]
+
+
+def test_a_last_known_container_has_the_names_that_its_host_would_list() -> None:
+    endpoints = tuple(EndpointRecord(network=name, names=("db", "22177093765f")) for name in ("shop", ""))
+    assert recorded_view(ContainerRecord(id="22177093765f", endpoints=endpoints)).names == ["db.shop", "db"]
 
 
 async def test_a_host_reports_its_local_data(ask: Ask, daemon: FakeDaemon) -> None:

@@ -4,7 +4,7 @@ import { isConnected } from "./cluster.js";
 import { h } from "./preact.js";
 import { worstSeverity } from "./problems.js";
 import { setSearch, state } from "./state.js";
-import { capitalized, commas, count, grouped, Message } from "./text.js";
+import { capitalized, commas, count, grouped, Message, someOf } from "./text.js";
 
 export function title() {
   const { cluster, outage } = state;
@@ -37,9 +37,18 @@ function summary() {
   const numberOf = (trouble) => containers.filter((one) => one.trouble === trouble).length;
   const troubles = commas(...["not ready", "drained", "unreachable"].map((trouble) =>
     numberOf(trouble) && `${grouped(numberOf(trouble))} ${trouble}`));
+  const [problemsText, level] = aboutProblems(hosts, problems);
   return [
-    commas(hostsText, count(containers.length, "container") + (troubles && ` (${troubles})`),
-      problems.length ? count(problems.length, "problem") : "no problems"),
-    numberOf("not ready") || numberOf("unreachable") ? "error" : worstSeverity(problems) ?? "good",
+    commas(hostsText, count(containers.length, "container") + (troubles && ` (${troubles})`), problemsText),
+    numberOf("not ready") || numberOf("unreachable") ? "error" : level,
   ];
+}
+
+// It says "no problems" only if all connected hosts have responded.
+function aboutProblems(hosts, problems) {
+  const silent = hosts.filter((host) => isConnected(host) && host.unknown);
+  const noResponse = silent.length && `no response from ${someOf(silent)}`;
+  if (problems.length) return [commas(count(problems.length, "problem"), noResponse), worstSeverity(problems)];
+  if (noResponse) return [noResponse, "warning"];
+  return hosts.some((host) => host.awaited) ? ["checking for problems", ""] : ["no problems", "good"];
 }
