@@ -91,6 +91,27 @@ def test_no_client_of_ports_arrives_before_the_label_is_read(shared: tuple[Engin
         engine.docker("rm", "ruled", check=False)
 
 
+@pytest.mark.gate
+def test_a_bridge_that_is_connected_while_the_daemon_is_down_opens_no_port(
+    shared: tuple[Engine, Host, Host],
+) -> None:
+    engine, office, stranger = shared
+    host = engine.host
+    serve(engine, "moved", "-l", f"{LABEL}={office.address}:5432, peer:5432", "-p", "25432:5432")
+    wait_until(lambda: attempt(stranger, host.address, 25432) == RESET)
+    host.kill()
+    engine.docker("network", "connect", "bridge", "moved")
+    assert attempt(stranger, host.address, 25432) != ANSWERED
+    host.relaunch()
+    assert is_allowed(office, host.address, 25432)
+    assert attempt(stranger, host.address, 25432) != ANSWERED
+    engine.docker("network", "create", "--driver", "tulle", "later")
+    engine.docker("network", "connect", "later", "moved")
+    serve(engine, "peer", network="later")
+    wait_until(lambda: reaches(engine, "peer", "moved"), what="a later tulle network follows the rules")
+    engine.docker("rm", "--force", "moved", "peer")
+
+
 def test_ports_stay_open_on_a_default_deny_network(shared: tuple[Engine, Host, Host]) -> None:
     engine, _, stranger = shared
     engine.docker("network", "create", "-d", "tulle", "-o", "tulle.closed=true", "closed")

@@ -35,6 +35,8 @@ class _Filter(NamedTuple):
     access: PortAccess
     interfaces: tuple[Interface, ...]
     """The table has the container's addresses on Docker's bridges, so it is outdated when these change."""
+    veths: frozenset[int]
+    """It also lists the container's interfaces, which ``container attach`` can add without Docker."""
 
 
 _Table = _Hold | _Filter | None
@@ -124,7 +126,8 @@ class PortFilters:
             wanted: _Table = None
             if described:
                 access = self.access_at(described[0][0])
-                wanted = access and _Filter(access, described[0][1].interfaces)
+                veths = frozenset(endpoint.index for endpoint in endpoints)
+                wanted = access and _Filter(access, described[0][1].interfaces, veths)
             elif endpoints:
                 wanted = next(filter(None, (self._joined.get(endpoint.veth) for endpoint in endpoints)), None)
                 if wanted is None or self._written.get(namespace) is not None:

@@ -57,6 +57,7 @@ def hold(ports: PortRanges) -> None:
 def apply(host: Rtnl, inside: Rtnl, access: PortAccess, tulle_bridge: str) -> None:
     """Admit only the clients of ``access``. The calling thread is in the container. Raises OSError."""
     rules: list[nft.Rule] = []
+    known_links = list_links(inside)  # first, so that all of them have their addresses examined
     for own, gateway, bridge in _bridge_addresses(host, inside, tulle_bridge):
         protocol = "ip" if own.version == 4 else "ip6"
         to_own, source = match(field(protocol, "daddr"), str(own)), field(protocol, "saddr")
@@ -68,6 +69,10 @@ def apply(host: Rtnl, inside: Rtnl, access: PortAccess, tulle_bridge: str) -> No
             neighbour = match(source, prefix(gateway.network))
             rules.append((_NEW.name, "containers on that bridge", [to_own, neighbour, ACCEPT]))
         rules.append((_NEW.name, "Docker's ports", [to_own, goto(_CLIENTS.name)]))
+    # `docker network connect` can move the ports to a new bridge, even while the daemon is down.
+    rules += ((_NEW.name, "known", [match(meta("iif"), link.index), ACCEPT]) for link in known_links)
+    by_docker = match(meta("iifname"), "eth*")
+    rules += ((_NEW.name, "a later network", [by_docker, *_to(ports), DROP]) for ports in access.restricted)
     for subnet, ports in access.allowed:
         rules.append((_CLIENTS.name, "", [match(field("ip", "saddr"), prefix(subnet)), *_to(ports), ACCEPT]))
     rules.append((_CLIENTS.name, "", [goto(_REFUSE.name)]))
