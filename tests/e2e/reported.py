@@ -72,7 +72,13 @@ class Observed:
             turns=0,
             hangs=False,
             reach=None,
-            node=SimpleNamespace(mesh=self.mesh, members=None, reachable=set(self.mesh.peers())),
+            now=self.now,
+            node=SimpleNamespace(
+                mesh=self.mesh,
+                members=None,
+                reachable=set(self.mesh.peers()),
+                containers=SimpleNamespace(digest=lambda _fine, _now: b""),  # as above, there are none
+            ),
             sleeve=SimpleNamespace(destination_of=self._destination_of, sender=lambda known_as: known_as),
             ipam=SimpleNamespace(ring=self.ring, held=lambda: self.held),
             networks=SimpleNamespace(live=_networks(host), hosts=SimpleNamespace(blocks=dict)),

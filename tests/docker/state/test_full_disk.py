@@ -9,6 +9,7 @@ from lab.mode import PASSWORD
 
 
 def mount_small_disk(host: Host) -> None:
+    """The mount hides the password file that the lab writes, so ``launch`` needs ``--password``."""
     host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=4m,mode=700", "state", host.state)
 
 
@@ -43,7 +44,7 @@ def test_the_daemon_starts_on_a_full_disk_after_containers_have_stopped(lab: Lab
     (engine,) = engines(lab, 1)
     host = engine.host
     mount_small_disk(host)
-    host.launch()
+    host.launch("--password", PASSWORD)
     engine.wait_network()
     engine.docker("network", "create", "--driver", "tulle", "shop")
     for name, network in (("web", "shop"), ("db", "shop"), ("job", "shop"), ("dynamic", "tulle")):
@@ -73,7 +74,7 @@ def test_the_daemon_starts_on_a_full_disk_after_containers_have_stopped(lab: Lab
 def test_a_container_that_could_not_restart_on_a_full_disk_starts_afterwards(lab: Lab) -> None:
     (engine,) = engines(lab, 1)
     mount_small_disk(engine.host)
-    engine.host.launch()
+    engine.host.launch("--password", PASSWORD)
     engine.wait_network()
     engine.run("web", options=["--network", "tulle", "--restart", "always"])
 

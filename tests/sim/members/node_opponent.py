@@ -129,8 +129,8 @@ class NodeDuel:
 
         mesh.dialled, mesh._lifecycle._register = open_any, keep_spare
         if members is not None:
-            describe, merge = members.description, members.merge
-            members.description = lambda: msgspec.structs.replace(describe(), **self._lies)
+            describe, merge = members.description.current, members.merge
+            members.description.current = lambda: msgspec.structs.replace(describe(), **self._lies)
             members.merge = lambda *message: Merged(NO_KEYS, NO_KEYS) if self._is_deaf else merge(*message)
             members.receive_refusal = lambda _: None
 

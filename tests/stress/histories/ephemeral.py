@@ -65,7 +65,7 @@ class Fleet:
         """Leave the cluster, and then power off."""
         daemon, deadline = self.world.machines[number].daemon, self.world.clock.mono + _LEAVE_TIMEOUT
         if daemon and daemon.node.members and daemon.node.leases and (holder := daemon.node.leases.holder):
-            daemon.do(daemon.node.members.leave)
+            daemon.do(daemon.node.members.commands.leave)
             while not holder.has_left and self.world.clock.mono < deadline:
                 self.run(_STEP)
         self.world.crash(number, power=True)

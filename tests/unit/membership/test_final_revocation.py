@@ -131,8 +131,8 @@ def test_a_void_counter_revocation_that_revives_the_revocation_of_a_removed_host
 
 MEMBERS_IN_PREVIOUS_RELEASE = """
 import pickle, random, sys
-from tulle.host_keys.host_key import HostKey
-from tulle.host_keys.statement_store import StatementStore
+from tulle.membership.host_key import HostKey
+from tulle.membership.statement_store import StatementStore
 
 stores = [StatementStore(HostKey(bytes(32)), False, random, *host) for host in pickle.load(sys.stdin.buffer)]
 views = [(set(s.view.present), set(s.sets.revoked), set(s.view.ephemeral), s.view.changes) for s in stores]

@@ -14,7 +14,7 @@ from tulle.host.vxlan.device import DeviceNames, KernelPath
 def path(vxlan_index: int = 7) -> KernelPath:
     made = KernelPath(DeviceNames.of("tulle"), Mock(), vxlan_index)
     made.container_maps = Mock()
-    made._former_lanes, made.groups, made._maps, made.veth_programs, made._open = (Mock() for _ in range(5))
+    made.groups, made._maps, made.veth_programs, made._open = (Mock() for _ in range(4))
     made.fast_path, made._binding = Mock(), Mock()
     made._ipv6 = Mock(to_kernel=lambda tables: tables)
     return made
