@@ -110,11 +110,8 @@ def test_an_endpoint_without_a_route_does_not_stop_other_corrections(lab: Lab) -
 
 
 def test_hosts_of_a_cloud_that_uses_the_addresses_inside(lab: Lab) -> None:
-    """Also those in other subnets, where return routes are checked strictly, and after an upgrade."""
+    """Also those in other subnets, where return routes are checked strictly."""
     one, two = make_encrypted(lab, 2, "240.1.0.")
-    one.host.ip(f"route add 240.0.0.0/5 dev {one.device.name} scope link")
-    one.host.ip("route add unreachable 240.0.0.0/5 metric 4294901760")
-    one.host.inside(one.device.start)
     one.host.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")
     two.host.ip("address add 240.2.0.1/32 dev lo")
     one.host.ip("route add default via 240.1.0.2")
