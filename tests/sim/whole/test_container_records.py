@@ -60,7 +60,7 @@ def test_records_last_until_the_host_is_removed(password: bytes | None) -> None:
 def test_records_end_when_the_host_leaves() -> None:
     world = cluster_with_a_database(b"secret")
     machine = world.machines[3]
-    machine.call(machine.daemon.node.members.leave)
+    machine.call(machine.daemon.node.members.commands.leave)
     machine.reset(force=False)
     run(world, 10)
     assert known_on(world, 1, 2, 4) == {()}
