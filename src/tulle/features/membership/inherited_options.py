@@ -118,7 +118,8 @@ def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | N
             announced = ask(peer, options.port, password, options.invitation).options
             _parsed(announced or {})
         except (OSError, BadMessage, UserError) as error:
-            log.info("%s has not sent the options of its cluster: %s", peer, error)
+            log.info("%s has not sent the options of its cluster", peer)
+            log.debug("%s", error)  # the connection to it reports the same reason
         else:
             if announced is not None:
                 return {field: text for field, text in announced.items() if field in INHERITED}
