@@ -109,7 +109,7 @@ def test_a_refused_attach_gives_a_one_line_error(engine_pair: list[Engine], name
     parent = engine.run(f"{name}-parent")
     engine.run(f"{name}-child", options=["--net", f"container:{name}-parent"])
     assert f"attach that one: {parent[:12]}" in host.refuses("container", "attach", f"{name}-child").stderr
-    for refused in ("detach nosuch", "ps nosuch", "dns-add nosuch", "dns-remove nosuch"):
+    for refused in ("container detach nosuch", "ps nosuch", "dns add nosuch", "dns rm nosuch"):
         failed = host.refuses(*refused.split())
         assert (failed.returncode, len(failed.stderr.splitlines())) == (1, 1)
 

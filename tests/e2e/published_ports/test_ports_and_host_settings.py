@@ -180,7 +180,7 @@ def test_a_default_route_through_an_exposed_host_applies_to_tcp(lab: Lab) -> Non
     )
     printer.ip("address add 192.168.8.2/24 dev eth0", "link set eth0 up")
     cloud.attach(box, "--hostname", "box")
-    box.ip(f"route replace default via {office.tulle('expose').partition('/')[0]}")
+    box.ip(f"route replace default via {office.tulle('daemon', 'expose').partition('/')[0]}")
     with Echo(printer, 631), Echo(box, 443):
         assert is_allowed(box, "192.168.8.2", 631)
         assert is_allowed(box, "192.168.8.2", 631, udp=True)

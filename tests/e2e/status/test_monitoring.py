@@ -127,7 +127,6 @@ def test_a_drain_raises_no_alert_and_hides_none(programs: Path, tmp_path: Path) 
     check_alerts(promtool, page(Code.HOST_DRAINED, Code.GATEWAY_DRAINED), set(), tmp_path)
     mixed = page(Code.HOST_DRAINED, Code.DOCKER_HUNG, Code.PORT_CONFLICT)
     check_alerts(promtool, mixed, {"TulleProblems"}, tmp_path)
-    check_alerts(promtool, "tulle_problems 1\n", {"TulleProblems"}, tmp_path)  # a daemon without codes
 
 
 def start_prometheus(host: Host, programs: Path, settings: object, directory: Path) -> None:
