@@ -119,7 +119,7 @@ def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | N
             _parsed(announced or {})
         except (OSError, BadMessage, UserError) as error:
             log.info("%s has not sent the options of its cluster", peer)
-            log.debug("%s", error)  # the connection to it reports the same reason
+            log.debug("%s", error)  # the connection to it reports a refusal or a network error too
         else:
             if announced is not None:
                 return {field: text for field, text in announced.items() if field in INHERITED}

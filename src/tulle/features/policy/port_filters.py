@@ -113,7 +113,7 @@ class PortFilters:
         return None
 
     async def _write(self, container: Container, again: bool = False) -> None:
-        """Make a namespace's table the wanted one. ``again``: also if this daemon has written it before."""
+        """Make a namespace's table the wanted one. ``again``: even if this daemon has written it before."""
         async with self._locks.of(namespace := container.namespace):
             endpoints = self._endpoints.beside(container)
             if any(endpoint.veth in self._joined for endpoint in endpoints):

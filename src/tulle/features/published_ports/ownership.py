@@ -1,4 +1,4 @@
-"""Keeps a published port with its Compose project, also while the project has no running container.
+"""Keeps a published port with its Compose project, even while the project has no running container.
 
 A host claims a port for a project when it runs a backend there. The start of another project's container that
 asks for the port is refused. If such a container runs anyway, as after a partition, it *waits*: it gets no
