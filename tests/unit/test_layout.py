@@ -34,3 +34,10 @@ def test_only_the_netlink_package_reads_raw_attributes() -> None:
     """All others get the typed values of ``host/netlink/values.py``."""
     readers = {path.parent for path in SOURCE.rglob("*.py") if re.search(r"\bget_attr\b", path.read_text())}
     assert readers == {SOURCE / "host" / "netlink"}
+
+
+def test_one_module_writes_the_dns_records_of_containers() -> None:
+    """The nameserver's writing methods take the time last. VPN clients are not containers."""
+    writes = re.compile(r"\b(names|nameserver)\.(add|remove|container_gone)\([^\n]*now\(\)\)")
+    writers = {path for path in SOURCE.rglob("*.py") if writes.search(path.read_text())}
+    assert writers == {SOURCE / "core/dns/container_names.py", SOURCE / "features/gateways/vpn_presence.py"}

@@ -1,6 +1,9 @@
-"""Makes the DNS records of a container equal those that follow from its record.
+"""The only module that writes the DNS records of containers.
 
-It only touches the addresses that the record has. The names at an address end when that address is released.
+Most follow from a container's record (``write_names``). Requests add and remove single names: those that an
+attached container is connected with, and those from ``tulle dns add``.
+
+Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
 """
 
 import logging
@@ -9,10 +12,11 @@ from ipaddress import IPv4Address
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import UserError
 from tulle.host.concurrency import failures
-from tulle.names.catalog import Kind, decode_name
-from tulle.names.hostname import is_internal
+from tulle.names.catalog import Kind, decode_name, when_not_ready, when_ready
+from tulle.names.hostname import complete_inside, is_hostname, is_internal, of_container
+from tulle.names.nameserver import Nameserver
 from tulle.problems import Code
-from tulle.resources.containers.dns_records import DnsRecord, dns_records
+from tulle.resources.containers.dns_records import DnsRecord, dns_records, unready_form
 from tulle.resources.containers.record import ContainerRecord
 
 log = logging.getLogger(__name__)
@@ -28,7 +32,8 @@ _EFFECTS = {
 def write_names(runner: NodeRunner, container: ContainerRecord, veth: str) -> None:
     """Add the missing DNS records, and then remove the others, so an unchanged name resolves throughout.
 
-    This does not wait for the disk, which may be full. Invalid names are reported while ``veth`` exists.
+    This touches only the addresses that the record has, and does not wait for the disk, which may be full.
+    Invalid names are reported while ``veth`` exists.
     """
     if (nameserver := runner.node.names) is None:
         return
@@ -59,6 +64,27 @@ def write_names(runner: NodeRunner, container: ContainerRecord, veth: str) -> No
     _report(container.name, errors, veth)
     if any(is_internal(record.hostname) for record in before ^ registered()):
         runner.pump()  # allow rules and published ports must follow before the container's first packets
+
+
+def add_name(nameserver: Nameserver, record: DnsRecord, is_ready: bool) -> bool:
+    """Add one name, and return whether it is new. Raises UserError."""
+    hostname, before = record.hostname, nameserver.generation
+    if not is_ready and hostname == when_ready(hostname):  # a user may have added the prefix already
+        hostname = unready_form(complete_inside(hostname, nameserver.domain))
+    nameserver.add(record.holder, hostname, record.address, now())
+    return nameserver.generation != before
+
+
+def remove_names(
+    nameserver: Nameserver, holder: str | None, hostname: str | None, address: IPv4Address | None
+) -> int:
+    """Remove the matching names, ready or not, and return their number. None matches all."""
+    removed = 0
+    if hostname is not None:
+        marked = when_not_ready(of_container(hostname, nameserver.domain))
+        if is_hostname(marked):
+            removed = nameserver.remove(holder, marked, address, now())
+    return removed + nameserver.remove(holder, hostname, address, now())
 
 
 def _report(container: str, errors: dict[Kind, UserError], veth: str) -> None:

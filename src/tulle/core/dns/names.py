@@ -1,21 +1,19 @@
-"""Registers and removes the DNS names that requests ask for, and looks up this host's names.
+"""Serves the requests that add, remove and look up DNS names on this host.
 
-Those are the names of attached containers, of ``tulle dns add`` and of the exposed host. All other DNS
-records of a container follow from its record (``container_names``).
-
-Callers use plain names. While a container is not ready, ``web`` is stored and gossiped as ``_unhealthy.web``.
+They concern attached containers, ``tulle dns add`` and the exposed host. ``container_names`` writes them.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address
 
+from tulle.core.dns.container_names import add_name, remove_names
 from tulle.core.dns.schema import NameRequest
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import StorageError, UserError
 from tulle.host.concurrency import failures
 from tulle.host.state.store import Record
 from tulle.names.catalog import resolvable, when_not_ready, when_ready
-from tulle.names.hostname import complete_inside, is_hostname, of_container
+from tulle.names.hostname import of_container
 from tulle.names.nameserver import Nameserver
 from tulle.names.nearest import prefer_host, without_nearest
 from tulle.names.short_names import short_name, truncated_id
@@ -23,6 +21,7 @@ from tulle.node.node import Node
 from tulle.node.records import saved_values
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
+from tulle.resources.containers.dns_records import DnsRecord
 from tulle.resources.published_ports import claim_of_name, name_of
 
 _WORK, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
@@ -100,12 +99,13 @@ class Names:
     def put(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> list[IPv4Address]:
         """Add a name, without waiting for the disk. Returns the new addresses. Raises UserError."""
         nameserver = self.nameserver
-        new = []
-        for address in addresses:
-            before = nameserver.generation
-            nameserver.add(container, self._stored_form(container, hostname, address), address, now())
-            if nameserver.generation != before:
-                new.append(address)
+        new = [
+            address
+            for address in addresses
+            if add_name(
+                nameserver, DnsRecord(container, hostname, address), self._is_ready(container, address)
+            )
+        ]
         self.unnamed.pop(container, None)
         failures.cured(_WORK, of=container)
         if new:
@@ -113,33 +113,18 @@ class Names:
             self._runner.pump_soon()
         return new
 
-    def _stored_form(self, container: str, hostname: str, address: IPv4Address) -> str:
-        """``_unhealthy.web`` for ``web`` while the container is not ready, unless that is no valid name."""
-        is_marked = hostname != when_ready(hostname)  # it begins with ``_unhealthy.`` already
-        if is_marked or self._is_ready(container, address):
-            return hostname
-        marked = when_not_ready(complete_inside(hostname, self.domain))
-        return marked if is_hostname(marked) else hostname
-
     def _changed(self, container: str) -> None:
         for listener in self.listeners:
             listener(container)
 
     def _remove(self, container: str | None, hostname: str | None, address: IPv4Address | None) -> int:
-        """Remove names, whether their container is ready or not. Returns their number."""
-        removed = 0
         for changed in self.holders() if container is None else [container]:
             self._changed(changed)
-        if hostname is not None:
-            marked = when_not_ready(of_container(hostname, self.domain))
-            if is_hostname(marked):
-                removed = self.nameserver.remove(container, marked, address, now())
-        return removed + self.nameserver.remove(container, hostname, address, now())
+        return remove_names(self.nameserver, container, hostname, address)
 
     async def remove(self, request: NameRequest) -> int:
         """Remove the matching names of this host; returns their number. Raises UserError, or StorageError."""
-        nameserver = self._runner.node.names
-        if nameserver is None:
+        if self._runner.node.names is None:
             return 0
         wanted: Sequence[IPv4Address | None] = request.addresses or (None,)
         removed = sum(self._remove(request.container, request.hostname, address) for address in wanted)
@@ -225,7 +210,7 @@ class Names:
         self.unnamed.pop(container, None)
         failures.cured(_WORK, of=container)
         if self._runner.node.names is not None:
-            self._runner.node.names.container_gone(container, now())
+            remove_names(self.nameserver, container, None, None)
             self._runner.pump()
 
     def address_gone(self, container: str, address: IPv4Address) -> None:

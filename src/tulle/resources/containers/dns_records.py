@@ -32,7 +32,7 @@ def dns_records(container: ContainerRecord) -> list[DnsRecord]:
     return [
         DnsRecord(
             endpoint.holder,
-            name if is_ready and not container.not_ready else _marked(name),
+            name if is_ready and not container.not_ready else unready_form(name),
             IPv4Address(address),
         )
         for endpoint in container.endpoints
@@ -70,6 +70,6 @@ def _names(container: ContainerRecord, endpoint: EndpointRecord) -> Iterator[tup
         yield complete(name).lower(), backend.place != WAITING
 
 
-def _marked(name: str) -> str:
+def unready_form(name: str) -> str:
     """``_unhealthy.web`` for ``web``, unless that is too long."""
     return marked if is_hostname(marked := when_not_ready(name)) else name
