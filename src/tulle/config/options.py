@@ -108,6 +108,7 @@ class LaunchOptions(ProxyOptions):
     # Users cannot set the rest.
     settings_problems: tuple[str, ...] = ()  # lines of the settings file without their intended effect
     is_upgraded: bool = False  # the host first started with 0.15 or older; the daemon reads it from its state
+    awaits_port_limits: bool = False  # a new host that has not learned its cluster's ``PORT_LIMITS`` yet
     closed_http_addr: ListenAddress | None = None  # ``http_addr``, if it needs ``insecure_listeners``
     trusts_no_subnet: bool = False  # ``trusted_subnets`` was given, and is empty
     given: frozenset[str] = field(default=frozenset(), compare=False)  # the fields that have a flag
@@ -269,7 +270,7 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
     "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # users write -H=ADDR, as for Docker
 }
-_DERIVED = ("settings_problems", "is_upgraded", "trusts_no_subnet")
+_DERIVED = ("settings_problems", "is_upgraded", "awaits_port_limits", "trusts_no_subnet")
 """Fields that users cannot give as flags."""
 
 SWITCHES = tuple(

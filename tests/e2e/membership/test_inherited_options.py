@@ -115,3 +115,38 @@ def test_a_host_that_first_starts_in_a_partition_gets_the_limits_later(lab: Lab)
     lab.heal()
     wait_until(lambda: "published ports open only on 127.0.0.1" in new.try_tulle("status").stdout)
     lab.wait_connected([first, new])
+
+
+def publish_web(host: Host) -> None:
+    web = host.container("web")
+    host.attach(web, "--hostname", "web")
+    web.start("busybox", "nc", "-ll", "-p", "80", "-e", "echo", "secret")
+    host.tulle("port", "add", "8080:80", "web")
+
+
+def is_served(client: Host, address: object) -> bool:
+    return client.run("busybox", "nc", "-w", "2", str(address), "8080", text="", check=False).stdout != ""
+
+
+def test_a_host_with_a_password_opens_no_port_until_a_peer_responds(lab: Lab) -> None:
+    """Here the two hosts form a new cluster, in which each lists both."""
+    first, second, client = lab.make_hosts(3)
+    start = "daemon", "run", "--password", PASSWORD, "--ipalloc-init", "consensus=1"
+    first.tulle(*start, str(first.address), str(second.address))
+    publish_web(first)
+    wait_until(lambda: "which ports its cluster restricts" in first.try_tulle("status").stdout)
+    assert not is_served(client, first.address)
+    second.tulle(*start[:-1], "observer", str(first.address), str(second.address))
+    for host in (first, second):
+        wait_until(lambda host=host: is_served(client, host.address), what="the port opens")
+
+
+def test_a_host_that_joins_through_the_previous_release_gets_its_addresses(lab: Lab) -> None:
+    old, new, client = released_host(lab), lab.host(), lab.host()
+    new.ip(f"address add {PUBLIC}/24 dev eth0")
+    client.ip(f"address add {OTHER_PUBLIC}/24 dev eth0")
+    old.tulle("daemon", "run", "--password", PASSWORD, "--published-addresses", "10.99.0.0/24")
+    publish_web(old)
+    new.launch(old)
+    wait_until(lambda: is_served(client, new.address), what="the private address serves")
+    assert not is_served(client, PUBLIC)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tulle.errors import UserError
 from tulle.membership.channel import MembersChannel, ThisHost
 from tulle.membership.handshake.session import HostKeySession
 from tulle.membership.host_key import SEED_SIZE, HostKey
@@ -35,7 +36,8 @@ class Answer(NamedTuple):
 def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | None) -> Answer:
     """Ask the host at ``peer``, and at ``port`` unless ``peer`` has its own. Blocking.
 
-    Raises BadMessage if the host refuses, and OSError if it cannot be reached.
+    Raises BadMessage if the host refuses, OSError if it cannot be reached, and UserError if its options
+    cannot be read.
     """
     rng, target = random.SystemRandom(), parse_target(peer)
     session: HostKeySession | WeaveSession
@@ -51,13 +53,14 @@ def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | N
         while data := connection.recv(1 << 16):
             for item in session.receive(data):
                 if isinstance(item, Features):
-                    return Answer(_options_in(item.values), item.values)
+                    return Answer(options_in(item.values.get(OPTIONS, "")), item.values)
             connection.sendall(session.data_to_send())
     raise ConnectionError("the connection was closed")  # as by a host that many others are joining
 
 
-def _options_in(features: Mapping[str, str]) -> dict[str, str] | None:
+def options_in(text: str) -> dict[str, str] | None:
+    """The options in a handshake; None for Weave Net, which sends none. Raises UserError."""
     try:
-        return msgspec.json.decode(features.get(OPTIONS, ""), type=dict[str, str])
-    except msgspec.MsgspecError:
-        return None
+        return msgspec.json.decode(text, type=dict[str, str]) if text else None
+    except msgspec.MsgspecError as error:
+        raise UserError(f"the options of the cluster cannot be read: {error}") from None

@@ -3,24 +3,26 @@
 When a host first starts, or moves to another cluster, it asks its peers for their values. If it has no peers,
 or none responds, it gets those of a new cluster. A flag always takes precedence.
 
-A join token proves that the cluster exists. So if no peer responds to a host with a token, its record is
-*provisional*, and the first host that it connects to decides. With only a password, this host may be the
-cluster's first, and must not take the limits of a later one.
+If it has peers, but none tells it the limits of published ports, its record is *provisional*. The host then
+opens no published ports until a neighbour tells it (``late_inheritance``), or the user gives it
+``--published-addresses``.
 
 A host without the record was upgraded from 0.15, or is a Kubernetes node. It keeps the values of
 ``LaunchOptions``, which a peer also means if it announces none.
 """
 
 import asyncio
+import json
 import logging
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from enum import StrEnum
 
 import msgspec
 
 from tulle.config.options import ALLOW, ON_REQUEST, PARSERS, REFUSE, LaunchOptions, as_texts
-from tulle.config.shared_options import INHERITED
+from tulle.config.shared_options import INHERITED, LEARNED, PORT_LIMITS
 from tulle.core.record_kinds import RecordKind
 from tulle.errors import BadMessage, UserError
 from tulle.features.membership.cluster_query import ask
@@ -33,9 +35,22 @@ log = logging.getLogger(__name__)
 NEW_CLUSTER = {"container_ipv6": ON_REQUEST, "weave_net_peers": REFUSE}
 _KIND, _KEY = "daemon", "inherited-options"
 _PROVISIONAL = "provisional"
+KNOWS_LIMITS = "knows_port_limits"
+"""In the handshake's options: "true" or "false". A host with 0.15 sends neither this key nor its limits."""
 _ASKING_TIME = 8.0
 """Seconds after which no further peer is asked, because the start waits for the answer."""
 _DOCKER_TIMEOUT = 3.0
+
+
+class Missing(StrEnum):
+    """What a provisional record lacks."""
+
+    ALL = "all"
+    """No peer has responded, but a join token proves that the cluster exists. Or its options were invalid."""
+    LIMITS = "limits"
+    """A peer has responded, but without the limits of published ports."""
+    LIMITS_IF_ANY = "limits-if-any"
+    """No peer has responded, so this host may be the first of a new cluster."""
 
 
 def _parsed(values: Mapping[str, str]) -> dict[str, object]:
@@ -44,7 +59,9 @@ def _parsed(values: Mapping[str, str]) -> dict[str, object]:
 
 
 def _decoded(value: bytes) -> dict[str, object]:
-    return _parsed(msgspec.json.decode(value, type=dict[str, str]))
+    texts = msgspec.json.decode(value, type=dict[str, str])
+    msgspec.convert(texts.get(_PROVISIONAL), Missing | None)
+    return _parsed(texts)
 
 
 INHERITED_RECORD = RecordKind(
@@ -64,6 +81,12 @@ def to_pass_on(options: LaunchOptions) -> dict[str, str]:
     return as_texts(options, NEW_CLUSTER if options.kubernetes else INHERITED)
 
 
+def for_handshake(options: LaunchOptions) -> str:
+    """The options that this host announces to its neighbours and to new hosts, as JSON."""
+    knows = {KNOWS_LIMITS: "false" if options.awaits_port_limits else "true"}
+    return json.dumps(as_texts(options, LEARNED) | to_pass_on(options) | knows)
+
+
 def has_inherited(records: Sequence[Record]) -> bool:
     return any(saved_values(records, _KIND, _KEY))
 
@@ -72,7 +95,8 @@ def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchO
     """The options with the stored values for those that the user has not given."""
     stored = _decoded(next(saved_values(records, _KIND, _KEY), b"{}"))
     missing = {field: value for field, value in stored.items() if field not in options.given}
-    return replace(options, **missing)  # type: ignore[arg-type]
+    awaits = what_is_missing(records) is not None and "published_addresses" not in options.given
+    return replace(options, awaits_port_limits=awaits, **missing)  # type: ignore[arg-type]
 
 
 async def inherit(options: LaunchOptions, password: bytes | None) -> Record:
@@ -81,18 +105,26 @@ async def inherit(options: LaunchOptions, password: bytes | None) -> Record:
     return _record(await asyncio.to_thread(_ask_peers, peers, options, password), options)
 
 
-def is_provisional(records: Sequence[Record]) -> bool:
-    return _PROVISIONAL in msgspec.json.decode(next(saved_values(records, _KIND, _KEY), b"{}"))
+def what_is_missing(records: Sequence[Record]) -> Missing | None:
+    """None unless the record is provisional."""
+    missing = _texts(records).get(_PROVISIONAL)
+    return None if missing is None else Missing(missing)
 
 
-def final_record(options: LaunchOptions, cluster_options: str) -> Record | None:
-    """What replaces a provisional record, from a neighbour's handshake; None if that has no valid options."""
-    try:
-        announced = msgspec.json.decode(cluster_options, type=dict[str, str])
-        _parsed(announced)
-    except (msgspec.MsgspecError, UserError):
-        return None
-    return _record({field: text for field, text in announced.items() if field in INHERITED}, options)
+def check(announced: Mapping[str, str]) -> None:
+    """Raise UserError if a peer has announced a value that this version does not understand."""
+    _parsed(announced)
+
+
+def final_record(options: LaunchOptions, records: Sequence[Record], announced: Mapping[str, str]) -> Record:
+    """What replaces a provisional record, given the options of a neighbour."""
+    taken = INHERITED if what_is_missing(records) is Missing.ALL else PORT_LIMITS
+    kept = {field: text for field, text in _texts(records).items() if field not in (*taken, _PROVISIONAL)}
+    return _record(kept | {field: announced[field] for field in taken if field in announced}, options)
+
+
+def _texts(records: Sequence[Record]) -> dict[str, str]:
+    return msgspec.json.decode(next(saved_values(records, _KIND, _KEY), b"{}"), type=dict[str, str])
 
 
 def has_same_values(record: Record, records: Sequence[Record]) -> bool:
@@ -113,20 +145,29 @@ def _ask_peers(peers: Sequence[str], options: LaunchOptions, password: bytes | N
     deadline = time.monotonic() + _ASKING_TIME
     # An upgraded host has lost its state, as when a managed plugin is replaced by a new version.
     fallback = {} if options.is_upgraded else dict(NEW_CLUSTER)
+    missing = Missing.LIMITS_IF_ANY if peers and not options.is_upgraded else None
     for peer in peers:
         try:
             announced = ask(peer, options.port, password, options.invitation).options
-            _parsed(announced or {})
-        except (OSError, BadMessage, UserError) as error:
+            check(announced or {})
+        except (OSError, BadMessage) as error:
             log.info("%s has not sent the options of its cluster", peer)
             log.debug("%s", error)  # the connection to it reports a refusal or a network error too
+        except UserError as error:
+            log.warning("%s has sent invalid options of its cluster: %s", peer, error)
+            fallback, missing = dict(NEW_CLUSTER), Missing.ALL
         else:
             if announced is not None:
-                return {field: text for field, text in announced.items() if field in INHERITED}
-            fallback["weave_net_peers"] = ALLOW  # this host is replacing Weave Net
+                values = {field: text for field, text in announced.items() if field in INHERITED}
+                is_complete = announced.get(KNOWS_LIMITS) == "true" or options.is_upgraded
+                return values if is_complete else values | {_PROVISIONAL: Missing.LIMITS}
+            if missing is not Missing.ALL:  # this host is replacing Weave Net, which has no limits
+                fallback["weave_net_peers"], missing = ALLOW, None
         if time.monotonic() > deadline:
             break
-    return fallback | {_PROVISIONAL: "true"} if options.invitation is not None else fallback
+    if options.invitation is not None:
+        missing = Missing.ALL
+    return fallback if missing is None else fallback | {_PROVISIONAL: missing}
 
 
 async def _swarm_managers(options: LaunchOptions) -> list[str]:

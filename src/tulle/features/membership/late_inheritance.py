@@ -1,42 +1,117 @@
-"""Gives a host its cluster's options if no peer responded at its first start (``inherited_options``).
+"""Completes a provisional record of the cluster's options (``inherited_options``) from a neighbour.
 
-Otherwise it would open published ports that its cluster restricts. Options do not change while the daemon
-runs, so it restarts within its process if they differ.
+Until then, this host opens no published ports, because its cluster may restrict them. Options do not change
+while the daemon runs, so it restarts within its process if they differ.
+
+The hosts of a new cluster may all list each other as peers, so that none of them knows any limits. A host
+whose peers were all down concludes that there are none once it is connected to all of them, and all wait too.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from tulle.core.core import Core
+from tulle.errors import UserError
 from tulle.events import Save
-from tulle.features.membership.inherited_options import final_record, has_same_values, is_provisional
+from tulle.features.membership.cluster_query import options_in
+from tulle.features.membership.inherited_options import (
+    KNOWS_LIMITS,
+    Missing,
+    check,
+    final_record,
+    has_same_values,
+    what_is_missing,
+)
 from tulle.features.membership.joining import Move
+from tulle.features.published_ports.unrestricted_host import MAX_ASKED, PUBLISHED_ADDRESSES
+from tulle.host.concurrency.checks import Check
+from tulle.mesh.peername import PeerName
+from tulle.mesh.views import DialFailure
 from tulle.node.node_events import HostsChanged
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
+INTERVAL = 5.0
+"""Seconds between two requests to the neighbours, which may have learned the limits meanwhile."""
+
 
 class LateInheritance:
-    def __init__(self, core: Core, move: Move, restart: Callable[[], None]) -> None:
-        self._core, self._move, self._restart = core, move, restart
-        self._is_waiting = is_provisional(core.records)
+    """``open_ports`` is called if the options that this daemon has started with prove right."""
 
-    def start(self) -> None:
-        if self._is_waiting:
-            self._core.runner.subscribe(HostsChanged, lambda _: self._check())
-            self._check()
+    def __init__(
+        self, core: Core, move: Move, restart: Callable[[], None], open_ports: Callable[[], None]
+    ) -> None:
+        self._core, self._move, self._restart, self._open_ports = core, move, restart, open_ports
+        self._missing = what_is_missing(core.records)
+        self.check = Check("the options of the cluster", self._inherit)
+        self.problem: Problem | None = None
 
-    def _check(self) -> None:
-        if not self._is_waiting or self._move.next is not None:  # after another restart, it checks again
-            return
-        core = self._core
-        found = (final_record(core.options, link.cluster_options) for link in core.runner.node.mesh.links())
-        if (record := next(filter(None, found), None)) is None:
-            return
-        self._is_waiting = False
+    async def run(self) -> None:
+        if self._missing is not None:
+            self._core.runner.subscribe(HostsChanged, self.check.request)
+            await self.check.run()
+
+    async def _inherit(self) -> float | None:
+        if self._missing is None:
+            return None
+        announced = await self._ask_neighbours()
+        if announced is None or self._move.next is not None:  # after another restart, it checks again
+            return INTERVAL
+        core, self._missing, self.problem = self._core, None, None
+        record = final_record(core.options, core.records, announced)
         if has_same_values(record, core.records):
             core.runner.node.keep(Save(*record))
+            self._open_ports()
         else:
             log.info("restarting to inherit the options of the cluster")
             self._move.next = lambda _: [Save(*record)]
             self._restart()
+        return None
+
+    async def _ask_neighbours(self) -> Mapping[str, str] | None:
+        """The options of the cluster; None if they are not known yet."""
+        mesh, problem = self._core.runner.node.mesh, None
+        # Before the requests, so that it does not count a neighbour that connects during them.
+        is_new_cluster = self._missing is Missing.LIMITS_IF_ANY and self._reaches_all_peers()
+        to_ask: dict[PeerName, dict[str, str]] = {}
+        for link in mesh.links():
+            try:
+                if link.peer is None or (announced := options_in(link.cluster_options)) is None:
+                    continue
+                check(announced)
+            except UserError as error:
+                problem = _not_understood(link.nickname, error)
+                continue
+            if announced.get(KNOWS_LIMITS) == "true":
+                return announced
+            is_new_cluster &= announced.get(KNOWS_LIMITS) == "false"
+            to_ask[link.peer] = announced
+        self.problem = problem
+        # These have version 0.15, or may have learned since their start that there are no limits.
+        responses = await self._core.rpc.call_each(list(to_ask)[:MAX_ASKED], PUBLISHED_ADDRESSES, None)
+        for peer, response in responses.items():
+            if isinstance(response, str):
+                announced = to_ask[peer] | ({"published_addresses": response} if response else {})
+                try:
+                    check(announced)
+                except UserError as error:
+                    self.problem = _not_understood(mesh.nickname(peer), error)
+                else:
+                    return announced
+        return {} if is_new_cluster and self.problem is None else None
+
+    def _reaches_all_peers(self) -> bool:
+        mesh = self._core.runner.node.mesh
+        peers = [target for target in mesh.target_views() if target.configured]
+        return bool(peers) and all(
+            target.peer in mesh.neighbours or target.failure is DialFailure.ITSELF for target in peers
+        )
+
+
+def _not_understood(host: str, error: UserError) -> Problem:
+    return Problem(
+        Code.OPTIONS_DIFFER,
+        f"this host cannot inherit the options of {host}: {error}",
+        f"install the version of tulle that {host} has",
+    )

@@ -19,6 +19,7 @@ class Cause(Enum):
 
     CLOSED = "this host does not let others publish it (--published-ports)"
     OTHER_ADDRESS = "this host does not publish ports on that address (--published-addresses)"
+    LIMITS_UNKNOWN = "no host has told this new host yet which ports its cluster restricts"
     TOO_MANY = f"only the first {MAX_PORTS} ports are published"
     IN_USE = "in use by {}"
     PARTLY_IN_USE = "port {}: in use by {}"

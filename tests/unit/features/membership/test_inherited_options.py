@@ -2,28 +2,33 @@
 
 import json
 from dataclasses import replace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from tulle.config.options import LaunchOptions, as_texts, parse_options
 from tulle.config.shared_options import INHERITED
+from tulle.errors import UserError
 from tulle.features.membership import inherited_options
-from tulle.features.membership.cluster_query import Answer
+from tulle.features.membership.cluster_query import Answer, options_in
 from tulle.features.membership.inherited_options import INHERITED_RECORD, inherit, to_pass_on, with_inherited
 from tulle.features.membership.joining import Move
 from tulle.features.membership.late_inheritance import LateInheritance
 from tulle.host.state.store import Record
+from tulle.problems import Code
 
 pytestmark = pytest.mark.gate
 
 NEW = {"container_ipv6": "on-request", "weave_net_peers": "refuse"}
 LIMITS = {"published_addresses": "10.0.0.0/8,2001:db8::7/128", "published_ports": "443,8000-8009"}
+KNOWS = {"knows_port_limits": "true"}
 ANSWERS: dict[str, dict[str, str] | None] = {
     "old": {},
-    "new": {**NEW, **LIMITS, "mtu": "1300", "of_a_later_version": "1"},
-    "closed": {"published_ports": ""},
-    "garbled": {"container_ipv6": "sometimes"},
+    "new": {**NEW, **LIMITS, **KNOWS, "mtu": "1300", "of_a_later_version": "1"},
+    "open": NEW | KNOWS,
+    "waiting": NEW | {"knows_port_limits": "false"},
+    "closed": {"published_ports": "", **KNOWS},
+    "garbled": {"container_ipv6": "sometimes", **KNOWS},
     "weave": None,
 }
 
@@ -90,33 +95,86 @@ async def test_a_damaged_record_opens_nothing() -> None:
     assert values(repaired) == NEW | {"published_addresses": "127.0.0.1/32"}
 
 
-async def connected_later(announced: dict[str, str], has_token: bool) -> tuple[Record, bool]:
-    """A host's record after it has connected to a peer that was down at first, and whether it restarts."""
-    options = LaunchOptions(peers=("down",), invitation=MagicMock() if has_token else None)
-    core, move, restart = (
-        MagicMock(options=options, records=[await inherit(options, None)]),
-        Move(),
-        MagicMock(),
-    )
-    core.runner.node.mesh.links.return_value = [
-        MagicMock(cluster_options=text)
-        for text in ("", json.dumps(ANSWERS["garbled"]), json.dumps(announced))
+@pytest.mark.parametrize(
+    ("peers", "awaits"),
+    [
+        *((peers, True) for peers in ("down", "old", "waiting", "garbled", "garbled weave", "weave garbled")),
+        *((peers, False) for peers in ("", "down new", "garbled open", "weave down")),
+    ],
+)
+async def test_ports_stay_closed_while_the_limits_are_unknown(peers: str, awaits: bool) -> None:
+    record = await inherit(LaunchOptions(peers=tuple(peers.split())), None)
+    assert with_inherited(LaunchOptions(), [record]).awaits_port_limits == awaits
+    chosen = parse_options({"published_addresses": "0.0.0.0/0"})
+    assert not with_inherited(chosen, [record]).awaits_port_limits
+
+
+async def test_invalid_options_are_logged_and_loosen_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    record = await inherit(LaunchOptions(peers=("down", "garbled", "weave"), is_upgraded=True), None)
+    assert values(record) == NEW
+    assert [entry.levelname for entry in caplog.records if "sometimes" in entry.message] == ["WARNING"]
+    with pytest.raises(UserError, match="cannot be read"):
+        options_in("{")  # which must not pass for Weave Net
+
+
+async def connected_later(
+    peers: str,
+    neighbours: str,
+    addresses: str | None = None,
+    has_token: bool = False,
+    reaches_all: bool = False,
+) -> tuple[str, dict[str, str]]:
+    """What a new host does when it has connected to these neighbours, and its options afterwards.
+
+    ``addresses``: the neighbours' response to the request for their ``--published-addresses``.
+    """
+    options = LaunchOptions(peers=tuple(peers.split()), invitation=MagicMock() if has_token else None)
+    core = MagicMock(options=options, records=[await inherit(options, None)])
+    mesh, move, restart, open_ports = core.runner.node.mesh, Move(), MagicMock(), MagicMock()
+    mesh.links.return_value = [
+        MagicMock(peer=name, cluster_options="" if name == "weave" else json.dumps(ANSWERS[name]))
+        for name in neighbours.split()
     ]
-    LateInheritance(core, move, restart).start()
+    mesh.target_views.return_value = [MagicMock(peer="peer")]
+    mesh.neighbours = {"peer"} if reaches_all else set()
+    response = UserError("no response") if addresses is None else addresses
+    core.rpc.call_each = AsyncMock(side_effect=lambda asked, *_: dict.fromkeys(asked, response))
+    inheritance = LateInheritance(core, move, restart, open_ports)
+    await inheritance._inherit()
     saves = move.next([]) if move.next else [call.args[0] for call in core.runner.node.keep.call_args_list]
     record = Record(saves[0].kind, saves[0].key, saves[0].value or b"") if saves else core.records[0]
-    assert not inherited_options.is_provisional([record])
-    return record, restart.called
+    assert restart.called + open_ports.called == (inherited_options.what_is_missing([record]) is None)
+    if inheritance.problem is not None:
+        assert (inheritance.problem.code, saves) == (Code.OPTIONS_DIFFER, [])
+        return "reports", values(record)
+    return "restarts" if restart.called else "opens" if open_ports.called else "waits", values(record)
 
 
-@pytest.mark.parametrize(("announced", "restarts"), [(NEW | LIMITS, True), ({}, True), (NEW, False)])
-async def test_a_host_with_a_token_inherits_when_its_peer_becomes_reachable(
-    announced: dict[str, str], restarts: bool
-) -> None:
-    record, has_restarted = await connected_later(announced, has_token=True)
-    assert (values(record), has_restarted) == (announced, restarts)
+@pytest.mark.parametrize("has_token", [False, True])
+async def test_a_host_inherits_when_its_peer_becomes_reachable(has_token: bool) -> None:
+    assert await connected_later("down", "weave garbled new", None, has_token) == ("restarts", NEW | LIMITS)
+    assert await connected_later("down", "open", None, has_token) == ("opens", NEW)
+    assert await connected_later("down", "garbled", None, has_token, reaches_all=True) == ("reports", NEW)
 
 
-async def test_a_host_that_may_be_the_first_takes_no_limits_from_a_later_one() -> None:
-    record, has_restarted = await connected_later(NEW | LIMITS, has_token=False)
-    assert (values(record), has_restarted) == (NEW, False)
+async def test_only_a_host_with_a_token_takes_looser_defaults_later() -> None:
+    assert await connected_later("down", "old", "", has_token=True) == ("restarts", {})
+    assert await connected_later("down", "old", "") == ("opens", NEW)
+
+
+async def test_a_host_with_the_previous_release_is_asked_for_its_addresses() -> None:
+    assert await connected_later("old", "old", "10.0.0.0/8") == (
+        "restarts",
+        {"published_addresses": "10.0.0.0/8"},
+    )
+    assert await connected_later("old", "old", "") == ("opens", {})
+    assert await connected_later("old", "old", "many") == ("reports", {})
+    assert await connected_later("down", "old", None, reaches_all=True) == ("waits", NEW)
+
+
+async def test_new_hosts_that_list_each_other_open_their_ports() -> None:
+    assert await connected_later("down", "waiting", reaches_all=True) == ("opens", NEW)
+    assert await connected_later("waiting", "waiting", "") == ("opens", NEW)
+    # The cluster's older hosts may be down.
+    assert await connected_later("down", "waiting") == ("waits", NEW)
+    assert await connected_later("waiting", "waiting", reaches_all=True) == ("waits", NEW)

@@ -9,7 +9,7 @@ async def test_a_host_is_asked_again_after_its_restart_but_not_after_an_outage()
     node, rpc = MagicMock(), Mock()
     node.hosts.me = 1
     rpc.call_each = AsyncMock(side_effect=lambda peers, *_: dict.fromkeys(peers, "192.0.2.0/24"))
-    host = UnrestrictedHost(rpc, node, Mock(addresses=(), allowed=True))
+    host = UnrestrictedHost(rpc, node, Mock(addresses=(), allowed=True), lambda: False)
     node.hosts.__getitem__.return_value.display_name = "other"
 
     async def asked(uids: dict[int, int]) -> set[int]:
