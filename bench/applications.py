@@ -48,7 +48,7 @@ def rivals() -> dict[str, str]:
 
 
 def _on_one_host() -> Comparison:
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         projects = [Project(lab, driver) for driver in DRIVERS]
         ends = [(project.web, project.db) for project in projects]
         for project in projects:
@@ -63,7 +63,7 @@ def _on_one_host() -> Comparison:
 
 
 def _between_hosts() -> Comparison:
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         engines = swarm_with_tulle(lab, 2)
         clients = [
             _redis(*(DockerContainer(engine, f"{system}-{engine.host.short}", network) for engine in engines))

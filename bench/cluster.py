@@ -5,7 +5,7 @@ from lab import Lab, Mode
 
 
 def run() -> dict[str, dict[str, float]]:
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.README) as lab:
         cluster = GrowingCluster(lab)
         cluster.grow(4)
         small = cluster.idle()

@@ -17,7 +17,7 @@ rivals = docker_version
 
 def run() -> dict[str, float]:
     use_newest_docker()
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         (engine,) = joined_engines(lab, 1)
         variants = {network: partial(_seconds, engine, network) for network in ("tulle", "bridge")}
         in_turns(variants, 1)  # warms the caches

@@ -196,7 +196,7 @@ def _serve_name(site: Container, name: str, cleanup: ExitStack) -> None:
 
 
 def run() -> Seconds:
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         return measure_events(lab, lab.cluster(3), EVENTS)
 
 

@@ -16,7 +16,7 @@ ROUNDS, MILLISECONDS = effort(100, 2), 20
 
 def run() -> dict[str, Comparison]:
     """The ratios of each setup to hosts without tulle, and to the previous release."""
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         pairs: dict[str, Sequence[Host]] = {"bare": lab.make_hosts(2)}
         cases = {}
         for setup in ("containers", "forwarding"):

@@ -29,7 +29,7 @@ HOSTS = effort(100, 3)
 
 
 def run(hosts: int = HOSTS, commit: str = "") -> dict[str, float]:
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.README) as lab:
         cluster = GrowingCluster(lab, commit)
         cluster.grow(hosts)
         return cluster.measure()

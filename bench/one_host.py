@@ -21,7 +21,7 @@ _LOOPBACK_PORT, _BYSTANDER_PORT = PORT + 1, PORT + 2
 def run() -> dict[str, Comparison]:
     """By path."""
     use_newest_docker()
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         turns = Turns(lab.directory)
         projects = [Project(lab, driver) for driver in DRIVERS]
         outsiders = [lab.host() for _ in projects]

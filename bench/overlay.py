@@ -16,7 +16,7 @@ rivals = docker_version
 def run() -> dict[str, Comparison]:
     """``offloaded``: the wire carries packets of up to 64 KB. ``segmented``: of up to 1,500 bytes."""
     use_newest_docker()
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         engines = swarm_with_tulle(lab, 2)
         compared = {}
         for system, network in NETWORKS.items():

@@ -34,7 +34,7 @@ def rivals() -> dict[str, str]:
 def run() -> Comparison:
     use_kubernetes()
     subprocess.run([sys.executable, ROOT / "scripts" / "build-image"], check=True)
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.README) as lab:
         cluster = Cluster(lab)
         trusted = '\n            - {name: TULLE_TRUSTED_SUBNETS, value: "10.99.0.0/24"}'
         manifest = cluster.prepare_tulle().replace("has a variable", "has a variable" + trusted)

@@ -48,7 +48,7 @@ def run() -> dict[str, dict[str, dict[str, int]]]:
     running and intact afterwards."""
     use_newest_docker()
     counts = {}
-    with Lab(mode=Mode.BARE) as lab, ThreadPoolExecutor(6) as pool:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab, ThreadPoolExecutor(6) as pool:
         engines = swarm_with_tulle(lab, 3)
         for engine in engines:
             for system, network in NETWORKS.items():

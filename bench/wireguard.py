@@ -37,7 +37,7 @@ def run() -> dict[str, Any]:
 
 
 def _measure(program: Path) -> dict[str, Any]:
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.README) as lab:
         first, second = hosts = lab.cluster(2, *paths.PASSWORD)
         _manual_wireguard(hosts)
         for host in hosts:

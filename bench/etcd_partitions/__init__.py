@@ -31,7 +31,7 @@ def rivals() -> dict[str, str]:
 def run() -> dict[str, dict[str, dict[str, int]]]:
     """By situation and system, how many operations were tried and how many succeeded."""
     counts = {}
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         hosts = lab.cluster(HOSTS, "--ipalloc-init", f"consensus={HOSTS}")
         with members(hosts[:MEMBERS]):
             networks = {
