@@ -2,6 +2,7 @@
 
 All commands run on the second host of an encrypted cluster. Every fourth service has ``ports``.
 The floor is ``minimal_plugin``, because Docker itself does more for any plugin than for a bridge.
+The previous release has a cluster of its own.
 
 Compose starts containers one after another, so every wait for the daemon adds up. What limits each case:
 
@@ -23,24 +24,19 @@ import json
 import statistics
 import subprocess
 import time
-from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
-
-import dns.exception
-import dns.message
-import dns.query
 
 from bench import ROOT, minimal_plugin
 from bench.dns_in_containers import cpu_time
 from bench.effort import effort
 from bench.load import summarize
+from bench.previous import previous_engines
+from bench.restart import restart_seconds
 from bench.rivals import docker_version, use_newest_docker
 from lab.engines import Engine, joined_engines
 from lab.lab import Lab
 from lab.mode import Mode
-from tulle.host.containers import namespace
 from tulle.host.dns.container_probes import NEW_FOR
 
 FEW, MANY = effort((20, 100), (2, 3))
@@ -51,9 +47,15 @@ RESTARTS = effort(3, 1)
 SETTLE_SECONDS, IDLE_SECONDS = effort((NEW_FOR, 60), (1, 1))
 """New containers get more probes. The rarest checks of an idle daemon come once a minute."""
 COMMANDS = {"up": "up -d", "restart": "restart", "recreate": "up -d --force-recreate", "down": "down"}
-DRIVERS = {"creating": "tulle", "bridge": "bridge", "minimal": minimal_plugin.DRIVER, "joining": "tulle"}
-"""By project. The first host has created the network of "joining"."""
-LOOKUP_PAUSE = 0.02
+DRIVERS = {
+    "previous": "tulle",
+    "creating": "tulle",
+    "bridge": "bridge",
+    "minimal": minimal_plugin.DRIVER,
+    "joining": "tulle",
+}
+"""By project. The first host has created the network of "joining". "previous" is "creating" on a host with
+the previous release."""
 rivals = docker_version
 
 
@@ -73,24 +75,25 @@ def run() -> dict[str, Any]:
     use_newest_docker()
     with Lab(mode=Mode.README) as lab:
         first, second = joined_engines(lab, 2)
+        _, previous = previous_engines(lab, 2)
+        places = dict.fromkeys(DRIVERS, second) | {"previous": previous}
         minimal_plugin.start(second)
         Project(first, "joining", 1, prefix="remote").run("up")
-        for command in ("up", "down"):  # creates docker_gwbridge, and warms the caches
-            Project(second, "joining", 1).run(command)
-        for command in ("up", "down"):  # Docker activates the plugin
-            Project(second, "minimal", 1).run(command)
+        for name in ("joining", "previous", "minimal"):
+            for command in ("up", "down"):  # Docker creates docker_gwbridge, and activates the plugins
+                Project(places[name], name, 1).run(command)
         began = time.monotonic()
-        small = [_round(second, FEW, DRIVERS)]
+        small = [_round(places, FEW, DRIVERS)]
         round_seconds = time.monotonic() - began
 
-        large = _round(second, MANY, ["creating", "bridge", "minimal"])
+        large = _round(places, MANY, ["previous", "creating", "bridge", "minimal"])
         project = Project(second, "joining", MANY)
         large["joining"] = {command: project.run(command) for command in ("up", "restart", "recreate")}
         hosts = _measure_hosts(first, second)
         large["joining"]["down"] = project.run("down")
 
         while len(small) < MAX_ROUNDS and time.monotonic() + round_seconds < deadline:
-            small.append(_round(second, FEW, reversed(small[-1])))
+            small.append(_round(places, FEW, reversed(small[-1])))
     return {"projects": [_compare(FEW, small), _compare(MANY, [large])], "hosts": hosts}
 
 
@@ -118,8 +121,8 @@ class Project:
         return cost
 
 
-def _round(engine: Engine, count: int, names: Iterable[str]) -> Round:
-    projects = {name: Project(engine, name, count) for name in names}
+def _round(places: Mapping[str, Engine], count: int, names: Iterable[str]) -> Round:
+    projects = {name: Project(places[name], name, count) for name in names}
     return {
         name: {command: project.run(command) for command in COMMANDS} for name, project in projects.items()
     }
@@ -137,7 +140,8 @@ def _compare(count: int, rounds: Sequence[Round]) -> dict[str, Any]:
             for name in ("creating", "joining")
         }
 
-    durations = against("bridge") | {"against_plugin": against("minimal")}
+    others = {"against_plugin": against("minimal"), "against_previous": against("previous")}
+    durations = against("bridge") | others
     cpu_ms = {
         name: round(1000 * statistics.median(costs[name]["up"].cpu_seconds for costs in rounds) / count)
         for name in DRIVERS
@@ -154,39 +158,13 @@ def _measure_hosts(first: Engine, second: Engine) -> list[dict[str, float]]:
     used = {count: _cpu_seconds(engine) - before[count] for engine, count, *_ in hosts}
     results = []
     for engine, count, client, name in hosts:
-        restart = statistics.median(_restart_seconds(engine, client, name) for _ in range(RESTARTS))
+        container = f"joining-{client}-1"
+        restart = statistics.median(restart_seconds(engine, container, name) for _ in range(RESTARTS))
         percent = 100 * used[count] / IDLE_SECONDS
         results.append(
             {"containers": count, "cpu_percent": round(percent, 2), "restart_s": round(restart, 2)}
         )
     return results
-
-
-def _restart_seconds(engine: Engine, client: str, name: str) -> float:
-    """From the stop signal until a service resolves a name of the other host, which Docker cannot."""
-    host, pid = engine.host, engine.pid(f"joining-{client}-1")
-    assert host.process is not None
-    began = time.perf_counter()
-    host.process.terminate()
-    host.wait_for_exit()
-    with ThreadPoolExecutor(1) as thread:
-        resolved_at = thread.submit(_wait_for_answer, pid, name)
-        host.relaunch()
-    time.sleep(effort(2, 0))  # the daemon finishes its start
-    return resolved_at.result() - began
-
-
-def _wait_for_answer(pid: int, name: str) -> float:
-    """Returns when it came. The calling thread stays in the network namespace of the process."""
-    with open(f"/proc/{pid}/ns/net", "rb") as netns:
-        namespace.enter(netns.fileno())
-    query, deadline = dns.message.make_query(name, "A"), time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with suppress(dns.exception.Timeout, OSError):
-            if dns.query.udp(query, "127.0.0.11", timeout=5 * LOOKUP_PAUSE).answer:
-                return time.perf_counter()
-        time.sleep(LOOKUP_PAUSE)
-    raise TimeoutError(f"{name} does not resolve after a restart of the daemon")
 
 
 def _cpu_seconds(engine: Engine) -> float:

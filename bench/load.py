@@ -99,7 +99,8 @@ class VerboseLoad(Load):
         return rate
 
 
-def summarize(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, float]:
+def summarize(ours: Sequence[float], theirs: Sequence[float], digits: int = 3) -> dict[str, float]:
     """The medians of the ratios within each round, and of both sides' figures."""
     medians = {"tulle": statistics.median(ours), "rival": statistics.median(theirs)}
-    return {"ratio": median_ratio(ours, theirs)} | {side: round(value, 3) for side, value in medians.items()}
+    rounded = {side: round(value, digits) for side, value in medians.items()}
+    return {"ratio": median_ratio(ours, theirs)} | rounded

@@ -114,6 +114,23 @@ signal until a container resolves a name of the other host.
 `docker run --rm` starts a container that does nothing, on a tulle network and on the default bridge.
 
 {docker_run}
+## Commands
+
+Each time lasts from the start of a command to its result, in an encrypted cluster. A column gives the number
+of hosts, and the containers on each. **All daemons share the machine's cores**, so a command that asks all
+hosts is slower here than among hosts of their own.
+
+These commands run on the second host, which has Docker. A bold listing is slower than `docker ps`. The lists
+of networks, projects, gateways and VPN clients are empty. A restart lasts from the stop signal until a
+container resolves a name of another host.
+
+{commands}
+Their HTTP routes take these times, on the daemon's socket:
+
+{routes}
+These commands run on Debian 12 with systemd, the package and SSH. Each time is from one run of the command.
+
+{installation}
 ## Partitions
 
 Successful operations are counted on all sides, immediately after each partition begins. Each is local to one
@@ -167,6 +184,9 @@ _TABLES = {
     "dns": rows.dns,
     "compose": rows.compose,
     "docker_run": rows.docker_run,
+    "commands": rows.commands,
+    "routes": rows.routes,
+    "installation": rows.installation,
     "partitions": rows.partitions,
     "failover": rows.failover,
     "cluster_size": rows.cluster_size,

@@ -25,6 +25,8 @@ PARTS = {
     "cluster": 18,
     "compose": 30,
     "docker_run": 3,
+    "commands": 15,
+    "installation": 20,
     "host_traffic": 5,
     "etcd_partitions": 8,
     "pods": 12,

@@ -13,11 +13,13 @@ def previous_hosts(lab: Lab, count: int) -> list[ReleasedHost]:
     return [released_host(lab, PREVIOUS_RELEASE) for _ in range(count)]
 
 
-def previous_engine(lab: Lab) -> Engine:
-    """Its daemon runs, and has created its network."""
-    engine = Engine(lab, kind=_ReleasedEngineHost)
-    unpack_release(engine.host, PREVIOUS_RELEASE)
-    engine.start()
-    engine.host.launch()
-    engine.wait_network()
-    return engine
+def previous_engines(lab: Lab, count: int) -> list[Engine]:
+    """Like ``joined_engines``."""
+    engines = [Engine(lab, kind=_ReleasedEngineHost) for _ in range(count)]
+    for engine in engines:
+        unpack_release(engine.host, PREVIOUS_RELEASE)
+        engine.start()
+    lab.form_cluster([engine.host for engine in engines])
+    for engine in engines:
+        engine.wait_network()
+    return engines

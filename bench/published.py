@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from bench import paths
 from bench.effort import effort
 from bench.load import PORT, Comparison, Ends, Load, compile_load
-from bench.previous import previous_engine
+from bench.previous import previous_engines
 from bench.rivals import docker_version, use_newest_docker
 from bench.swarm import DockerContainer
 from lab.engines import engines, joined_engines
@@ -29,16 +29,16 @@ def run() -> dict[str, Comparison]:
     use_newest_docker()
     ratios = {}
     for set_up in (_on_own_host, _through_another_host):
-        with Lab(mode=Mode.BARE) as lab:
+        with Lab(mode=Mode.UNAUTHENTICATED) as lab:
             load = Load(compile_load(lab.directory), ROUNDS, MILLISECONDS, set_up(lab, lab.host()))
             ratios |= load.against_each_rival()
     return ratios
 
 
 def _on_own_host(lab: Lab, client: Namespace) -> dict[str, Ends]:
-    (ours,) = joined_engines(lab, 1)
+    (ours,), (previous,) = joined_engines(lab, 1), previous_engines(lab, 1)
     servers = {}
-    for name, engine in (("tulle", ours), ("previous", previous_engine(lab))):
+    for name, engine in (("tulle", ours), ("previous", previous)):
         servers[name] = DockerContainer(engine, "server", "tulle")
         engine.host.tulle("port", "add", PORT, "server")
     for name, network in DOCKER_NETWORKS.items():

@@ -17,12 +17,18 @@ NOISE = 0.03
 """The largest difference between two paths of one run that counts as noise."""
 FAILURES = "power", "udp"
 """The events that must cause a failover. No other may."""
+MAX_RESTART = 1.0
+"""Seconds in which containers cannot resolve names while their host's daemon restarts."""
+NO_LISTINGS = "status", "trace"
+"""The commands that need not be as fast as ``docker ps``."""
 _FAILOVER_SECONDS = {"failover": FAILOVER, "wan_failover": WAN_FAILOVER}
 
 
 def missed(part: str, runs: Sequence[Any]) -> Iterator[str]:
     """One line for each requirement that these runs do not meet."""
     yield from _regressions(part, runs)
+    if part == "commands":
+        yield from _slow_commands(runs)
     for run in runs:
         yield from _missed_in_run(part, run)
 
@@ -36,6 +42,21 @@ def _regressions(part: str, runs: Sequence[Any]) -> Iterator[str]:
                     f"{part}, {case}, {measure}: {found['ratio']:.2f} of the previous release;"
                     f" `make bench PARTS={part}` adds a run, and the median decides"
                 )
+
+
+def _slow_commands(runs: Sequence[Any]) -> Iterator[str]:
+    """The median of the runs decides."""
+    for size in merge(runs):
+        case = f"commands, {size['hosts']} hosts with {size['containers']} containers each"
+        if size["restart_s"].median > MAX_RESTART:
+            yield f"{case}: a restart takes {size['restart_s']:.2f} s, limit {MAX_RESTART} s"
+        slow = [
+            f"{command} ({found['ratio']:.2f} times)"
+            for command, found in size["commands"].items()
+            if command not in NO_LISTINGS and round(found["ratio"].median - 1, 2) > NOISE
+        ]
+        if slow:
+            yield f"{case}: slower than `docker ps`: {', '.join(slow)}"
 
 
 def _missed_in_run(part: str, run: Any) -> Iterator[str]:

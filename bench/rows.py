@@ -4,7 +4,7 @@ import statistics
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from bench.requirements import FAILURES, NOISE
+from bench.requirements import FAILURES, NO_LISTINGS, NOISE
 from bench.results import NO_PARTITION, Figures
 from bench.spread import Spread
 
@@ -32,6 +32,13 @@ _APPLICATIONS = {
     "nginx_connections": "nginx, new connections",
 }
 _DNS_CASES = {"a container's name": "Container names", "an external name": "External names"}
+_COMPOSE_RIVALS = {"against_plugin": "a minimal plugin", "against_previous": "the previous release"}
+_INSTALLATION = {
+    "init": "`init`",
+    "host add": "`host add`, of one host",
+    "join": "`join`",
+    "host upgrade": "`host upgrade`, of two hosts",
+}
 _CLUSTER = {
     "bytes": ("Idle traffic", "{:,} bytes/s"),
     "cpu_percent": ("Idle CPU", "{:.2f} %"),
@@ -132,11 +139,10 @@ def compose(figures: Figures) -> Iterator[Row]:
     projects = result.get("projects", ())
     for project in projects:
         for host, place in (("creating", ""), ("joining", " on another host's network")):
-            cells = {name.capitalize(): _duration(times, 1, " s") for name, times in project[host].items()}
-            yield Row(f"{project['services']} services{place}", cells)
-            if host == "creating" and (floor := project.get("against_plugin")):
-                cells = {name.capitalize(): _duration(times, 1, " s") for name, times in floor[host].items()}
-                yield Row("The same, against a minimal plugin", cells)
+            yield Row(f"{project['services']} services{place}", _compose_cells(project[host]))
+            for key, rival in _COMPOSE_RIVALS.items():
+                if host == "creating" and key in project:
+                    yield Row(f"The same, against {rival}", _compose_cells(project[key][host]))
     for project in projects:
         costs = project["cpu_ms"]
         cells = {"On tulle": f"{costs['creating']} ms", "On a bridge": f"{costs['bridge']} ms"}
@@ -145,6 +151,53 @@ def compose(figures: Figures) -> Iterator[Row]:
         count = int(host["containers"].median)
         cells = {"Idle CPU": f"{host['cpu_percent']:.2f} %", "Restart": f"{host['restart_s']:.1f} s"}
         yield Row(f"A daemon with {count} container{'s' * (count > 1)}", cells)
+
+
+def _compose_cells(commands: Rates) -> dict[str, str]:
+    return {name.capitalize(): _duration(times, 1, " s") for name, times in commands.items()}
+
+
+def commands(figures: Figures) -> Iterator[Row]:
+    if sizes := _by_size(figures, "commands"):
+        yield from _beside_docker(sizes, "commands", "docker ps")
+        for key, case in (("map_s", "`map`, until the first picture"), ("restart_s", "The daemon's restart")):
+            yield Row(case, {title: f"{size[key]:.2f} s" for title, size in sizes.items()})
+
+
+def routes(figures: Figures) -> Iterator[Row]:
+    if sizes := _by_size(figures, "commands"):
+        yield from _beside_docker(sizes, "routes", "/containers/json")
+
+
+def installation(figures: Figures) -> Iterator[Row]:
+    if sizes := _by_size(figures, "installation"):
+        for key, case in _INSTALLATION.items():
+            yield Row(
+                case, {title: f"{size[key]:.1f} s" if key in size else "-" for title, size in sizes.items()}
+            )
+
+
+def _by_size(figures: Figures, part: str) -> dict[str, Any]:
+    """By the title of their column."""
+    return {f"{size['hosts']} hosts × {size['containers']}": size for size in figures.get(part, ())}
+
+
+def _beside_docker(sizes: Mapping[str, Any], kind: str, rival: str) -> Iterator[Row]:
+    """Docker's row, and then a row for each of tulle's commands or routes."""
+    names = list(next(iter(sizes.values()))[kind])
+    cells = {title: _milliseconds(size[kind][names[0]]["rival"]) for title, size in sizes.items()}
+    yield Row(f"Docker: `{rival}`", cells)
+    for name in names:
+        is_listing = kind == "commands" and name not in NO_LISTINGS
+        cells = {}
+        for title, size in sizes.items():
+            found = size[kind][name]
+            cells[title] = _marked(_milliseconds(found["tulle"]), is_listing * (found["ratio"].median - 1))
+        yield Row(f"`{name}`", cells)
+
+
+def _milliseconds(seconds: Spread) -> str:
+    return f"{1000 * seconds.median:,.0f} ms"
 
 
 def docker_run(figures: Figures) -> Iterator[Row]:

@@ -128,12 +128,36 @@ def test_compose_is_on_the_page_and_in_the_readme() -> None:
     durations = {"creating": ratios(up=1.2, **others), "joining": ratios(up=1.3, **others)}
     project = {"services": 20, "cpu_ms": {"creating": 40, "bridge": 5}, **durations}
     project["against_plugin"] = dict.fromkeys(durations, ratios(up=1.01, **others))
+    project["against_previous"] = dict.fromkeys(durations, ratios(up=1.1, **others))
     host = {"containers": 100, "cpu_percent": 1.5, "restart_s": 2}
     entries = {"compose": entry({"projects": [project], "hosts": [host]})}
     assert "100 containers | 1.50 % | 2.0 s |" in page(entries)
     assert "| 20 services | **1.20× as long** | 0.90× as long |" in page(entries)
     assert "against a minimal plugin | 1.01× as long |" in page(entries)
+    assert "against the previous release | **1.10× as long** |" in page(entries)
     assert "takes about 30 % longer" in with_headlines(f"{BEGIN}\n{END}", entries)
+
+
+def timed_commands(ratio: float, restart: float = 1.0) -> list[dict[str, object]]:
+    """A run in which all commands and routes take ``ratio`` times as long as Docker's."""
+    times = {"ratio": ratio, "tulle": 0.1 * ratio, "rival": 0.1}
+    timed = {"commands": {"trace": times | {"ratio": 5}, "dns ls": times}, "routes": {"/report": times}}
+    return [{"hosts": 20, "containers": 5, "map_s": 0.5, "restart_s": restart} | timed]
+
+
+def test_commands_are_shown_beside_docker_and_only_a_slower_listing_is_marked() -> None:
+    text = page({"commands": entry(timed_commands(1.5))})
+    assert "| Case | 20 hosts × 5 |" in text
+    assert "| Docker: `docker ps` | 100 ms |\n| `trace` | 150 ms |\n| `dns ls` | **150 ms** |" in text
+    assert "| `/report` | 150 ms |" in text
+    assert "| The daemon's restart | 1.00 s |" in text
+
+
+def test_init_is_timed_only_without_containers() -> None:
+    sizes = [{"hosts": 2, "containers": 5, "init": 2, "join": 3}, {"hosts": 2, "containers": 50, "join": 4}]
+    text = page({"installation": entry(sizes)})
+    assert "| `init` | 2.0 s | - |" in text
+    assert "| `join` | 3.0 s | 4.0 s |" in text
 
 
 def test_one_host_shows_the_time_that_is_added_to_a_round_trip() -> None:
@@ -196,6 +220,9 @@ def test_only_the_text_between_the_markers_changes() -> None:
         ("failover", {"cut": {"dns": [0.05]}}, True),
         ("wan_failover", {"power": {"dns": [3.0]}}, False),
         ("wan_failover", {"power": {"dns": [3.1]}}, True),
+        ("commands", timed_commands(1.03), False),
+        ("commands", timed_commands(1.04), True),
+        ("commands", timed_commands(1, restart=1.01), True),
         ("bare_wire", {"headroom_megabits": 600, "round_trip_ms": 30.6}, False),
         ("bare_wire", {"headroom_megabits": 200, "round_trip_ms": 30.6}, True),
         ("bare_wire", {"headroom_megabits": 600, "round_trip_ms": 32}, True),

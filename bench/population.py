@@ -1,0 +1,82 @@
+"""The cluster sizes at which commands are timed, and the hosts and containers that fill such a cluster.
+
+These hosts have real daemons, but no engine: their containers are network namespaces, which start faster.
+"""
+
+import json
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
+from typing import Any
+
+from bench.effort import effort
+from lab import Host, Lab, wait_until
+
+HOSTS = effort((2, 20), (3,))
+CONTAINERS = effort((5, 50), (2, 5))
+"""On each host: as many as a small Compose project has, and ten times as many."""
+SETTLE_SECONDS = effort(5, 2)
+"""Gossip and rules follow a change by some seconds."""
+_CONCURRENT_HOSTS = 6
+
+
+def name_of(host: Host, number: int) -> str:
+    """The DNS name of a host's container."""
+    return f"{host.short}-{number}"
+
+
+def rules_of(host: Host, number: int) -> list[str]:
+    """Every fifth container is a database, which admits only the container before it."""
+    return [name_of(host, number - 1)] if number % 5 == 4 else []
+
+
+def request(host: Host, method: str, path: str, body: object = None) -> Any:
+    """The JSON of a response that must succeed."""
+    status, text = host.http(method, path, body)
+    assert status < HTTPStatus.MULTIPLE_CHOICES, f"{host.short}, {method} {path}: {status} {text}"
+    return json.loads(text)
+
+
+def add_hosts(lab: Lab, first: Host, count: int) -> list[Host]:
+    """New hosts that have joined with tokens."""
+
+    def join(host: Host) -> None:
+        host.begin_launch(first, token=request(first, "POST", "/invite", {"hours": 1})["invitation"])
+        host.wait_ready()
+
+    hosts = lab.make_hosts(count)
+    with ThreadPoolExecutor(_CONCURRENT_HOSTS) as pool:
+        list(pool.map(join, hosts))
+    return hosts
+
+
+def attach(host: Host, number: int, reference: str) -> None:
+    rules = {"allow": allow} if (allow := rules_of(host, number)) else {}
+    request(host, "POST", "/attach", {"container": reference, "hostname": name_of(host, number)} | rules)
+
+
+def add_containers(hosts: Sequence[Host], numbers: range) -> None:
+    def fill(host: Host) -> None:
+        for number in numbers:
+            attach(host, number, host.container(str(number)).reference)
+
+    with ThreadPoolExecutor(_CONCURRENT_HOSTS) as pool:
+        list(pool.map(fill, hosts))
+
+
+def wait_complete(observer: Host, hosts: int, containers: int) -> None:
+    """Wait until so many hosts respond to the observer, each with so many containers."""
+
+    def is_complete() -> bool:
+        listed = request(observer, "GET", "/hosts")["hosts"]
+        counts = [len(host["containers"]) for host in listed if host["containers"] is not None]
+        assert counts == [containers] * hosts, counts
+        return True
+
+    wait_until(is_complete, 40, f"{hosts} hosts with {containers} containers each", interval=0.5)
+
+
+def settle(observer: Host, hosts: int, containers: int) -> None:
+    wait_complete(observer, hosts, containers)
+    time.sleep(SETTLE_SECONDS)
