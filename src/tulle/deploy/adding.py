@@ -15,13 +15,13 @@ the remote shell, and ``$settings`` is the path of its settings file.
 import json
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack, suppress
 
 import msgspec
 
 from tulle.api.client import Client
-from tulle.config.shared_options import as_settings
+from tulle.config.shared_options import PORT_LIMITS, as_settings
 from tulle.deploy.new_host_problems import new_host_problems
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
@@ -101,10 +101,10 @@ class Cluster:
             return f"run `tulle join --unauthenticated {address}` there"
         return f"run `tulle join --invitation TOKEN {address}` there, with a token from `tulle host invite`"
 
-    def invite(self, caller: str, on_failure: ExitStack) -> dict[str, str | None]:
+    def invite(self, caller: str, on_failure: ExitStack, kept: Collection[str] = ()) -> dict[str, str | None]:
         """The settings with which a new host joins; None removes a setting.
 
-        ``on_failure`` gets the cancellation of the join token.
+        ``on_failure`` gets the cancellation of the join token. ``kept``: the flags that are not inherited.
         """
         response = self._client.post("invite", body={"hours": 1, "or_open": True})
         if response.get("id"):
@@ -115,13 +115,14 @@ class Cluster:
         if own := self.address(caller):
             peers = [own, *(target for target in peers if _may_reach(own, target))]
         options = dict(zip(response["options"][::2], response["options"][1::2], strict=True))
+        options |= {flag: text for flag, text in response.get("inherited", {}).items() if flag not in kept}
         return {
             "TULLE_PEERS": " ".join(dict.fromkeys(peers)),
             "TULLE_INVITATION": response["invitation"] or None,
             "TULLE_UNAUTHENTICATED": None if response["invitation"] else "1",
             "TULLE_PASSWORD": None,
             "TULLE_PASSWORD_FILE": None,
-            **as_settings(options | response.get("inherited", {})),
+            **as_settings(options),
         }
 
     def _cancel_token(self, token_id: str) -> None:
@@ -189,8 +190,9 @@ def _join(
         report_step(line)
     cluster.check()
     report_step("starts, and connects")
+    own_limits = _own_port_limits(shell) if host.has_settings else ()
     with ExitStack() as on_failure:
-        _change_settings(shell, cluster.invite(host.caller, on_failure))
+        _change_settings(shell, cluster.invite(host.caller, on_failure, own_limits))
         if cluster.firewall_note:
             report_step(cluster.firewall_note)
         shell.run("/usr/bin/tulle up >/dev/null")
@@ -200,6 +202,12 @@ def _join(
         on_failure.pop_all()
     _change_settings(shell, {"TULLE_INVITATION": None, "TULLE_UNAUTHENTICATED": None})  # for the first start
     return f"connected, as {report['Router']['NickName']}"
+
+
+def _own_port_limits(shell: Shell) -> list[str]:
+    """The flags with which the host already limits published ports. The cluster's values may be wider."""
+    options = json.loads(shell.run("/usr/bin/tulle set --json"))["options"]
+    return [flag for flag in options if flag.removeprefix("--").replace("-", "_") in PORT_LIMITS]
 
 
 def _change_settings(shell: Shell, settings: Mapping[str, str | None]) -> None:

@@ -1,5 +1,6 @@
-"""A failed ``tulle host add`` reports what the host really has afterwards."""
+"""What ``tulle host add`` changes on a host, and what it reports after a failure."""
 
+import json
 import threading
 from dataclasses import replace
 from unittest.mock import Mock
@@ -41,3 +42,27 @@ def test_no_further_host_is_changed_after_an_interruption(
     cancelled.set()
     with pytest.raises(UserError, match="interrupted"):
         adding.add(shell, PACKAGE, adding.Cluster(Mock(get_json=lambda _: report), cancelled), print)
+
+
+def test_a_new_host_keeps_its_own_limits_of_published_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+    inherited = {
+        "--container-ipv6": "always",
+        "--published-addresses": "0.0.0.0/0",
+        "--published-ports": "80",
+    }
+    client = Mock(
+        post=Mock(return_value={"peers": [], "invitation": "", "options": [], "inherited": inherited})
+    )
+    own = {"--container-ipv6": "on-request", "--published-addresses": "192.0.2.7"}
+    outputs = {
+        "/usr/bin/tulle set --json": json.dumps({"options": own}),
+        "tulle report": json.dumps({"Router": {"Name": "h2", "NickName": "h2"}}),
+    }
+    shell, changes = Mock(run=lambda script: outputs.get(script, "")), {}
+    monkeypatch.setattr(adding, "_change_settings", lambda _, settings: changes.update(settings))
+    monkeypatch.setattr(adding.Cluster, "address", lambda *_: "")
+    monkeypatch.setattr(adding.Cluster, "wait_for", lambda *_: True)
+    host = replace(GOOD, version=PACKAGE.version, has_settings=True)
+    adding._join(shell, PACKAGE, adding.Cluster(client, threading.Event()), host, "/place", print)
+    assert "TULLE_PUBLISHED_ADDRESSES" not in changes
+    assert (changes["TULLE_PUBLISHED_PORTS"], changes["TULLE_CONTAINER_IPV6"]) == ("80", "always")
