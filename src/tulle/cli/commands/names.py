@@ -115,6 +115,7 @@ def dns_lookup(session: Session, name: str, network: str | None, as_json: bool) 
     """Print the addresses of a DNS name, one per line."""
     if isolated := api_name(session, network):
         isolated = session.client.get_json("networks", isolated)["name"]  # it exists, and may be given by ID
+        name = short_name(name, session.client.get("domain"), isolated)
     addresses = addresses_of(session, name, isolated)
     # Weave Net has only the shared network.
     if not addresses and network is None and session.personality is not WEAVE:
