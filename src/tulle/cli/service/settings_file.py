@@ -37,8 +37,9 @@ _CURLY_QUOTES = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 """Typographic quotation marks, which systemd treats as part of a value."""
 
 PASSWORD = re.compile(r"(?<!by)pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
-PEERS = re.compile(r"peers?[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
-"""Attempts to set these, as a variable or in options, with any value. --no-bypass is not a password."""
+PEERS = re.compile(r"(?<!net[_-])peers?[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
+"""Attempts to set these, as a variable or in options, with any value. --no-bypass and --weave-net-peers are
+no such attempts."""
 
 
 class Problem(NamedTuple):

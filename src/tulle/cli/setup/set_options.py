@@ -172,7 +172,8 @@ def _check(changes: Mapping[str, Value | None]) -> None:
         }
         parsed = parse_options({field: value for field, value in options.items() if value is not None})
         for closed in closed_listeners(parsed):  # one from before an upgrade must not block other changes
-            if not changes.keys().isdisjoint((closed.flag, "insecure_listeners", *_TLS)):
+            related = _TLS if closed.flag == "proxy_listen" else ()
+            if not changes.keys().isdisjoint((closed.flag, "insecure_listeners", *related)):
                 raise closed
     except FlagError as error:
         raise click.UsageError(str(error)) from None

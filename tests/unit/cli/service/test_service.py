@@ -345,6 +345,22 @@ def test_init_starts_no_second_cluster_after_a_loss_of_the_state(
     assert "has lost its state" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("settings", "status"),
+    [
+        ('TULLE_WEAVE_NET_PEERS="allow"\n', 0),
+        ('TULLE_OPTIONS="--weave-net-peers allow"\n', 0),
+        ('TULLE_WEAVE_NET_PEERS="allow"\nTULLE_PEERS=h2\n', 1),
+    ],
+)
+def test_init_does_not_take_the_option_for_weave_net_peers_for_a_list_of_peers(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, settings: str, status: int
+) -> None:
+    systemd.write_text(settings)
+    monkeypatch.setattr("tulle.cli.setup.new_host.start", Mock())
+    assert run(TULLE, ["init"]) == status
+
+
 def test_set_refuses_a_missing_file(systemd: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(TULLE, ["set", "--resolv-conf", str(systemd.with_name("missing"))]) == 2
     assert "missing cannot be read" in capsys.readouterr().err
@@ -711,6 +727,7 @@ def test_set_refuses_only_a_new_listener_that_would_stay_closed(
     assert "--insecure-listeners" in capsys.readouterr().err
     service_settings.change_settings({"TULLE_HTTP_ADDR": ":7000"})  # from before an upgrade
     assert run(TULLE, ["set", "--nickname", "h1"]) == 0
+    assert run(TULLE, ["set", "--no-detect-tls"]) == 0  # this concerns only the API proxy
     assert run(TULLE, ["set", "--insecure-listeners"]) == 0
     assert run(TULLE, ["set", "--unset", "insecure-listeners"]) == 2
 
