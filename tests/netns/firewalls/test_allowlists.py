@@ -100,6 +100,36 @@ def test_a_list_for_other_containers_allows_no_egress(boxes: Boxes, problems: Pr
     assert is_allowed(boxes["front"], OUTSIDE, 80)
 
 
+@pytest.mark.gate
+@pytest.mark.parametrize("rule", ["oifname wire tcp dport 443 accept", "tcp dport 443 accept"])
+def test_a_list_of_ports_holds_if_it_is_outbound_or_restricts_docker(
+    host: Namespace, boxes: Boxes, problems: Problems, rule: str
+) -> None:
+    if "oifname" not in rule:
+        host.ip("link add docker0 up type bridge")
+    assert problems(nftables("forward priority 0", f"policy drop; {rule}")) == []
+    assert attempt(boxes["front"], OUTSIDE, 80) != ANSWERED
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("family", ["ip6", "inet"])
+def test_a_list_only_for_ipv6_holds(host: Namespace, boxes: Boxes, problems: Problems, family: str) -> None:
+    chain = "type filter hook forward priority 0; policy drop;"
+    script = f"nft 'table {family} own {{ chain forward {{ {chain} }}; }}'"
+    assert problems(script) == []
+    assert "routed from" in host.run("nft", "list", "table", family, "own").stdout
+    found = problems(f"nft add rule {family} own forward ip6 daddr 2001:db8::5 accept")
+    if family == "inet":  # the chain has no rule for IPv4
+        line = provoked_alone(Code.EGRESS_NOT_ALLOWED, found)
+        found = problems(remedy(line).replace("DESTINATION", OUTSIDE))
+        assert attempt(boxes["front"], BANNED, 80) != ANSWERED
+    assert found == []
+    assert is_allowed(boxes["front"], OUTSIDE, 80)
+    # A listed chain gets no rule that accepts the mark of egress, and the other chains do.
+    assert "egress from" not in host.run("nft", "list", "table", family, "own").stdout
+    assert "egress from" in host.run("nft", "list", "ruleset").stdout
+
+
 @pytest.mark.parametrize(
     ("hook", "rules"),
     [
@@ -110,6 +140,11 @@ def test_a_list_for_other_containers_allows_no_egress(boxes: Boxes, problems: Pr
         ("forward", "oifname virbr0 tcp dport 22 accept"),
         ("forward", "ip daddr 192.168.122.5 tcp dport 22 accept"),
         ("forward", "ip daddr 10.40.1.1 tcp dport 80 accept"),
+        ("forward", "tcp dport 443 accept"),
+        ("forward", "ip saddr 198.51.100.7 tcp dport 443 accept"),
+        ("forward", "ip daddr 192.168.9.5 tcp dport 22 accept"),
+        ("forward", "iifname wg0 ip daddr 192.168.7.0/24 accept"),
+        ("forward", "iifname wire ip6 daddr 2001:db8::5 tcp dport 22 accept"),
         ("forward", "iifname virbr0 accept; tcp dport 443 accept"),
         ("forward", f"iifname docker0 accept; ip daddr {OUTSIDE} accept"),
     ],
@@ -118,6 +153,7 @@ def test_other_rules_are_no_list(
     host: Namespace, boxes: Boxes, problems: Problems, hook: str, rules: str
 ) -> None:
     host.ip("link add virbr0 up type bridge", "address add 192.168.122.1/24 dev virbr0")
+    host.ip("link add lan up type veth", "address add 192.168.9.1/24 dev lan")
     assert problems(nftables(f"{hook} priority 0", f"policy drop; {rules}"), OUTSIDE) == []
     with Echo(host, 6783):
         assert is_allowed(boxes["outside"], HERE, 6783, udp=True)

@@ -11,7 +11,8 @@ Functions block, and raise OSError.
 """
 
 from collections.abc import Collection, Iterator, Sequence
-from ipaddress import IPv4Network, ip_address
+from functools import cached_property
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
 
 from tulle.host.firewall.bridge_kinds import local_bridges
@@ -24,6 +25,7 @@ from tulle.host.firewall.foreign.blocked_traffic import (
     route_to,
 )
 from tulle.host.firewall.foreign.foreign_rules import (
+    ANY_UPLINK,
     FAMILIES_OF,
     BaseChain,
     Condition,
@@ -39,29 +41,34 @@ from tulle.host.firewall.foreign.foreign_rules import (
 )
 from tulle.host.firewall.foreign.legacy_iptables import LegacyTable
 from tulle.host.firewall.ruleset import FirewallConfig
+from tulle.host.netlink import interfaces
 from tulle.problems import Code, Problem, limited
 
 _UNLISTED = {4: "198.19.255.254", 6: "2001:2::fffe"}
 """By IP version, an address that no allowlist has, because its range is reserved for benchmarks."""
-_UNLISTED_DESTINATIONS = _UNLISTED[4], "10.255.255.254"
+_UNLISTED_DESTINATIONS = {4: (_UNLISTED[4], "10.255.255.254"), 6: (_UNLISTED[6], "fdff::fffe")}
 """The second is for lists that allow everything but private addresses."""
 _UNLISTED_PORT = 9
-_DOCKER_CONTAINER: Packet = {Field.INCOMING: "docker0", Field.SOURCE: single(int(ip_address("172.17.0.2")))}
+_DOCKER_BRIDGE, _PODMAN_BRIDGE = "docker0", "podman0"
+_DOCKER_CONTAINER = {4: "172.17.0.2", 6: "fd00::2"}
+_ENGINE_SUBNETS = tuple(map(ip_network, ("172.17.0.0/16", "10.88.0.0/16", "fd00::/8")))
+"""The defaults of Docker and Podman, whose bridges may not exist yet, and the private IPv6 addresses."""
 _MAX_PORTS = 4
 """A rule for a longer range of ports is not taken for an allowlist of the mesh port."""
 _TARGET = {Field.DESTINATION, Field.PORT}
-_DIRECTION = {Field.DESTINATION, Field.SOURCE, Field.INCOMING, Field.OUTGOING}
+_DIRECTION = {Field.SOURCE, Field.INCOMING, Field.OUTGOING}
 """The fields by which a rule selects what containers reach, and those that show which direction it is for."""
 _MAX_HOSTS, _MAX_SHOWN = 32, 3
 _SWITCH = "`tulle set --enforce-allowlists`"
 
 
 class _Deny(NamedTuple):
-    """A default deny, and the base chain from which packets reach it."""
+    """A default deny, and the base chain from which packets of an IP version reach it."""
 
     table: ForeignTable
     base: BaseChain
     place: Place
+    version: int
 
     def __str__(self) -> str:
         return self.table.chain_name(self.base.name)
@@ -114,10 +121,12 @@ class Allowlists:
     ) -> None:
         self._tables, self._config, self._networks = tables, config, networks
         self._uplink = route_to(INTERNET_ADDRESS)[0]
-        self._outwards: Packet = {**new_connection("tcp", _UNLISTED_PORT), Field.OUTGOING: self._uplink}
+        self._uplinks = {4: self._uplink, 6: route_to(ip_address(_UNLISTED[6]))[0]}
+        if self._uplinks[6] == ANY_UPLINK:  # no IPv6 route yet
+            self._uplinks[6] = self._uplink
         # In firewalld, tulle's own rules for a host that is not set up look like a list.
         self.mesh_port = "" if config.private_only else next(self._lists_of_sources(), "")
-        self._egress = [] if config.has_pods else list(self._lists_of_destinations())
+        self._egress = [] if config.has_pods else self._lists_of_destinations(4)
         # iptables has a table for each IP version, and a list for IPv4 must not leave IPv6 open.
         self.egress = frozenset(
             table.chain_name(deny.base.name)
@@ -125,6 +134,9 @@ class Allowlists:
             for table in tables
             if table is deny.table or (deny.table.family == "ip" and _is_ipv6_twin(table, deny.table))
         )
+        for_ipv6 = [] if config.has_pods else self._lists_of_destinations(6)
+        self._egress += [deny for deny in for_ipv6 if str(deny) not in self.egress]
+        self.egress |= set(map(str, for_ipv6))
 
     def admission(self, source: str) -> str:
         """The command that adds a source to the list for the mesh port; "" if none is needed. If ``source``
@@ -199,54 +211,94 @@ class Allowlists:
 
     # Egress
 
-    def _lists_of_destinations(self) -> Iterator[_Deny]:
+    def _outwards(self, version: int, destination: str) -> Packet:
+        packet = new_connection("tcp", _UNLISTED_PORT, version)
+        return {**packet, Field.OUTGOING: self._uplinks[version], Field.DESTINATION: _address(destination)}
+
+    def _lists_of_destinations(self, version: int) -> list[_Deny]:
         """The default denies that stop some connections of a container on docker0, and accept others."""
-        packets = (
-            {**self._outwards, **_DOCKER_CONTAINER, Field.DESTINATION: _address(destination)}
-            for destination in _UNLISTED_DESTINATIONS
-        )
+        container: Packet = {
+            Field.INCOMING: _DOCKER_BRIDGE,
+            Field.SOURCE: _address(_DOCKER_CONTAINER[version]),
+        }
+        packets = ({**self._outwards(version, to), **container} for to in _UNLISTED_DESTINATIONS[version])
         denies = {str(deny): deny for packet in packets for deny in self._denies("forward", packet)}
-        return (deny for deny in denies.values() if self._egress_rules(deny))
+        return [deny for deny in denies.values() if self._egress_rules(deny)]
 
     def _egress_rules(self, deny: _Deny) -> list[ForeignRule]:
-        """The rules that accept some outbound connections.
+        """The rules that accept some outbound connections of containers.
 
-        A rule that selects only a port may be meant for inbound connections. It is taken for that if another
-        rule accepts all egress of some interface or subnet.
+        A rule without a direction, such as `ufw route allow 80/tcp`, is usually meant for inbound
+        connections. It is part of a list only if Docker's bridge exists, whose containers have no other
+        egress either, and if no other rule accepts all egress of some interface or subnet.
         """
-        outwards: Packet = {Field.FAMILY: "ipv4", Field.OUTGOING: self._uplink, Field.STATE: "new"}
+        version = deny.version
+        outwards = {Field.FAMILY: f"ipv{version}", Field.OUTGOING: self._uplinks[version], Field.STATE: "new"}
         rules = [
             rule
             for rule in deny.accepts()
-            if rule.matches(outwards) is not False and not any(map(self._is_inbound, rule.conditions))
+            if rule.matches(outwards) is not False
+            and not any(self._excludes_egress(condition, version) for condition in rule.conditions)
         ]
         is_open = any(_fields(rule) & _DIRECTION and not _fields(rule) & _TARGET for rule in rules)
-        selective = (rule for rule in rules if _fields(rule) & _TARGET)
-        return [rule for rule in selective if _fields(rule) & _DIRECTION or not is_open]
+        selective = [rule for rule in rules if _fields(rule) & _TARGET]
+        if selective and not is_open and interfaces.index_of(_DOCKER_BRIDGE) is not None:
+            return selective
+        return [rule for rule in selective if self._is_outbound(rule, version)]
 
-    def _is_inbound(self, condition: Condition) -> bool:
-        """Whether it selects packets from the uplink, or for the containers and VMs of this host."""
-        if condition.field is not Field.DESTINATION or condition.negated or not condition.values:
-            return bool(condition.matches({Field.INCOMING: self._uplink}))
-        gateway = self._config.gateway
-        local = [*self._networks, *local_bridges(), gateway.inside if gateway is not None else None]
-        subnets = [subnet_of(span) for span in condition.values if isinstance(span, range)]
-        return all(
-            not isinstance(subnet, IPv4Network)  # only the lists for IPv4 are examined
-            or any(isinstance(around, IPv4Network) and subnet.subnet_of(around) for around in local)
-            for subnet in subnets
+    def _is_outbound(self, rule: ForeignRule, version: int) -> bool:
+        """Whether it has a direction, or a destination behind the uplink, unlike a LAN behind this host."""
+        outside = self._uplinks[version], ANY_UPLINK
+        return bool(_fields(rule) & _DIRECTION) or any(
+            not (subnets := _subnets(condition))
+            or any(route_to(subnet[subnet.num_addresses // 2])[0] in outside for subnet in subnets)
+            for condition in rule.conditions
+            if condition.field is Field.DESTINATION
         )
 
+    def _excludes_egress(self, condition: Condition, version: int) -> bool:
+        """Whether it selects packets of other machines, for this host's containers and VMs, or of the other
+        IP version."""
+        if condition.field is Field.INCOMING:
+            names = (name for name in self._local if isinstance(name, str))
+            from_bridges = (condition.matches({Field.INCOMING: name}) is not False for name in names)
+            return bool(condition.matches({Field.INCOMING: self._uplink})) or not any(from_bridges)
+        if condition.field not in (Field.SOURCE, Field.DESTINATION) or not (subnets := _subnets(condition)):
+            return False
+        subnets = [subnet for subnet in subnets if subnet.version == version]
+        local = [subnet for subnet in self._local if not isinstance(subnet, str)]
+        if condition.field is Field.SOURCE:
+            return not any(subnet.overlaps(own) for subnet in subnets for own in (*local, *_ENGINE_SUBNETS))
+        return all(any(subnet[0] in own and subnet[-1] in own for own in local) for subnet in subnets)
+
+    @cached_property
+    def _local(self) -> set[str | IPv4Network | IPv6Network]:
+        """The names and the subnets of the bridges for this host's containers and VMs."""
+        inside = self._config.gateway.inside if self._config.gateway is not None else None
+        names = self._config.bridge, _DOCKER_BRIDGE, _PODMAN_BRIDGE
+        return {*names, *self._networks, *local_bridges(), *filter(None, [inside])}
+
     def _unlisted_bridge(self, denies: Sequence[_Deny]) -> list[Problem]:
-        bridge = self._config.bridge
-        sources = [single(int(network[-1])) for network in self._networks]
-        packets: list[Packet] = [{Field.INCOMING: bridge, Field.SOURCE: source} for source in sources]
-        problems = []
+        bridge, problems = self._config.bridge, []
         for deny in denies:
-            rules = self._egress_rules(deny)
-            if all(rule.matches(packet) is False for rule in rules for packet in packets):
+            # In a table for both IP versions, a list for IPv6 ends tulle's accept rule for IPv4 too.
+            version = 6 if deny.table.family == "ip6" else 4
+            packets: list[Packet] = [{Field.INCOMING: bridge}]
+            if version == 4:
+                packets = [
+                    {Field.INCOMING: bridge, Field.SOURCE: single(int(own[-1]))} for own in self._networks
+                ]
+            rules = self._egress_rules(deny._replace(version=version))
+            outwards = self._outwards(version, _UNLISTED[version])
+            if all(rule.matches(packet) is False for rule in rules for packet in packets) and all(
+                deny.table.drops(deny.base, {**outwards, **packet})
+                for packet in packets
+                if version != deny.version
+            ):
+                family = "ip6" if version == 6 else "ip"
                 command = deny.insertion(
-                    f"-i {bridge} -d DESTINATION -j ACCEPT", f"iifname {bridge} ip daddr DESTINATION accept"
+                    f"-i {bridge} -d DESTINATION -j ACCEPT",
+                    f"iifname {bridge} {family} daddr DESTINATION accept",
                 )
                 if deny.is_ufw:
                     command = f"ufw route allow in on {bridge} to DESTINATION"
@@ -256,7 +308,7 @@ class Allowlists:
 
     def _open_egress(self, obstacles: Obstacles, denies: Sequence[_Deny]) -> list[Problem]:
         bridge = self._config.bridge
-        packet = {**self._outwards, Field.INCOMING: bridge, Field.DESTINATION: _address(_UNLISTED[4])}
+        packet = {**self._outwards(4, _UNLISTED[4]), Field.INCOMING: bridge}
         if any(obstacles.of(Flow("forward", packet))):
             return []
         remedy = f"to restrict them, let its accept rules match {bridge} too, and then run {_SWITCH}"
@@ -268,11 +320,16 @@ class Allowlists:
         for table in self._tables:
             for base in table.base_chains if table.family in FAMILIES_OF[packet[Field.FAMILY]] else ():
                 if base.hook == hook and (place := _default_deny_of(table, base, packet)) is not None:
-                    yield _Deny(table, base, place)
+                    yield _Deny(table, base, place, 6 if packet[Field.FAMILY] == "ipv6" else 4)
 
 
 def _address(text: str) -> Value:
     return single(int(ip_address(text)))
+
+
+def _subnets(condition: Condition) -> list[IPv4Network | IPv6Network]:
+    """The addresses that it selects; empty if it excludes addresses, or has a named set."""
+    return [subnet_of(span) for span in condition.values if isinstance(span, range) and not condition.negated]
 
 
 def _is_ipv6_twin(table: ForeignTable, of: ForeignTable) -> bool:
