@@ -64,14 +64,12 @@ class MissingFeature(msgspec.Struct, frozen=True):
 async def missing(is_first_start: bool = False) -> list[MissingFeature]:
     """What the daemon or the kernel data path needs, and this machine lacks.
 
-    Without libbpf, a host would have no isolation and no policy for lack of one package. So a first start
-    needs it, unless the kernel refuses eBPF anyway. A host that has state always starts.
+    Without libbpf or a kernel module, a host would have no isolation and no policy for lack of one package.
+    So a first start needs them, unless the kernel refuses eBPF anyway. A host that has state always starts.
     """
     found = await run_in_new_thread(_missing)
     if is_first_start and all(feature.name != _EBPF.name for feature in found):
-        return [
-            msgspec.structs.replace(each, cost="") if each.name == _LIBBPF.name else each for each in found
-        ]
+        return [msgspec.structs.replace(each, cost="") for each in found]
     return found
 
 

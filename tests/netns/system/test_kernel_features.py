@@ -49,6 +49,28 @@ def test_a_missing_driver_is_reported_with_a_remedy(run: Run, monkeypatch: pytes
     assert refused.value.status == 503
 
 
+@pytest.mark.parametrize("name", ["the vxlan driver", "the clsact scheduler"])
+def test_a_first_start_needs_the_modules_unless_ebpf_is_refused(
+    run: Run, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    def refuse() -> None:
+        raise OSError(errno.EOPNOTSUPP, "not supported")
+
+    def without(absent: str) -> None:
+        probes = [
+            probe._replace(attempt=refuse) if probe.feature.name == absent else probe
+            for probe in kernel_features._BASIC
+        ]
+        monkeypatch.setattr(kernel_features, "_BASIC", probes)
+
+    without(name)
+    assert lacking(run(kernel_features.require())) == {name}
+    with pytest.raises(UserError, match=f"{name} is missing: load the kernel module"):
+        run(kernel_features.require(is_first_start=True))
+    without("eBPF")
+    assert lacking(run(kernel_features.require(is_first_start=True))) == {name, "eBPF"}
+
+
 def test_a_kernel_without_nftables_is_reported(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nfnetlink, "NETFILTER", 31)  # no kernel has this family
     with pytest.raises(UserError, match="nftables is missing: load the kernel module nf_tables"):
