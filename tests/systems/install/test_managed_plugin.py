@@ -111,7 +111,13 @@ def test_replicas_of_a_service_on_three_hosts(swarm: list[Engine]) -> None:
     manager.docker("service", "scale", "--detach", "web=1")
     wait_until(lambda: len(resolved(one, "client", "web")) == 1, 60, "one replica is left in DNS")
     wait_until(lambda: serves(one, "client", "web"), what="the last replica serves its file")
-    one.docker("rm", "--force", "client")
+    # From now on, this node holds each new endpoint until it knows the container's labels.
+    server = "httpd", "-f", "-p", "80", "-h", "/etc"
+    one.run("guarded", *server, options=["--network", "net", "--label", "tulle.allow=nobody"])
+    one.run("plain", *server, options=["--network", "net"])
+    wait_until(lambda: serves(one, "client", "plain"), what="a container without rules is released")
+    assert "root:" not in one.inside("client", "timeout", "3", "wget", "-qO-", "guarded/passwd", check=False)
+    one.docker("rm", "--force", "client", "guarded", "plain")
     manager.docker("service", "rm", "web")
     for engine in swarm:
         wait_until(lambda engine=engine: no_endpoints(engine), what=f"no pair is left on {engine.host.short}")
