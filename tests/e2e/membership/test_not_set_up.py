@@ -5,7 +5,8 @@ import shlex
 import pytest
 
 from e2e.public_hosts import OTHER_PUBLIC, PUBLIC, reaches
-from e2e.releases import PREVIOUS_RELEASE, released_host
+from e2e.releases import PASSWORD, PREVIOUS_RELEASE, released_host
+from e2e.weave_lab import dialled, weave_peer
 from lab import Host, Lab, wait_until
 from testlib.problem_codes import provoked
 from tulle.problems import Code
@@ -78,3 +79,15 @@ def test_init_and_join_set_it_up(lab: Lab, command: str, is_running: bool) -> No
     assert report["Router"]["Encryption"] == ("--unauthenticated" not in words)
     assert len(report["Containers"] or ()) == is_running
     assert "not set up" not in host.view("status")
+
+
+@pytest.mark.gate
+def test_init_in_place_refuses_weave_nets_handshake(lab: Lab) -> None:
+    host, other = upgraded_host(lab), lab.host()
+    host.tulle("daemon", "run")
+    host.attach(host.container("web"))
+    (password := lab.directory / "chosen").write_text(PASSWORD)
+    host.tulle("init", "--password-file", password)
+    with weave_peer(other, PASSWORD) as peer, pytest.raises(ConnectionError):
+        dialled(peer, other, host)
+    assert "`tulle set --weave-net-peers allow`" in str(host.report()["Router"]["Refused"])

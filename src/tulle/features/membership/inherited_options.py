@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 
 NEW_CLUSTER = {"container_ipv6": ON_REQUEST, "weave_net_peers": REFUSE}
 _KIND, _KEY = "daemon", "inherited-options"
+REFUSES_WEAVE_NET = Record(_KIND, _KEY, msgspec.json.encode({"weave_net_peers": REFUSE}))
+"""For a new cluster on an upgraded host, whose containers keep their IPv6."""
 _PROVISIONAL = "provisional"
 KNOWS_LIMITS = "knows_port_limits"
 """In the handshake's options: "true" or "false". A host with 0.15 sends neither this key nor its limits."""
