@@ -89,7 +89,7 @@ def test_a_hosts_file(tmp_path: Path) -> None:
 async def test_the_password_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "write_private", step := Mock())
     runner = Mock(spawn=lambda work: work.close())
-    runner.node.members.changed_password = b"new"
+    runner.node.members.gatekeeper.changed_password = b"new"
     membership = members.Members(runner, Mock(), str(tmp_path))
     with reported(Code.SAFEGUARD_UNWRITABLE, "the current password is not in", step, NO_MEMORY):
         await membership.write_file()

@@ -3,7 +3,7 @@
 Hosts publish signed statements (``statement``, ``statement_contents``), from which every host computes the
 same members (``members``). Peers that do not know this channel forward it unread.
 
-``MembersChannel`` is a ``Gatekeeper``, which decides who may connect, and also exchanges the statements. Its
+``MembersChannel`` exchanges the statements. Its ``gatekeeper`` decides which hosts may connect, and its
 ``commands`` change the members.
 """
 
@@ -16,16 +16,19 @@ from tulle.membership.commands import MemberCommands
 from tulle.membership.gatekeeper import Gatekeeper, ThisHost
 from tulle.membership.member_events import Event
 from tulle.membership.members import View
+from tulle.membership.open_invitations import OpenInvitations
+from tulle.membership.password_manager import PasswordManager
 from tulle.membership.password_requests import decode as decode_request
 from tulle.membership.seniority_exchange import SeniorityExchange
 from tulle.membership.statement import EPHEMERAL_INVITATION, HOST, INVITATION, REVOCATION, StatementId, decode
+from tulle.membership.statement_store import StatementStore
 from tulle.mesh.channel import Keys, Merged, Outgoing
 from tulle.mesh.peername import PeerName
 
 __all__ = ["MembersChannel", "ThisHost"]
 
 
-class MembersChannel(Gatekeeper):
+class MembersChannel:
     """Gossips this host's replica of the statements, and publishes its description.
 
     ``records`` were saved by earlier runs.
@@ -34,13 +37,25 @@ class MembersChannel(Gatekeeper):
     name = "tulle-members"
 
     def __init__(self, me: ThisHost, rng: Random, records: Iterable[tuple[str, str, bytes]] = ()) -> None:
-        super().__init__(me, rng, list(records))
-        self.outbox: list[Outgoing] = self._store.outbox
-        self._join_times = SeniorityExchange(self._store)
-        self._changes = ChangeReporter(self, self._store, me.name)
-        self.commands = MemberCommands(self, self._store, self._passwords, self._invitations, me.name)
+        saved = list(records)
+        self.own, self.is_ephemeral, self.rng = me.key, me.is_ephemeral, rng
+        # An ephemeral host derives all trust from the key of its join token's creator.
+        root = me.invitation.key if me.invitation is not None and me.is_ephemeral else b""
+        self._store = store = StatementStore(me.key, me.joins, rng, saved, root)
+        self._passwords = PasswordManager(store, me.name, me.password, saved)
+        self._invitations = OpenInvitations(store, saved)
+        self.gatekeeper = gatekeeper = Gatekeeper(me, store, self._passwords, self._invitations, saved)
+        self.sponsor, self.description = gatekeeper.sponsor, gatekeeper.description
+        self.commands = MemberCommands(gatekeeper, store, self._passwords, self._invitations, me.name)
+        self.outbox: list[Outgoing] = store.outbox
+        self._join_times = SeniorityExchange(store)
+        self._changes = ChangeReporter(gatekeeper, store, me.name)
         self._reported: View | None = None
         """The view of the members that ``collect`` last acted on."""
+
+    @property
+    def view(self) -> View:
+        return self._store.view
 
     @property
     def has_events(self) -> bool:
@@ -95,8 +110,8 @@ class MembersChannel(Gatekeeper):
         store.now = now
         if store.view is not self._reported or now.wall >= store.clean_at:
             store.learn()  # when hosts have joined
-            if self._token is not None:
-                self._token.record_use()
+            if self.gatekeeper.token is not None:
+                self.gatekeeper.token.record_use()
             store.clean()  # forget obsolete statements
             self._passwords.update(now)
             self._invitations.update(now)

@@ -45,7 +45,7 @@ def convert(
     at, hosts = int(now.wall * 1000), {me.name: me.key.public, **others}
     channel = _begin(me, list(hosts.values()), at, rng, now)
     for name, key in others.items():
-        channel.admit(name, key)
+        channel.gatekeeper.admit(name, key)
     channel.commands.rotate(new_password(rng))
     statements = channel.encode_all("weave", now)
     return Conversion(at, [(int(name), key) for name, key in hosts.items()], statements), _saves(channel, now)
@@ -58,10 +58,10 @@ def join(me: ThisHost, conversion: Conversion, rng: Random, now: Instant) -> lis
         raise BadMessage("this host is not in the list of members")
     channel = _begin(me, keys, conversion.at, rng, now)
     name, key = conversion.hosts[0]
-    channel.admit(PeerName(name), key)
+    channel.gatekeeper.admit(PeerName(name), key)
     for payload in conversion.statements:
         channel.merge("weave", payload, PeerName(name), False, now)
-    if channel.changed_password is None:
+    if channel.gatekeeper.changed_password is None:
         raise BadMessage("this host cannot read the password")
     return _saves(channel, now)
 
@@ -74,7 +74,7 @@ def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Inst
     channel = MembersChannel(me, rng)
     channel.tick(now)
     for name, key in known.items():
-        channel.admit(name, key)
+        channel.gatekeeper.admit(name, key)
     return [*_saves(channel, now), FOLLOWING]
 
 

@@ -15,7 +15,6 @@ A handshake uses the gatekeeper in this order:
 
 from collections.abc import Collection, Iterable
 from itertools import takewhile
-from random import Random
 
 import msgspec
 
@@ -57,6 +56,10 @@ class ThisHost(msgspec.Struct, frozen=True):
     joins: bool = False
     kubernetes: bool = False
 
+    @property
+    def is_ephemeral(self) -> bool:
+        return self.invitation is not None and self.invitation.is_ephemeral
+
 
 def _old_password(me: ThisHost) -> str:
     move = "" if me.kubernetes else ". To move this host to another cluster, run `tulle cluster leave` first"
@@ -79,26 +82,26 @@ def _readmit(me: ThisHost) -> str:
 class Gatekeeper:
     """Implements the handshake's ``Membership``. ``saved``: the records of earlier runs."""
 
-    def __init__(self, me: ThisHost, rng: Random, saved: Collection[tuple[str, str, bytes]]) -> None:
-        self.own = me.key
-        self._me = me
-        self.rng = rng
-        # An ephemeral host derives all trust from the key of its join token's creator.
-        root = me.invitation.key if me.invitation is not None and me.invitation.is_ephemeral else b""
-        self.is_ephemeral = bool(root)
+    def __init__(
+        self,
+        me: ThisHost,
+        store: StatementStore,
+        passwords: PasswordManager,
+        invitations: OpenInvitations,
+        saved: Collection[tuple[str, str, bytes]],
+    ) -> None:
+        self._me, self.own, self.is_ephemeral = me, me.key, me.is_ephemeral
+        self._store, self._passwords, self._invitations = store, passwords, invitations
         self.admissions = 0
         """How often another host has taken this host for a new one, and accepted its join token."""
-        self._store = StatementStore(me.key, me.joins, rng, saved, root)
-        self.sponsor = Sponsor(self._store)  # signs the leases of ephemeral hosts
-        self._passwords = PasswordManager(self._store, me.name, me.password, saved)
-        self._invitations = OpenInvitations(self._store, saved)
-        self._damaged_revocations = set(stored_revocations(saved)) - self._store.statements.all.keys()
+        self.sponsor = Sponsor(store)  # signs the leases of ephemeral hosts
+        self._damaged_revocations = set(stored_revocations(saved)) - store.statements.all.keys()
         """The IDs of stored revocations that cannot be read. They apply until gossip restores them."""
-        self.description = OwnDescription(self._store, me.name, me.nickname, self.is_ephemeral)
-        self._token: OwnToken | None = None
+        self.description = OwnDescription(store, me.name, me.nickname, self.is_ephemeral)
+        self.token: OwnToken | None = None
         if (token := me.invitation) is not None:
-            self._token = OwnToken(token, self._store, saved)
-            if token.key not in self.view.sets.known and not self._token.is_creator_forgotten:
+            self.token = OwnToken(token, store, saved)
+            if token.key not in self.view.sets.known and not self.token.is_creator_forgotten:
                 self.admit(token.inviter, token.key)  # so that this host accepts the token's creator
         if me.password is not None and self.view.password is not None and me.password != self.password:
             self._store.log("info", _old_password(me))
@@ -132,7 +135,7 @@ class Gatekeeper:
 
         Before that, it may know the password of an earlier cluster.
         """
-        return self._token is None or self._token.has_met_creator
+        return self.token is None or self.token.has_met_creator
 
     @property
     def problem(self) -> str:
@@ -227,7 +230,7 @@ class Gatekeeper:
             return None if self.description.has_left else invitation
         if self.is_revoked(self.own.public):  # others would report the used token instead of the revocation
             return None
-        if self._token is None or (self.changed_password and self._token.is_used):
+        if self.token is None or (self.changed_password and self.token.is_used):
             return None
         return invitation
 

@@ -278,9 +278,11 @@ class NodeDatapath:
     def _may_reconnect(self, address: str) -> bool:
         """Whether a link may come back to the host at this address, which may be inside WireGuard."""
         if not is_inside(address):
-            return self._mesh.expects(address)
+            return self._mesh.connector.expects(address)
         underlay_address = self.wireguard.outside(address)
-        return self._mesh.expects(underlay_address) if underlay_address else self._is_allowed(address)
+        return (
+            self._mesh.connector.expects(underlay_address) if underlay_address else self._is_allowed(address)
+        )
 
     # -- addresses of hosts, and direct paths ----------------------------------------------------------
 
@@ -293,7 +295,7 @@ class NodeDatapath:
     def use_announced_addresses(self, now: Instant) -> None:
         """Try the addresses that others announce, if these have changed."""
         if self._announced is not None and self._announced.changed():
-            self._mesh.set_announced(self._announced.by_host, now)
+            self._mesh.connector.set_announced(self._announced.by_host, now)
             for link, choice in self.transports.choices.items():
                 if choice.is_cut_off:
                     self._try_announced_addresses(link, now)

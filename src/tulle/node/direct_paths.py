@@ -290,13 +290,13 @@ class DirectPaths:
         direct_path = self._sleeve_paths.pop(peer, None)
         if direct_path is not None:
             self._sleeve.close_direct(direct_path.path)
-            self._mesh.set_discovered_address(peer, None, now)
+            self._mesh.connector.set_discovered_address(peer, None, now)
             self._update_directly_reachable(now)
             self._update_kernel_path(peer, now)
 
     def _update_directly_reachable(self, now: Instant) -> None:
         reached = {peer for peer, direct_path in self._sleeve_paths.items() if direct_path.works}
-        self._mesh.set_directly_reachable(reached, now)
+        self._mesh.connector.set_directly_reachable(reached, now)
 
     def _update_kernel_path(self, peer: PeerName, now: Instant) -> None:
         """Open or update the WireGuard path to a peer that the sleeve reaches."""
@@ -311,4 +311,4 @@ class DirectPaths:
     def _update_discovered_address(self, peer: PeerName, direct_path: _DirectPath, now: Instant) -> None:
         """If a peer is reached at a local address of its own, let the mesh connect to it there."""
         is_local = direct_path.works and direct_path.endpoint in self._rendezvous.local_endpoints(peer)
-        self._mesh.set_discovered_address(peer, direct_path.endpoint if is_local else None, now)
+        self._mesh.connector.set_discovered_address(peer, direct_path.endpoint if is_local else None, now)

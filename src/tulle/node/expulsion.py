@@ -74,7 +74,7 @@ class Expulsion:
             self._refuse_peer_ids(now)
 
     def _is_refused(self, peer: PeerName, key: bytes | None) -> bool:
-        return key is not None and not self._members.may_stay(peer, key)
+        return key is not None and not self._members.gatekeeper.may_stay(peer, key)
 
     def _refuse_peer_ids(self, now: Instant) -> None:
         """Give the forwarding tables the peer IDs to leave out, and cut off those that are new among them."""
@@ -85,7 +85,7 @@ class Expulsion:
             return
         self._routing.watch.former_members, new = refused, refused - before
         self._direct_paths.refuse(refused, now)
-        found = (self._mesh.link_address_of(peer) for peer in new)
+        found = (self._mesh.connector.book.last_links.get(peer) for peer in new)
         # A new machine may have the address of a removed one by now.
         in_use = {link.remote[0] for link in self._mesh.links() if link.peer and link.peer not in refused}
         if addresses := frozenset(address[0] for address in found if address is not None) - in_use:

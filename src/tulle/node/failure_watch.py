@@ -117,7 +117,7 @@ class FailureWatch:
             probed=set(probed.values()),
             answered={name for short_id, name in probed.items() if short_id in answering},
             silent=set(probed.values()) - maybe_alive,
-            hung=mesh.hung_daemons(),
+            hung=mesh.connector.table.hung_daemons(),
         )
         self._events += self.hosts.update(evidence)
         self._hide_names_of_failed_hosts()

@@ -83,7 +83,9 @@ def create_parts(
         known_peers=restored_known_peers(records),
         address_book=restored_address_book(records),
     )
-    sessions = keyless_session if members is None else host_key_sessions(members, config.allows_weave_net)
+    sessions = (
+        keyless_session if members is None else host_key_sessions(members.gatekeeper, config.allows_weave_net)
+    )
     mesh = Mesh(mesh_config, rng, sessions)
     sleeve = SleeveTransport(name, config.mtu, port)
     wireguard, wireguard_keys = _wireguard(config, members, rng, sleeve.schedule)

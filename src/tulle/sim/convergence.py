@@ -103,7 +103,7 @@ def _names(daemon: Daemon) -> object:
 def _members(daemon: Daemon) -> object:
     members = daemon.node.members
     assert members is not None
-    return sorted(members.view.keys), members.password
+    return sorted(members.view.keys), members.gatekeeper.password
 
 
 def _networks(daemon: Daemon) -> object:

@@ -269,7 +269,7 @@ class Machine:
     def rejoin_with_new_key(self) -> None:
         """Delete the state of a revoked host, but keep the last password that it knew."""
         members = self.daemon.node.members if self.daemon is not None else None
-        self.password = members.password if members is not None else self.password
+        self.password = members.gatekeeper.password if members is not None else self.password
         self.wipe()
 
     def _change_members(self, change: Callable[[MembersChannel], None]) -> bool:

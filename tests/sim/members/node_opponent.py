@@ -132,7 +132,7 @@ class NodeDuel:
             describe, merge = members.description.current, members.merge
             members.description.current = lambda: msgspec.structs.replace(describe(), **self._lies)
             members.merge = lambda *message: Merged(NO_KEYS, NO_KEYS) if self._is_deaf else merge(*message)
-            members.receive_refusal = lambda _: None
+            members.gatekeeper.receive_refusal = lambda _: None
 
     def _lie(self, **fields: Any) -> None:
         self.opponent.call(lambda: self._lies.update(fields))
@@ -231,7 +231,9 @@ class NodeDuel:
             members.commands.cancel_token(self.opponent.invitation.proof.public, revoke=True)
         self.operator.call(lambda: None)
         self.run(2)
-        if not self.is_ephemeral and not all(node(host).members.is_revoked(self.key) for host in self.honest):
+        if not self.is_ephemeral and not all(
+            node(host).members.gatekeeper.is_revoked(self.key) for host in self.honest
+        ):
             self.run(DEADLINE)  # the opponent has dropped it, and periodic gossip repairs that
         self.run(DEADLINE)
         remains = [f"h{host.number} has {what}" for host in self.honest for what in self._remains(host)]

@@ -18,6 +18,7 @@ from tulle.errors import BadMessage, UserError
 from tulle.events import Save
 from tulle.instant import Instant
 from tulle.membership.channel import MembersChannel, ThisHost
+from tulle.membership.gatekeeper import Gatekeeper
 from tulle.membership.handshake.session import HostKeySession
 from tulle.membership.host_key import HostKey
 from tulle.membership.member_events import FormerMembers
@@ -55,7 +56,7 @@ STEP = 1.0
 MAX_TRIES = 6
 
 
-class Thief(MembersChannel):
+class ThiefGatekeeper(Gatekeeper):
     """Talks to everybody, and tries all passwords that it has heard of."""
 
     known_passwords: list[bytes]
@@ -72,6 +73,17 @@ class Thief(MembersChannel):
 
     def password_for(self, name: PeerName, key: bytes) -> bytes:
         return self.rng.choice(self.known_passwords)
+
+
+class Thief(MembersChannel):
+    """``dice`` decides what its gatekeeper does."""
+
+    def __init__(self, me: ThisHost, rng: Random, saved: list[tuple[str, str, bytes]], dice: Random) -> None:
+        super().__init__(me, rng, saved)
+        self.known_passwords = [FIRST_PASSWORD, *filter(None, [self.gatekeeper.changed_password])]
+        self.gatekeeper.__class__ = ThiefGatekeeper  # the channel's other parts refer to this object
+        assert isinstance(self.gatekeeper, ThiefGatekeeper)
+        self.gatekeeper.rng, self.gatekeeper.known_passwords = dice, self.known_passwords
 
 
 @dataclass
@@ -159,12 +171,7 @@ class Duel:
             self.sides[number] = self.rng.choice((0, 1))
         me = ThisHost(machine.key, machine.name, f"h{number}", FIRST_PASSWORD)
         saved = [(kind, key, value) for (kind, key), value in machine.disk.items()]
-        thief = Thief(me, Random(self.rng.random()), saved)
-        thief.rng, thief.known_passwords = (
-            self.rng,
-            [FIRST_PASSWORD, *filter(None, [thief.changed_password])],
-        )
-        machine.members = thief
+        machine.members = Thief(me, Random(self.rng.random()), saved, self.rng)
         self._cut(machine)
 
     def _cut(self, machine: Machine) -> None:
@@ -252,7 +259,7 @@ class Duel:
                 if event.value is not None:
                     machine.disk[event.kind, event.key] = event.value
         if isinstance(machine.members, Thief):
-            password = machine.members.changed_password
+            password = machine.members.gatekeeper.changed_password
             for one in self.stolen:
                 if (
                     password
@@ -343,7 +350,7 @@ class Duel:
             view = operator.members.view
             suspects = view.present | {one.by for one in view.sets.in_force}
             strangers = [one for one in self.stolen if one.key.public in suspects]
-            if attempt and not strangers and not operator.members.problem:
+            if attempt and not strangers and not operator.members.gatekeeper.problem:
                 break
             for stranger in strangers if attempt else self.stolen:
                 self._revoke(operator, stranger)
@@ -352,7 +359,7 @@ class Duel:
         self.run(30)
         for machine in self.honest:  # who was excluded is launched again with the new password
             if machine.key.public not in operator.members.view.present:
-                self.restart(machine, operator.members.password)
+                self.restart(machine, operator.members.gatekeeper.password)
         self.run(30)
 
     def _revoke(self, operator: Machine, stranger: Machine) -> None:
@@ -371,7 +378,7 @@ class Duel:
                 extra = [one.number for one in self.machines.values() if one.key.public in found - right]
                 missing = [one.number for one in self.honest if one.key.public not in found]
                 return f"h{machine.number} counts {extra or 'nobody'} and lacks {missing or 'nobody'}"
-        passwords = {one.members.password for one in self.honest}
+        passwords = {one.members.gatekeeper.password for one in self.honest}
         if len(passwords) > 1:
             return "the hosts have different passwords"
         view = self.honest[0].members.view
@@ -402,7 +409,7 @@ def duel(seed: int, with_owner_key: bool = False) -> str:
 def _shake_hands(dialler: Machine, acceptor: Machine, rng: Random) -> bool:
     """A real handshake; whether both ends accept each other."""
     ends = [
-        HostKeySession(outbound, {"Name": format_name(one.name)}, one.members, rng.randbytes(32))
+        HostKeySession(outbound, {"Name": format_name(one.name)}, one.members.gatekeeper, rng.randbytes(32))
         for outbound, one in ((True, dialler), (False, acceptor))
     ]
     waiting = [ends[1].start(), ends[0].start()]

@@ -39,7 +39,9 @@ def are_one(world: World, numbers: Collection[int]) -> bool:
     """Whether these hosts reach each other, and have one password."""
     daemons = [world.machines[number].daemon for number in numbers]
     nodes = [daemon.node for daemon in daemons if daemon is not None]
-    passwords = {node.members.changed_password if node.members is not None else None for node in nodes}
+    passwords = {
+        node.members.gatekeeper.changed_password if node.members is not None else None for node in nodes
+    }
     reached = min(len(node.mesh.routes.unicast_all.keys()) for node in nodes)
     return len(nodes) == len(numbers) and reached >= len(numbers) - 1 and len(passwords - {None}) == 1
 

@@ -86,7 +86,7 @@ class ThreeHosts:
 
     def stop(self, number: int) -> MeshHost:
         host = self.hosts.pop(number)
-        host.run(host.mesh.save_addresses)
+        host.run(host.mesh.connector.save_addresses)
         self.network.remove(self.public[number])
         self._wait(self.rng.choice((0.1, 3)))
         return host
@@ -103,7 +103,7 @@ class ThreeHosts:
             self.preferred = ""
         self.check(f"h{number} moves to {self.public[number]}")
         for other, host in self.hosts.items():
-            if former in host.mesh.targets():
+            if former in host.mesh.connector.targets():
                 self.connect(other, self.public[number])
                 self.forget(other, former)
 
@@ -114,9 +114,9 @@ class ThreeHosts:
             for number in self.hosts
         }
         for host in self.hosts.values():
-            host.run(lambda host=host: host.mesh.set_announced(announced, self.network.clock.now))
+            host.run(lambda host=host: host.mesh.connector.set_announced(announced, self.network.clock.now))
         self._wait(20)
-        print(operation, [host.mesh.target_preferences() for _, host in sorted(self.hosts.items())])
+        print(operation, [host.mesh.connector.target_preferences() for _, host in sorted(self.hosts.items())])
         for number, host in self.hosts.items():
             assert host.established == self.hosts.keys() - {number}
         views = [view for number in PRIVATE for view in self.hosts[number].mesh.links()]
@@ -139,9 +139,9 @@ class ThreeHosts:
             name=PeerName(number), nickname=f"h{number}", uid=uid, known_peers=links, address_book=book
         )
         mesh = Mesh(config, Random(uid), KeyedSession)
-        targets = former.mesh.target_preferences() if former else {}
+        targets = former.mesh.connector.target_preferences() if former else {}
         mesh.connect(list(targets), True, self.network.clock.now)
-        mesh.restore_target_preferences(targets, self._seen[number][-1], self._seen[number].append)
+        mesh.connector.restore_target_preferences(targets, self._seen[number][-1], self._seen[number].append)
         self.hosts[number] = MultihomedHost(self.network, self.public[number], mesh)
         self._set_ips(number)
 
@@ -206,7 +206,7 @@ def test_a_member_is_expected_back_after_its_address_was_forgotten() -> None:
     cluster = ThreeHosts()
     cluster.forget(2, PUBLIC[1])
     cluster.stop(1)
-    assert cluster.hosts[2].mesh.expects(PUBLIC[1])
+    assert cluster.hosts[2].mesh.connector.expects(PUBLIC[1])
 
 
 def test_members_that_forgot_each_others_addresses_reconnect_without_a_third_host() -> None:
@@ -221,4 +221,4 @@ def test_a_member_that_an_orchestrator_has_deleted_is_not_expected_back() -> Non
     cluster = ThreeHosts()
     mesh = cluster.hosts[2].mesh
     mesh.forget([PUBLIC[1]], cluster.network.clock.now, keep_members=False)
-    assert not mesh.expects(PUBLIC[1])
+    assert not mesh.connector.expects(PUBLIC[1])

@@ -4,7 +4,7 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass, field
 from ipaddress import IPv4Interface, IPv4Network
 from random import Random
-from typing import cast
+from typing import Self, cast
 
 from sim.nat.internet import Network
 from tulle.datapath.sleeve.commands import (
@@ -64,6 +64,10 @@ class FakeMesh:
     def peers(self) -> dict[PeerName, PeerSummary]:
         links = tuple(ConnectionSummary(peer, "10.0.0.9:6783", True, True) for peer in self.established)
         return {self.self_name: PeerSummary(self.self_name, "me", 1, 1, 1, links)}
+
+    @property
+    def connector(self) -> Self:
+        return self
 
     def add_channel(self, channel: Channel) -> None:
         self.channels.append(channel)

@@ -64,7 +64,7 @@ class Cluster:
 
 
 def transports(node: Node) -> list[str | None]:
-    return [node.transport(link.link) for link in node.mesh.links()]
+    return [node.transports.chosen(link.link) for link in node.mesh.links()]
 
 
 def grown(hosts: int, seed: int = 1) -> Cluster:

@@ -191,7 +191,7 @@ def test_a_full_relay_keeps_its_clients(monkeypatch: pytest.MonkeyPatch) -> None
 
 def test_invalid_messages_change_nothing() -> None:
     cluster = Cluster(2, **WIREGUARD)
-    channel, now = cluster.node(1)._datapath._relays, cluster.world.clock.now
+    channel, now = cluster.node(1).datapath._relays, cluster.world.clock.now
     for content in ([2, 7, 0, 1], [2, 7, 1, 128], [1], "text"):
         with pytest.raises(BadMessage):
             channel.receive("", pack(1, content), name_of(2), now)

@@ -108,7 +108,7 @@ class _Past:
                 operator.members.commands.remove(oldest.name)
             if fate == "rotation":
                 operator.members.commands.rotate(self._rng.randbytes(16))
-            self.password = operator.members.password
+            self.password = operator.members.gatekeeper.password
         self.wait(0, 60)
 
     def wait(self, *pauses: float) -> None:
@@ -123,8 +123,8 @@ class _Past:
 
     def _introduce(self, new: _Host, old: _Host) -> None:
         if new.members is not None and old.members is not None:
-            new.members.admit(old.name, old.members.own.public)
-            old.members.admit(new.name, new.members.own.public)
+            new.members.gatekeeper.admit(old.name, old.members.own.public)
+            old.members.gatekeeper.admit(new.name, new.members.own.public)
         self._transmit(old)
         for name, channel in old.channels.items():
             for payload in channel.encode_all(_DIALECT, self.now):

@@ -41,7 +41,7 @@ class History:
     def readmit(self) -> None:
         """A removed or excluded host returns."""
         absent = [host for host in self.hosts if host not in self.members]
-        if absent := [host for host in absent if not self.members[0].is_revoked(host.own.public)]:
+        if absent := [host for host in absent if not self.members[0].gatekeeper.is_revoked(host.own.public)]:
             self._readmitted.append(host := self.rng.choice(absent))
             self._connect(host)
 
@@ -55,7 +55,7 @@ class History:
         """An ephemeral host joins."""
         sponsor, name = self.rng.choice(self.members), PeerName(self.rng.randrange(1000, 1 << 40))
         token = sponsor.commands.invite(3600, self.now, reusable=True, lease=30)
-        sponsor.admit(name, self.rng.randbytes(32), token.proof.public)
+        sponsor.gatekeeper.admit(name, self.rng.randbytes(32), token.proof.public)
         self.spread(sponsor)
 
     def revoke_any(self) -> None:
@@ -105,8 +105,8 @@ class History:
     def _connect(self, new: MembersChannel) -> None:
         member = self.rng.choice((self.members[-1], self.rng.choice(self.members)))  # favours long chains
         member.tick(self.now)
-        member.admit(self.name(new), new.own.public)
-        new.admit(self.name(member), member.own.public)
+        member.gatekeeper.admit(self.name(new), new.own.public)
+        new.gatekeeper.admit(self.name(member), member.own.public)
         self.members = [host for host in self.hosts if host is new or host in self.members]
         self.gossip([member, new])
         self.deliver(

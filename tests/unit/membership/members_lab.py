@@ -64,18 +64,25 @@ class Lab:
         """Two hosts connect, as the handshake does it; whether they may."""
         a, b = self.hosts[one], self.hosts[other]
         for here, there, name in ((a, b, other), (b, a, one)):
-            if there.is_member(PeerName(name), here.own.public) or here.is_revoked(there.own.public):
-                here.receive_evidence(there.evidence(here.own.public), there.own.public)
-        if a.refuses(PeerName(other), b.own.public) or b.refuses(PeerName(one), a.own.public):
-            a.receive_refusal(b.revocation(a.own.public))
-            b.receive_refusal(a.revocation(b.own.public))
+            if there.gatekeeper.is_member(PeerName(name), here.own.public) or here.gatekeeper.is_revoked(
+                there.own.public
+            ):
+                here.gatekeeper.receive_evidence(there.gatekeeper.evidence(here.own.public), there.own.public)
+        if a.gatekeeper.refuses(PeerName(other), b.own.public) or b.gatekeeper.refuses(
+            PeerName(one), a.own.public
+        ):
+            a.gatekeeper.receive_refusal(b.gatekeeper.revocation(a.own.public))
+            b.gatekeeper.receive_refusal(a.gatekeeper.revocation(b.own.public))
             return False
-        known = a.is_member(PeerName(other), b.own.public), b.is_member(PeerName(one), a.own.public)
+        known = (
+            a.gatekeeper.is_member(PeerName(other), b.own.public),
+            b.gatekeeper.is_member(PeerName(one), a.own.public),
+        )
         if not all(known):
-            if a.password != b.password:
+            if a.gatekeeper.password != b.gatekeeper.password:
                 return False
-            a.admit(PeerName(other), b.own.public)
-            b.admit(PeerName(one), a.own.public)
+            a.gatekeeper.admit(PeerName(other), b.own.public)
+            b.gatekeeper.admit(PeerName(one), a.own.public)
         return True
 
     def introduce(self) -> None:
@@ -136,7 +143,7 @@ class Lab:
 def shake_hands(dialler: MembersChannel, name: int, acceptor: MembersChannel, other: int) -> bool:
     """A real handshake between two hosts; whether it went well."""
     ends = [
-        HostKeySession(outbound, {"Name": format_name(PeerName(who))}, members, bytes([who]) * 32)
+        HostKeySession(outbound, {"Name": format_name(PeerName(who))}, members.gatekeeper, bytes([who]) * 32)
         for outbound, who, members in ((True, name, dialler), (False, other, acceptor))
     ]
     waiting = [ends[1].start(), ends[0].start()]

@@ -21,14 +21,14 @@ from tulle.mesh.peername import PeerName
 def _agree(lab: Lab, hosts: set[int]) -> None:
     """These hosts, and no others, are members, and all have the same password."""
     assert {number: lab.members(number) for number in hosts} == dict.fromkeys(hosts, hosts)
-    assert len({lab.hosts[number].password for number in hosts}) == 1
+    assert len({lab.hosts[number].gatekeeper.password for number in hosts}) == 1
 
 
 def test_a_host_admitted_by_one_member_is_known_to_all() -> None:
     lab = Lab(4)
     lab.introduce()
     _agree(lab, {1, 2, 3, 4})
-    assert lab.hosts[2].password == SECRET
+    assert lab.hosts[2].gatekeeper.password == SECRET
 
 
 def test_a_new_password_reaches_all_and_hosts_that_were_off() -> None:
@@ -37,16 +37,16 @@ def test_a_new_password_reaches_all_and_hosts_that_were_off() -> None:
     lab.groups = [{1, 2, 3}]
     lab.hosts[2].commands.rotate(b"second")
     lab.settle()
-    assert lab.hosts[3].password == b"second"
+    assert lab.hosts[3].gatekeeper.password == b"second"
     assert lab.hosts[1].view.outdated() == {lab.hosts[4].own.public}
     lab.launch(4)  # it was launched with the old password, and that is in its configuration
     lab.groups = [{1, 2, 3, 4}]
     lab.settle()
     _agree(lab, {1, 2, 3, 4})
-    assert lab.hosts[4].password == b"second"
+    assert lab.hosts[4].gatekeeper.password == b"second"
     assert not lab.hosts[1].view.outdated()
     again = lab.launch(4)
-    assert again.password == b"second"
+    assert again.gatekeeper.password == b"second"
     assert any(isinstance(event, Log) and "is ignored" in event.text for event in again.collect(lab.now))
 
 
@@ -58,17 +58,19 @@ def test_an_invited_host_gets_the_password_from_a_member() -> None:
     assert "was changed" in str(lab.events[3])
     lab.events[3].clear()
     lab.launch(3, None, new_key=True)
-    lab.hosts[2].admit(PeerName(3), lab.hosts[3].own.public)  # it may not: the name has another key
+    lab.hosts[2].gatekeeper.admit(
+        PeerName(3), lab.hosts[3].own.public
+    )  # it may not: the name has another key
     lab.hosts[2].commands.revoke(
         next(key for name, key in lab.hosts[2].view.keys.items() if name == 3), b"third"
     )
     lab.settle(1)
-    lab.hosts[2].admit(PeerName(3), lab.hosts[3].own.public)
-    lab.hosts[3].admit(PeerName(2), lab.hosts[2].own.public)
+    lab.hosts[2].gatekeeper.admit(PeerName(3), lab.hosts[3].own.public)
+    lab.hosts[3].gatekeeper.admit(PeerName(2), lab.hosts[2].own.public)
     lab.settle()
     _agree(lab, {1, 2, 3})
     assert "was changed" not in str(lab.events[3])
-    assert lab.launch(3, None).password == b"third"
+    assert lab.launch(3, None).gatekeeper.password == b"third"
 
 
 def test_a_revoked_host_is_refused_whatever_secrets_it_has() -> None:
@@ -80,7 +82,7 @@ def test_a_revoked_host_is_refused_whatever_secrets_it_has() -> None:
     _agree(lab, {1, 2, 3})
     assert any(event == FormerMembers(frozenset({PeerName(4)})) for event in lab.events[3])
     assert any(isinstance(event, PasswordChanged) for event in lab.events[3])
-    assert "revoked by h1" in lab.hosts[3].refuses(PeerName(4), old_key)
+    assert "revoked by h1" in lab.hosts[3].gatekeeper.refuses(PeerName(4), old_key)
     lab.launch(4, new_key=True)
     lab.settle()
     _agree(lab, {1, 2, 3})
@@ -105,7 +107,7 @@ def test_a_revoked_host_cannot_use_the_other_side_of_a_partition() -> None:
     lab.groups = [{1, 2, 3, 4, 5, 6, 7}]
     lab.settle(20)
     _agree(lab, {1, 2, 3, 4, 5})
-    assert lab.hosts[2].password not in (SECRET, lab.hosts[7].password)
+    assert lab.hosts[2].gatekeeper.password not in (SECRET, lab.hosts[7].gatekeeper.password)
 
 
 def test_a_revoked_host_must_not_know_the_new_password() -> None:
@@ -144,7 +146,7 @@ def test_two_operators_on_two_sides(seed: int) -> None:
                     with suppress(UserError):  # somebody has revoked one of them already
                         operator.commands.revoke(lab.hosts[victim].own.public, password)
                         victims_of.setdefault(number, set()).add(victim)
-                elif not operator.problem:
+                elif not operator.gatekeeper.problem:
                     operator.commands.rotate(password)
                 lab.settle(rng.choice((0.25, 1.0, 3.0)))
             if rng.random() < 0.5:
@@ -155,13 +157,13 @@ def test_two_operators_on_two_sides(seed: int) -> None:
             one for one, key in keys.items() for host in rest if key in lab.hosts[host].view.sets.revoked
         }
         heard -= set().union(*(victims_of.get(victim, ()) for victim in victims))
-        known = {lab.hosts[number].password for number in heard}
+        known = {lab.hosts[number].gatekeeper.password for number in heard}
         lab.groups = [set(lab.seeds)]
         lab.settle(30)
         members = lab.members(min(rest))
         assert rest <= members <= set(inside) - heard
         _agree(lab, members)
-        assert not heard or lab.hosts[min(rest)].password not in known | {SECRET}
+        assert not heard or lab.hosts[min(rest)].gatekeeper.password not in known | {SECRET}
         out = set(lab.seeds) - members
 
 
@@ -191,7 +193,7 @@ def test_old_and_forged_statements_change_nothing() -> None:
     lab.hosts[2].publish("wireguard", b"key")
     lab.settle()
     lab.hear(3, before, 1)
-    assert lab.hosts[3].password == b"second"
+    assert lab.hosts[3].gatekeeper.password == b"second"
     assert lab.hosts[3].published(PeerName(2), "wireguard") == b"key"
     own, victim = lab.hosts[3].own, lab.hosts[1].own.public
     genuine = sign(own, REVOCATION, victim, 1, b"")
@@ -210,7 +212,7 @@ def test_an_unauthenticated_host_can_present_only_admissions_by_members() -> Non
     gone._store.make_statement(REVOCATION, lab.hosts[2].own.public, gone.view.descriptions and b"")
     gone._store.make_statement(ADMISSION, b"x" * 32, b"")
     size = len(lab.hosts[2].encode_all("weave", lab.now)[0])
-    lab.hosts[2].receive_evidence(gone.encode_all("weave", lab.now)[0], gone.own.public)
+    lab.hosts[2].gatekeeper.receive_evidence(gone.encode_all("weave", lab.now)[0], gone.own.public)
     assert len(lab.hosts[2].encode_all("weave", lab.now)[0]) == size
 
 
@@ -228,9 +230,9 @@ def test_a_host_that_was_away_is_shown_why_a_new_one_is_a_member() -> None:
     lab.groups = [{1, 2, 4}]
     lab.settle()
     away, new = lab.hosts[3], lab.hosts[4]
-    assert not away.is_member(PeerName(4), new.own.public)
-    away.receive_evidence(new.evidence(away.own.public), new.own.public)
-    assert away.is_member(PeerName(4), new.own.public)
+    assert not away.gatekeeper.is_member(PeerName(4), new.own.public)
+    away.gatekeeper.receive_evidence(new.gatekeeper.evidence(away.own.public), new.own.public)
+    assert away.gatekeeper.is_member(PeerName(4), new.own.public)
 
 
 def test_statements_of_later_versions_are_kept_and_passed_on() -> None:
@@ -250,8 +252,8 @@ def test_a_peer_id_keeps_its_key() -> None:
     lab.introduce()
     copy = lab.launch(3, new_key=True)
     assert not lab.meet(1, 3)
-    assert "belongs to a host with the key" in lab.hosts[1].refuses(PeerName(3), copy.own.public)
-    assert lab.hosts[1].has_key(PeerName(3))
+    assert "belongs to a host with the key" in lab.hosts[1].gatekeeper.refuses(PeerName(3), copy.own.public)
+    assert lab.hosts[1].gatekeeper.has_key(PeerName(3))
     lab.hosts[2].commands.remove(PeerName(3))
     lab.settle()
     _agree(lab, {1, 2, 3})
@@ -273,7 +275,7 @@ def test_a_host_that_was_off_gets_its_peer_id_back() -> None:
     lab.launch(3)
     lab.settle()
     assert lab.hosts[1].view.keys[PeerName(3)] == lab.hosts[2].view.keys[PeerName(3)] == key
-    assert "belongs to a host" in lab.hosts[1].refuses(PeerName(3), thief)
+    assert "belongs to a host" in lab.hosts[1].gatekeeper.refuses(PeerName(3), thief)
 
 
 def test_a_host_that_lost_its_key_but_not_its_state_is_admitted_with_the_password() -> None:
@@ -284,7 +286,9 @@ def test_a_host_that_lost_its_key_but_not_its_state_is_admitted_with_the_passwor
     lab.settle()
     lab.seeds[3] = b"new key".ljust(32)
     key = lab.launch(3).own.public
-    assert "has lost its key, run `tulle host forget --key" in lab.hosts[1].refuses(PeerName(3), key)
+    assert "has lost its key, run `tulle host forget --key" in lab.hosts[1].gatekeeper.refuses(
+        PeerName(3), key
+    )
     lab.hosts[2].commands.remove(PeerName(3))
     lab.settle()
     _agree(lab, {1, 2})
@@ -308,7 +312,7 @@ def test_a_new_password_while_half_of_the_hosts_restart(seed: int) -> None:
         lab.groups = [lab.groups[0] | {number}]
     lab.settle()
     _agree(lab, set(lab.seeds))
-    assert lab.hosts[1].password == b"second"
+    assert lab.hosts[1].gatekeeper.password == b"second"
 
 
 def test_a_host_that_is_restored_from_a_backup_announces_its_keys_again() -> None:
@@ -343,7 +347,7 @@ def test_a_removed_host_returns_with_the_current_password_alone() -> None:
     lab.groups = [{1, 2, 3}]
     lab.settle()
     _agree(lab, {1, 2})
-    assert lab.hosts[3].password == SECRET
+    assert lab.hosts[3].gatekeeper.password == SECRET
     lab.launch(3, b"second")
     lab.settle()
     _agree(lab, {1, 2, 3})
@@ -375,7 +379,7 @@ def test_of_thousands_of_removed_hosts_little_remains() -> None:
             sign(guest, HOST, b"", 1, write(host)),
             sign(guest, ADMISSION, one.own.public, 1, write(Admission(1))),
         ]
-        one.admit(PeerName(number), guest.public)
+        one.gatekeeper.admit(PeerName(number), guest.public)
         lab.hear(1, encode(said), 2)
         one.commands.remove(PeerName(number))
         lab.settle(0.5)
@@ -432,7 +436,7 @@ def test_statements_of_unknown_keys_are_not_stored() -> None:
     stranger = HostKey.from_seed(b"s" * 32)
     lab.hear(2, encode([sign(stranger, 200, b"", 1, b"early")]), 1)
     assert not [one for one in lab.hosts[2].encode_all("weave", lab.now) if b"early" in one]
-    lab.hosts[1].admit(PeerName(9), stranger.public)
+    lab.hosts[1].gatekeeper.admit(PeerName(9), stranger.public)
     lab.settle(1)
     assert [one for one in lab.hosts[2].encode_all("weave", lab.now) if b"early" in one], "it was only early"
 
@@ -448,7 +452,7 @@ def test_a_key_belongs_to_one_host_at_a_time() -> None:
     lab = Lab(2)
     lab.introduce()
     here, key = lab.hosts[1], lab.hosts[2].own.public
-    assert "one of the two is a copy" in here.refuses(PeerName(7), key)
-    assert not here.refuses(PeerName(2), key)
+    assert "one of the two is a copy" in here.gatekeeper.refuses(PeerName(7), key)
+    assert not here.gatekeeper.refuses(PeerName(2), key)
     here.known_peers([PeerName(1)])
-    assert not here.refuses(PeerName(7), key)
+    assert not here.gatekeeper.refuses(PeerName(7), key)

@@ -49,7 +49,7 @@ def guest(lab: Lab, token: Invitation) -> MembersChannel:
 def test_an_ephemeral_host_gets_no_password(lab: Lab, guest: MembersChannel) -> None:
     host = lab.hosts[1]
     assert guest.view.keys == host.view.keys
-    assert guest.password != host.password
+    assert guest.gatekeeper.password != host.gatekeeper.password
     assert host.view.password is not None
     request = password_requests.PasswordRequest(host.view.password[1].ident, guest.own.public)
     host.receive("weave", password_requests.encode(request), GUEST, lab.now)
@@ -104,7 +104,7 @@ def test_a_token_ends_during_the_handshake(
     before_the_last_step(monkeypatch, lambda: host.commands.cancel_token(token.proof.public))
     with pytest.raises(BadMessage):
         shake_hands(guest_with(token), GUEST, host, 1)
-    assert not host.has_key(GUEST)
+    assert not host.gatekeeper.has_key(GUEST)
 
 
 def test_a_lease_ends_during_the_handshake(
@@ -115,7 +115,7 @@ def test_a_lease_ends_during_the_handshake(
     before_the_last_step(monkeypatch, lambda: host.sponsor.withdraw(statement_id))
     with pytest.raises(BadMessage):
         shake_hands(guest, GUEST, host, 2)
-    assert not host.has_key(GUEST)
+    assert not host.gatekeeper.has_key(GUEST)
 
 
 def test_a_cancelled_token_stops_only_new_hosts(lab: Lab, token: Invitation, guest: MembersChannel) -> None:
@@ -156,7 +156,7 @@ def test_it_stays_revoked_when_its_revoker_is_revoked(by_token: bool) -> None:
 
 def test_an_ephemeral_host_is_expelled_with_its_only_sponsor(lab: Lab, guest: MembersChannel) -> None:
     lab.hosts[1].commands.revoke(lab.hosts[2].own.public, b"new")
-    assert lab.hosts[1].refuses(GUEST, guest.own.public)
+    assert lab.hosts[1].gatekeeper.refuses(GUEST, guest.own.public)
 
 
 def test_a_token_is_reported_a_week_before_it_expires(lab: Lab, token: Invitation) -> None:
@@ -174,7 +174,7 @@ def test_an_ephemeral_token_gives_its_peer_id_to_no_other_key(
     other = MembersChannel(ThisHost(HostKey(b"x" * 32), GUEST, "", None, token), Random(1))
     with pytest.raises(BadMessage, match="an ephemeral host with another key"):
         shake_hands(other, GUEST, lab.hosts[1], 1)
-    assert lab.hosts[1].is_member(GUEST, guest.own.public)
+    assert lab.hosts[1].gatekeeper.is_member(GUEST, guest.own.public)
 
 
 @pytest.mark.parametrize("revoked", [False, True])
@@ -188,4 +188,4 @@ def test_adoption_keeps_it_unless_its_sponsor_was_revoked(
         host.commands.remove(PeerName(2))
     host.sponsor.adopt()
     assert host.view.ephemeral[GUEST].sponsors == {host.own.public}
-    assert host.is_member(GUEST, guest.own.public) is not revoked
+    assert host.gatekeeper.is_member(GUEST, guest.own.public) is not revoked

@@ -27,7 +27,7 @@ class RevokedSigner:
 
     def __init__(self, history: History, view_of: MembersChannel) -> None:
         self._rng, self._history, self._view = history.rng, history, view_of.view
-        self._keys = [host.own for host in history.hosts if view_of.is_revoked(host.own.public)]
+        self._keys = [host.own for host in history.hosts if view_of.gatekeeper.is_revoked(host.own.public)]
         self._new_keys = [HostKey(self._rng.randbytes(32)) for _ in range(2)]
         self._statements = statements_of(view_of)
         self._hosts = [key.public for key in (*(host.own for host in history.hosts), *self._new_keys)]

@@ -62,6 +62,6 @@ def test_many_removals_do_not_keep_a_host_from_admitting_others(monkeypatch: pyt
     lab.settle(1)
     assert len(lab.hosts[2]._store.of(REMOVAL)) < 30, "they have a limit too"
     new_key = lab.rng.randbytes(32)
-    lab.hosts[1].admit(PeerName(77), new_key)
+    lab.hosts[1].gatekeeper.admit(PeerName(77), new_key)
     lab.settle(1)
-    assert lab.hosts[2].is_member(PeerName(77), new_key)
+    assert lab.hosts[2].gatekeeper.is_member(PeerName(77), new_key)

@@ -19,10 +19,10 @@ def test_revocations_by_unknown_keys_are_not_kept() -> None:
     lab.introduce()
     host, unknown = lab.hosts[1], HostKey.from_seed(b"u" * 32)
     (revocation,) = encode([sign(unknown, REVOCATION, host.own.public, 1, bytes(1000))])
-    host.receive_refusal(revocation)
+    host.gatekeeper.receive_refusal(revocation)
     assert not host._store._early
     host.commands.remove(PeerName(2))
-    host.receive_evidence(revocation, lab.hosts[2].own.public)
+    host.gatekeeper.receive_evidence(revocation, lab.hosts[2].own.public)
     assert not host._store._early
 
 
@@ -38,9 +38,9 @@ def test_forged_statements_cost_one_signature_check_and_no_log_line(
     forged = [Statement(kind, signer, slot, version, b"", bytes(64)) for slot in slots for version in (7, 8)]
     monkeypatch.setattr(statement, "verify", verify := Mock(wraps=statement.verify))
     if is_refusal:
-        host.receive_refusal(encode(forged)[0])
+        host.gatekeeper.receive_refusal(encode(forged)[0])
     else:
-        host.receive_evidence(encode(forged)[0], bytes(32))
+        host.gatekeeper.receive_evidence(encode(forged)[0], bytes(32))
     assert verify.call_count <= 1
     assert not [event for event in host.collect(lab.now) if isinstance(event, Log)]
 
@@ -55,5 +55,5 @@ def test_a_revoked_host_cannot_make_a_handshake_check_many_signatures(
     slots = [*[host.own.public] * 100, *(number.to_bytes(32) for number in range(100))]
     genuine = [sign(revoked, REVOCATION, slot, version, b"") for version, slot in enumerate(slots)]
     monkeypatch.setattr(statement, "verify", verify := Mock(wraps=statement.verify))
-    host.receive_evidence(encode(genuine)[0], revoked.public)
+    host.gatekeeper.receive_evidence(encode(genuine)[0], revoked.public)
     assert verify.call_count <= 2

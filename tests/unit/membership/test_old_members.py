@@ -25,7 +25,7 @@ def join_and_forget(lab: Lab, admitter: int) -> ThisHost:
     lab.settle(1)
     lab.hosts[1].commands.rotate(b"second")
     if admitter != 1:
-        lab.hosts[1].admit(PeerName(9), me.key.public)
+        lab.hosts[1].gatekeeper.admit(PeerName(9), me.key.public)
     lab.settle(1)
     lab.groups = [set(lab.hosts) - {admitter}]
     new.commands.remove(PeerName(admitter))
@@ -49,14 +49,14 @@ def test_the_forgotten_creator_of_a_token_stays_removed(has_record: bool) -> Non
     if not has_record:
         lab.records[9].pop(("joined", "token"), None)
     for host in (restarted(lab, me), lab.hosts[9]):
-        assert not host.is_member(PeerName(1), lab.hosts[1].own.public)
-        assert host.invitation is None
+        assert not host.gatekeeper.is_member(PeerName(1), lab.hosts[1].own.public)
+        assert host.gatekeeper.invitation is None
         assert host.commands.invite(3600, lab.now).key == me.key.public
 
 
 def test_a_token_stays_used_when_its_admission_is_forgotten() -> None:
     lab = Lab(2)
-    assert restarted(lab, join_and_forget(lab, admitter=2)).invitation is None
+    assert restarted(lab, join_and_forget(lab, admitter=2)).gatekeeper.invitation is None
 
 
 def test_a_member_returns_after_a_chain_of_revocations() -> None:
@@ -66,7 +66,7 @@ def test_a_member_returns_after_a_chain_of_revocations() -> None:
     lab.hosts[1].commands.revoke(lab.hosts[3].own.public, b"second", since=math.inf)
     lab.settle(1)
     for old, new in ((1, 4), (4, 5), (5, 6)):
-        lab.launch(new, lab.hosts[old].password, joins=True)
+        lab.launch(new, lab.hosts[old].gatekeeper.password, joins=True)
         lab.groups = [{old, new}]
         lab.settle(1)
         lab.hosts[new].commands.revoke(lab.hosts[old].own.public, b"password %d" % new, since=math.inf)

@@ -22,7 +22,7 @@ def lab_with_invitation(hosts: int = 3) -> tuple[Lab, Invitation]:
 
 
 def accepts(lab: Lab, number: int, invitation: Invitation, key: bytes = b"n" * 32) -> bool:
-    inviter = lab.hosts[number].invited_by(invitation.proof.public, key)
+    inviter = lab.hosts[number].gatekeeper.invited_by(invitation.proof.public, key)
     assert inviter in (b"", lab.hosts[1].own.public)
     return bool(inviter)
 
@@ -73,8 +73,8 @@ def test_an_invited_host_joins_and_receives_the_password() -> None:
     lab.settle(20)
     assert lab.members(3) == {1, 2, 3, 4}
     assert lab.members(4) == {1, 2, 3, 4}
-    assert new.password == lab.hosts[1].password
-    assert new.invitation is None
+    assert new.gatekeeper.password == lab.hosts[1].gatekeeper.password
+    assert new.gatekeeper.invitation is None
 
 
 def test_a_host_that_had_its_own_cluster_joins_with_a_join_token() -> None:
@@ -93,9 +93,9 @@ def test_a_host_that_had_its_own_cluster_joins_with_a_join_token() -> None:
     lab.add(4, new)
     lab.settle(20)
     assert lab.members(3) == {1, 2, 3, 4}
-    assert new.problem == ""
-    assert new.invitation is None
-    assert len({host.password for host in lab.hosts.values()}) == 1
+    assert new.gatekeeper.problem == ""
+    assert new.gatekeeper.invitation is None
+    assert len({host.gatekeeper.password for host in lab.hosts.values()}) == 1
 
 
 def test_a_join_token_ends_with_a_revocation() -> None:
@@ -124,7 +124,7 @@ def test_at_the_limit_only_unusable_join_tokens_are_replaced() -> None:
     lab.settle()
     with pytest.raises(UserError, match="64 open invitations"):
         host.commands.check_invitation_limit(lab.now)
-    host.admit(PeerName(77), bytes(range(32)), made.pop().proof.public)
+    host.gatekeeper.admit(PeerName(77), bytes(range(32)), made.pop().proof.public)
     host.commands.check_invitation_limit(lab.now)
     made.append(host.commands.invite(HOUR, lab.now))
     lab.settle()

@@ -31,7 +31,7 @@ def test_the_password_outlasts_a_host_that_is_lost_immediately(
     for number in publishers:
         lab.hosts[number].commands.rotate(SECRET)  # as a daemon does with its password file
     meet_briefly(lab)
-    assert lab.hosts[survivor].password == SECRET
+    assert lab.hosts[survivor].gatekeeper.password == SECRET
     assert shake_hands(lab.hosts[3], 3, lab.launch(survivor, None), survivor)
 
 
@@ -44,10 +44,10 @@ def test_a_rotation_that_a_host_cannot_read_still_ends_the_old_password() -> Non
     lab.hosts[3].commands.rotate(b"second")
     meet_briefly(lab)
     lab.hear(2, encode(lab.hosts[3]._store.of(PASSWORD)), 1)
-    assert lab.hosts[2].password not in (SECRET, b"second")
+    assert lab.hosts[2].gatekeeper.password not in (SECRET, b"second")
     lab.groups = [{1, 2, 3}]
     lab.settle()
-    assert lab.hosts[2].password == b"second"
+    assert lab.hosts[2].gatekeeper.password == b"second"
 
 
 @pytest.mark.gate
@@ -56,7 +56,7 @@ def test_a_host_that_is_revoked_during_its_handshake_gets_no_password() -> None:
     lab.introduce()
     host, revoked = lab.hosts[1], lab.hosts[2].own.public
     host.commands.revoke(revoked, b"second")
-    host.admit(PeerName(2), revoked)
+    host.gatekeeper.admit(PeerName(2), revoked)
     admissions = contents(host._store.statements, ADMISSION, Admission)
     assert not any(admission.password_share for _, admission in admissions)
 
@@ -83,7 +83,7 @@ def obtainable(lab: Lab, by: int, member: int) -> set[bytes | None]:
     request = password_requests.PasswordRequest(content.ident, thief.public)
     asked.receive("weave", password_requests.encode(request), PeerName(by), lab.now)
     shares = [password_requests.decode(reply.payload).share for reply in asked.outbox]
-    asked.admit(PeerName(by), thief.public)
+    asked.gatekeeper.admit(PeerName(by), thief.public)
     admissions = contents(asked._store.statements, ADMISSION, Admission)
     shares += [admission.password_share for _, admission in admissions if admission.password_share]
     passwords = Passwords(thief, Random(1))

@@ -45,9 +45,12 @@ def _agreed(lab: Lab) -> set[int]:
     """The members, of which all have the same password, and nobody else has it."""
     members = lab.members(2)
     assert {number: lab.members(number) for number in members} == dict.fromkeys(members, members)
-    passwords = {lab.hosts[number].password for number in members}
+    passwords = {lab.hosts[number].gatekeeper.password for number in members}
     assert len(passwords) == 1
-    assert not passwords & {SECRET, *(lab.hosts[number].password for number in lab.seeds.keys() - members)}
+    assert not passwords & {
+        SECRET,
+        *(lab.hosts[number].gatekeeper.password for number in lab.seeds.keys() - members),
+    }
     return members
 
 
@@ -72,11 +75,11 @@ def test_a_host_that_was_misled_is_corrected_in_the_handshake(misled_dials: bool
     lab.groups = [{1, 2, 3}, {4, 6}]
     lab.settle(1)
     misled, gone = lab.hosts[4], lab.hosts[6]
-    assert misled.is_revoked(lab.hosts[2].own.public)
+    assert misled.gatekeeper.is_revoked(lab.hosts[2].own.public)
     ends = [(misled, 4), (lab.hosts[2], 2)]
     (dialler, name), (acceptor, other) = ends if misled_dials else reversed(ends)
     assert shake_hands(dialler, name, acceptor, other)
-    assert misled.is_revoked(gone.own.public)
+    assert misled.gatekeeper.is_revoked(gone.own.public)
     with pytest.raises(BadMessage, match="revoked by h1"):
         shake_hands(gone, 6, lab.hosts[1], 1)
 
@@ -116,9 +119,9 @@ def test_a_host_that_accomplices_have_revoked_learns_whom_to_revoke() -> None:
     with pytest.raises(UserError, match=r"If h5 \(.*\) was wrong to expel it"):
         _revoke(lab, 1, 4)
     _revoke(lab, 1, 5)
-    assert "If h4 (" in lab.hosts[1].problem
+    assert "If h4 (" in lab.hosts[1].gatekeeper.problem
     _revoke(lab, 1, 4)
-    assert not lab.hosts[1].problem
+    assert not lab.hosts[1].gatekeeper.problem
     lab.settle()
     assert _agreed(lab) == {1, 2, 3}
 
@@ -181,7 +184,7 @@ def test_hosts_admitted_only_by_a_revoked_host_are_expelled_with_it() -> None:
     _revoke(lab, 1, 3)
     lab.settle()
     assert _agreed(lab) == {1, 2}
-    lab.hosts[2].admit(PeerName(4), lab.hosts[4].own.public)
+    lab.hosts[2].gatekeeper.admit(PeerName(4), lab.hosts[4].own.public)
     lab.settle()
     assert _agreed(lab) == {1, 2, 4}, "it may be admitted again"
 
@@ -209,9 +212,9 @@ def test_a_revoked_key_stays_revoked_after_later_revocations() -> None:
         _revoke(lab, by, victim)
         lab.settle()
     assert lab.members(3) == {3, 4}
-    assert all(lab.hosts[3].is_revoked(lab.hosts[number].own.public) for number in (1, 5, 6))
-    lab.launch(6, lab.hosts[3].password)
-    assert shake_hands(lab.launch(2, lab.hosts[3].password), 2, lab.hosts[3], 3)
+    assert all(lab.hosts[3].gatekeeper.is_revoked(lab.hosts[number].own.public) for number in (1, 5, 6))
+    lab.launch(6, lab.hosts[3].gatekeeper.password)
+    assert shake_hands(lab.launch(2, lab.hosts[3].gatekeeper.password), 2, lab.hosts[3], 3)
     _heal(lab)
     assert _agreed(lab) == {2, 3, 4}
 
@@ -280,7 +283,7 @@ def test_a_host_that_heard_only_the_compromised_host_returns_with_the_new_passwo
     lab.hosts[1].commands.remove(PeerName(2))
     _revoke(lab, 1, 4)
     lab.settle()
-    lab.launch(2, lab.hosts[1].password)
+    lab.launch(2, lab.hosts[1].gatekeeper.password)
     assert shake_hands(lab.hosts[2], 2, lab.hosts[1], 1)
     _heal(lab)
     assert _agreed(lab) == {1, 2, 3}
@@ -301,7 +304,7 @@ def test_new_keys_do_not_help_a_revoked_host(seed: int) -> None:
         try:
             attacker.commands.revoke(victim.own.public, rng.randbytes(8))
         except UserError:
-            attacker.admit(PeerName(8), lab.hosts[8].own.public)
+            attacker.gatekeeper.admit(PeerName(8), lab.hosts[8].own.public)
         lab.settle(rng.choice((0, 1)))
     _heal(lab)
     assert _agreed(lab) == {1, 2, 3, 4, 5}

@@ -39,7 +39,7 @@ def test_a_host_that_came_back_through_the_revoked_host_is_listed() -> None:
     lab.hosts[1].commands.revoke(revoked, b"new")
     lab.settle(1)
     assert lab.members(1) == {1}
-    assert lab.hosts[2].password != b"new"
+    assert lab.hosts[2].gatekeeper.password != b"new"
 
 
 def test_a_host_that_came_back_does_not_expel_itself() -> None:
@@ -74,8 +74,8 @@ def test_hosts_that_may_have_used_the_password_of_the_revoked_host_are_suspects(
     tokens = [lab.hosts[1].commands.invite(3600, lab.now).proof.public for _ in range(2)]
     for number in (2, 3, 4):
         assert lab.meet(1, number)
-    lab.hosts[1].admit(PeerName(5), keys[5], tokens[0])
-    lab.hosts[5].admit(PeerName(1), keys[1])
+    lab.hosts[1].gatekeeper.admit(PeerName(5), keys[5], tokens[0])
+    lab.hosts[5].gatekeeper.admit(PeerName(1), keys[1])
     claimed = Admission(6, invitation=tokens[1], inviter=keys[1])
     lab.hear(1, encode([sign(lab.hosts[4].own, ADMISSION, keys[6], 1, write(claimed))]), 4)
     lab.settle(1)
@@ -158,7 +158,7 @@ def test_a_repeated_revocation_ends_the_join_tokens_again() -> None:
     revoker.commands.revoke(revoked, b"second", since=lab.now.wall + 1)
     used, _ = (revoker.commands.invite(3600, lab.now) for _ in range(2))
     lab.settle(1)
-    lab.hosts[3].admit(PeerName(4), bytes(32), used.proof.public)
+    lab.hosts[3].gatekeeper.admit(PeerName(4), bytes(32), used.proof.public)
     lab.settle(1)
     assert len(revoker.commands.join_tokens(lab.now)) == 1
     revoker.commands.revoke(revoked, b"third", since=0.0)
@@ -173,8 +173,8 @@ def test_a_host_that_joined_through_the_revoked_host_with_another_hosts_token_st
     lab.groups = [{1, 2}]
     token = lab.hosts[1].commands.invite(3600, lab.now)
     lab.settle(1)
-    lab.hosts[2].admit(PeerName(3), keys[3], token.proof.public)
-    lab.hosts[3].admit(PeerName(2), keys[2])
+    lab.hosts[2].gatekeeper.admit(PeerName(3), keys[3], token.proof.public)
+    lab.hosts[3].gatekeeper.admit(PeerName(2), keys[2])
     for group in ({2, 3}, {1, 2}, {1, 2, 3}):
         lab.groups = [group]
         lab.settle(1)
@@ -194,7 +194,7 @@ def test_a_revocation_can_be_undone_by_a_senior_host_or_by_the_only_admitter() -
     lab.hosts[1].commands.revoke(keys[4], b"second")
     lab.settle(1)
     assert lab.members(3) == {1, 3}
-    lab.hosts[3].admit(PeerName(2), keys[2])
+    lab.hosts[3].gatekeeper.admit(PeerName(2), keys[2])
     lab.hear(2, lab.hosts[3].encode_all("weave", lab.now), 3)
     assert lab.hosts[2].commands.revoking(keys[3]).can_be_undone
 

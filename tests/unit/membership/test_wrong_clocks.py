@@ -61,10 +61,10 @@ def invited(lab: Lab, number: int) -> bool:
     for payload in maker.encode_all("weave", lab.clock(1)):
         there.merge("weave", payload, PeerName(1), True, lab.clock(number))
     there.collect(lab.clock(number))
-    accepted = there.invited_by(invitation.proof.public, b"n" * 32) == maker.own.public
+    accepted = there.gatekeeper.invited_by(invitation.proof.public, b"n" * 32) == maker.own.public
     lab.now = lab.now._replace(mono=lab.now.mono + 3601, wall=lab.now.wall + 3601)
     there.tick(lab.clock(number))
-    assert not there.invited_by(invitation.proof.public, b"n" * 32)
+    assert not there.gatekeeper.invited_by(invitation.proof.public, b"n" * 32)
     return accepted
 
 
@@ -124,7 +124,7 @@ def test_a_host_can_be_revoked_again_to_bring_others_back() -> None:
     lab.hosts[1].commands.revoke(stolen, b"newer", since=begun)
     lab.settle()
     assert lab.members(2) == {1, 2, 4}
-    assert SECRET != lab.hosts[4].password == lab.hosts[1].password
+    assert SECRET != lab.hosts[4].gatekeeper.password == lab.hosts[1].gatekeeper.password
 
 
 @pytest.mark.gate

@@ -207,14 +207,14 @@ def test_a_weave_net_peer_keeps_its_one_minute_timeout() -> None:
 
 def test_the_address_of_a_direct_path_is_dialled() -> None:
     stage = Stage()
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
     assert dials(stage.pass_time(1)) == [MET]
     assert stage.mesh.target_views()[0].configured is False
 
 
 def test_a_discovered_address_is_dialled_with_backoff() -> None:
     stage = Stage()
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
     count = 0
     for _ in range(3600):
         for address in dials(stage.pass_time(1)):
@@ -226,20 +226,20 @@ def test_a_discovered_address_is_dialled_with_backoff() -> None:
 def test_a_discovered_address_is_not_dialled_when_there_is_a_link() -> None:
     stage = Stage()
     linked(stage)
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
     assert dials(stage.pass_time(20)) == []
 
 
 def test_a_discovered_address_is_not_dialled_when_the_peer_has_left_it() -> None:
     stage = Stage()
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
-    stage.mesh.set_discovered_address(PEER, None, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, None, stage.now)
     assert dials(stage.pass_time(60)) == []
 
 
 def test_without_discovery_only_configured_targets_are_dialled() -> None:
     stage = Stage(discovery=False)
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
     assert dials(stage.pass_time(60)) == []
 
 
@@ -258,17 +258,17 @@ def in_vain(stage: Stage, seconds: int) -> int:
 
 def test_a_peer_with_a_direct_path_is_dialled_rarely() -> None:
     stage = Stage()
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
-    stage.mesh.set_directly_reachable({PEER}, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_directly_reachable({PEER}, stage.now)
     assert 1 <= in_vain(stage, 1200) <= 6
 
 
 def test_a_peer_that_loses_its_direct_path_is_dialled_soon() -> None:
     stage = Stage()
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
-    stage.mesh.set_directly_reachable({PEER}, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_directly_reachable({PEER}, stage.now)
     in_vain(stage, 20)
-    stage.mesh.set_directly_reachable(set(), stage.now)
+    stage.mesh.connector.set_directly_reachable(set(), stage.now)
     assert dials(stage.pass_time(1)) == [MET]
     stage.mesh.dial_failed(MET, "no answer", stage.now)
     assert in_vain(stage, 60) >= 2
@@ -277,7 +277,7 @@ def test_a_peer_that_loses_its_direct_path_is_dialled_soon() -> None:
 def test_targets_of_the_operator_are_dialled_as_ever() -> None:
     stage = Stage()
     stage.mesh.connect(["10.0.0.2"], False, stage.now)
-    stage.mesh.set_directly_reachable({PEER}, stage.now)
+    stage.mesh.connector.set_directly_reachable({PEER}, stage.now)
     assert in_vain(stage, 120) >= 5
 
 
@@ -308,7 +308,7 @@ def test_a_link_through_a_nat_is_known_as_such() -> None:
 
 def test_a_dial_specifies_the_expected_peer() -> None:
     stage = Stage()
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
     stage.pass_time(1)
     assert stage.sessions[stage.dialled(MET)].features["Seeks"] == "00:00:00:00:00:02"
 
@@ -322,7 +322,7 @@ def test_a_configured_target_accepts_any_peer() -> None:
 
 def other_than_sought(stage: Stage) -> LinkId:
     """Peer 3 answers where peer 2 was met."""
-    stage.mesh.set_discovered_address(PEER, MET, stage.now)
+    stage.mesh.connector.set_discovered_address(PEER, MET, stage.now)
     stage.pass_time(1)
     link = stage.dialled(MET)
     stage.receive_hello(link, 3, stage.our_conn_id(link))

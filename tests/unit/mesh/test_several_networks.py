@@ -38,7 +38,7 @@ def connected(stage: Stage, target: Address, number: int = 0) -> LinkId:
     stage.pass_time(0)
     link = stage.dialled(target)
     stage.receive_hello(link, 2, number, preference=0)
-    stage.mesh.set_announced({PEER: HostAddresses((PUBLIC, PRIVATE))}, stage.now)
+    stage.mesh.connector.set_announced({PEER: HostAddresses((PUBLIC, PRIVATE))}, stage.now)
     return link
 
 
@@ -94,7 +94,7 @@ def test_an_older_version_is_not_dialled_again() -> None:
     stage.mesh.connect([PUBLIC[0]], False, stage.now)
     stage.pass_time(0)
     stage.receive_hello(stage.dialled(PUBLIC), 2)
-    stage.mesh.set_announced({PEER: HostAddresses((PUBLIC, PRIVATE))}, stage.now)
+    stage.mesh.connector.set_announced({PEER: HostAddresses((PUBLIC, PRIVATE))}, stage.now)
     stage.mesh.connect([PRIVATE[0]], False, stage.now)
     assert dials(stage.pass_time(30)) == []
 
@@ -109,7 +109,7 @@ def accepted(stage: Stage, source: Address, preference: int) -> LinkId:
 def test_a_repeated_connect_does_not_outrank_a_later_connect_of_the_peer() -> None:
     stage = Stage()
     connected(stage, PUBLIC)
-    sent = stage.mesh.target_preferences()[PUBLIC[0]]
+    sent = stage.mesh.connector.target_preferences()[PUBLIC[0]]
     for _ in range(2):
         stage.mesh.connect([PUBLIC[0]], False, stage.now)
     accepted(stage, PRIVATE, sent + 1)
@@ -122,7 +122,7 @@ def test_the_address_in_use_outranks_an_unreachable_earlier_address() -> None:
     connected(stage, PUBLIC)
     for ip, _ in (PRIVATE, PUBLIC):
         stage.mesh.connect([ip], False, stage.now)
-    preferences = stage.mesh.target_preferences()
+    preferences = stage.mesh.connector.target_preferences()
     assert preferences[PUBLIC[0]] > preferences[PRIVATE[0]]
 
 
@@ -132,20 +132,20 @@ def test_a_connect_to_the_fallback_outranks_the_peers_failed_address() -> None:
     stage.mesh.closed(link, "reset", stage.now)
     accepted(stage, PUBLIC, 0)
     stage.mesh.connect([PUBLIC[0]], False, stage.now)
-    assert stage.mesh.target_preferences()[PUBLIC[0]] > 7
+    assert stage.mesh.connector.target_preferences()[PUBLIC[0]] > 7
 
 
 def test_a_new_launch_peer_outranks_the_links_of_the_previous_run() -> None:
     saved: list[int] = []
     stage = Stage()
-    stage.mesh.restore_target_preferences({}, 0, saved.append)
+    stage.mesh.connector.restore_target_preferences({}, 0, saved.append)
     accepted(stage, PUBLIC, 7)
     assert saved == [7]
 
     stage = Stage()
     stage.mesh.connect([PRIVATE[0], PUBLIC[0]], True, stage.now)
-    stage.mesh.restore_target_preferences({PRIVATE[0]: None, PUBLIC[0]: 2}, 7, saved.append)
-    preferences = stage.mesh.target_preferences()
+    stage.mesh.connector.restore_target_preferences({PRIVATE[0]: None, PUBLIC[0]: 2}, 7, saved.append)
+    preferences = stage.mesh.connector.target_preferences()
     assert preferences[PRIVATE[0]] > 7
     assert preferences[PUBLIC[0]] == 2
     accepted(stage, PUBLIC, 7)

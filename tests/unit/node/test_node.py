@@ -230,8 +230,8 @@ def test_wireguard_is_told_the_next_endpoint_of_a_path_that_does_not_work(
     one, _ = world.pair()
     peer = WireguardPeer(b"key", "fd00::1", None, attempt=1)
     changed = SimpleNamespace(changed_peers=lambda again: frozenset({peer}), forget_addresses=list)
-    monkeypatch.setattr(one.node._datapath, "wireguard", changed)
-    monkeypatch.setattr(one.node._datapath, "_wireguard_keys", SimpleNamespace(addresses=frozenset()))
+    monkeypatch.setattr(one.node.datapath, "wireguard", changed)
+    monkeypatch.setattr(one.node.datapath, "_wireguard_keys", SimpleNamespace(addresses=frozenset()))
     assert one.node.collect(world.now, called=False) == [UseWireguard(frozenset({peer}), frozenset())]
 
 

@@ -17,7 +17,7 @@ def pair() -> tuple[World, Member, Member]:
 
 def transport(member: Member) -> str | None:
     (link,) = member.node.mesh.links()
-    return member.node.transport(link.link)
+    return member.node.transports.chosen(link.link)
 
 
 def established(member: Member) -> int:
@@ -40,7 +40,9 @@ def test_the_sleeve_stands_by_while_the_kernel_carries_frames() -> None:
     assert [transport(one), transport(two)] == ["fastdp", "fastdp"]
     world.pass_time(3 * IDLE_INTERVAL)
     (link,) = one.node.mesh.links()
-    states = [(name, status.state) for name, status in one.node.transport_status(link.link, world.now.mono)]
+    states = [
+        (name, status.state) for name, status in one.node.transports.statuses(link.link, world.now.mono)
+    ]
     assert states == [("fastdp", "established"), ("sleeve", "established")]
     (hop,) = one.tables.routes.values()
     assert hop.transport is TransportKind.VXLAN
@@ -64,7 +66,7 @@ def test_traffic_moves_to_the_sleeve_and_back_and_the_mesh_does_not_notice() -> 
     world.pass_time(1)
     assert transport(one) == "sleeve"
     (link,) = one.node.mesh.links()
-    (_, better), _ = one.node.transport_status(link.link, world.now.mono)
+    (_, better), _ = one.node.transports.statuses(link.link, world.now.mono)
     assert "works again; will be used if it works for" in better.reason
     waits(world, lambda: transport(one) == transport(two) == "fastdp", 9)
     assert one.node.transport_changes == {"sleeve": 1, "fastdp": 1}

@@ -315,7 +315,7 @@ class World:
             for path in theirs:
                 assert far is not None
                 source = UdpAddress(member.ip, 6783)
-                far.node.arrived(ReceivedMessage(path, order.message, source, order.size), self.now)
+                far.node.sleeve.arrived(ReceivedMessage(path, order.message, source, order.size), self.now)
 
     def _transmit(self, member: Member, link: LinkId) -> None:
         while link in self._far and (data := member.node.mesh.pull(link, self.now)):

@@ -75,7 +75,7 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
 async def _may_be_running(node: Node, peer: PeerName) -> str:
     """Why its containers may still run, or "". The mesh may not be dialling the host, so it is probed."""
     hosts = node.hosts
-    if node.mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
+    if node.mesh.connector.table.host_responds(peer) or peer in node.without_daemon(now().mono):
         return "its machine still responds"
     address = hosts[peer].address
     if address is None:
@@ -88,7 +88,7 @@ async def _may_be_running(node: Node, peer: PeerName) -> str:
 def _unreachable_for(node: Node) -> dict[PeerName, float]:
     """The seconds for which each owner of addresses, and each member, has been unreachable at least."""
     members = node.members.view.keys if node.members is not None else {}
-    since = {peer: at for peer, at in node.last_reached().items() if peer in members}
+    since = {peer: at for peer, at in node.datapath.missed_time.last_reached().items() if peer in members}
     if node.ipam is not None:
         since |= node.ipam.unreachable_owners()
     mono = now().mono

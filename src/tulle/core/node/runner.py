@@ -206,7 +206,7 @@ class NodeRunner:
         if self.node.names is not None:
             self.node.names.save_others(now())
         self.node.containers.save_now()
-        self.node.mesh.save_addresses()
+        self.node.mesh.connector.save_addresses()
         with contextlib.suppress(StorageError, TimeoutError):  # already logged
             async with asyncio.timeout(LAST_WRITE):
                 await self.saved()
@@ -226,15 +226,15 @@ class NodeRunner:
         await self.links.closed()
 
     def frame_received(self, frame: bytes) -> None:
-        self.node.frame(frame, now())
+        self.node.transports.frame(frame, now())
         self.pump_soon(called=False)
 
     def sleeve_reported(self, report: ReceivedMessage | SendRefused) -> None:
         """The sleeve received a message, or could not send one."""
         if isinstance(report, ReceivedMessage):
-            self.node.arrived(report, now())
+            self.node.sleeve.arrived(report, now())
         else:
-            self.node.refused(report, now())
+            self.node.sleeve.refused(report, now())
         self.pump_soon(called=False)
 
     def groups_joined(self, joined: Joined) -> None:
@@ -244,11 +244,11 @@ class NodeRunner:
 
     def wireguard_device_changed(self, missing: str) -> None:
         """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
-        self.node.wireguard_device_changed(missing, now())
+        self.node.datapath.wireguard.device_changed(missing, now())
         self.pump()
 
     def wireguard_endpoints_read(self, in_kernel: Mapping[bytes, UdpAddress]) -> None:
-        self.node.wireguard_endpoints_read(in_kernel, now())
+        self.node.datapath.wireguard_endpoints_read(in_kernel, now())
         self.pump_soon(called=False)
 
     def host_addresses_changed(self, addresses: Mapping[Interface, Reach]) -> None:
@@ -318,7 +318,7 @@ class NodeRunner:
         self._timer = None
         try:
             if delay > LATE:
-                self._kernel.drain_frames(lambda frame: self.node.frame(frame, now()))
+                self._kernel.drain_frames(lambda frame: self.node.transports.frame(frame, now()))
             if self._scheduled_pump is not None:
                 self._execute_all()  # send pending messages before the counters are read
             self._report_counters()
@@ -330,7 +330,7 @@ class NodeRunner:
 
     def _report_counters(self) -> None:
         """Tell the node what causes no event: traffic, the need for a new key, unacknowledged TCP data."""
-        self.node.counted(self._kernel.sleeve.changed_counts(), now())
+        self.node.sleeve.counted(self._kernel.sleeve.changed_counts(), now())
         if (traffic := self._path_use.poll(now().mono)) is not None:
             self.node.traffic_seen(traffic, now())
             self._kernel.traffic_seen()

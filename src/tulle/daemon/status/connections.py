@@ -54,15 +54,15 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
             address=address, outbound=link.outbound, state="connecting", info="handshake under way"
         )
     peer = node.mesh.peers().get(link.peer)
-    statuses = node.transport_status(link.link, now)
-    in_use = node.transport(link.link) or ""
+    statuses = node.transports.statuses(link.link, now)
+    in_use = node.transports.chosen(link.link) or ""
     # The transports that would be preferred.
     better = takewhile(lambda attempt: attempt[0] != in_use, statuses)
     reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
     encrypted = link.encrypted and not link.both_trusted
     shown_encrypted = encrypted if node.mesh.config.password is not None else None
     attrs = _attributes(in_use, dict(statuses).get(in_use), encrypted, reason, _attempts(in_use, statuses))
-    attrs = _with_endpoint(attrs, link.remote[0], node.wireguard_endpoint(link.peer))
+    attrs = _with_endpoint(attrs, link.remote[0], node.datapath.wireguard.endpoint_in_use(link.peer))
     return ConnectionReport(
         address=address,
         outbound=link.outbound,
@@ -142,7 +142,9 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
     short_id = peer.short_id if peer and direct else None
     attrs = _attributes(view.transport, view.status, encrypted)
     if view.endpoint is not None:
-        attrs = _with_endpoint(attrs, view.endpoint[0], node.wireguard_endpoint(traversal.peer))
+        attrs = _with_endpoint(
+            attrs, view.endpoint[0], node.datapath.wireguard.endpoint_in_use(traversal.peer)
+        )
     return DirectPathReport(
         peer=format_name(traversal.peer),
         nick_name=mesh.nickname(traversal.peer),
@@ -160,7 +162,7 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
 
 def path_reason(node: Node, view: DirectPathView) -> str:
     """Why there is no direct path, and why a kernel relay does not replace it."""
-    relay = node.failing_kernel_relay(view.traversal.peer)
+    relay = node.datapath.failing_kernel_relay(view.traversal.peer)
     if relay is None:
         return view.traversal.reason
     name = node.mesh.nickname(relay) or format_name(relay)

@@ -80,7 +80,7 @@ def router_report(
         overload_delay=round(node.load.extra_timeout, 3),
         idle_peers=[format_name(peer) for peer in sorted(mesh.peers()) if node.is_idle(peer)],
         termination_count=mesh.terminations,
-        targets=mesh.targets(),
+        targets=mesh.connector.targets(),
         trusted_subnets=[str(subnet) for subnet in config.trusted_subnets],
         interface=f"{path.names.vxlan} ({'kernel VXLAN' if path.in_kernel else 'user space'})",
         data_path="kernel" if path.in_kernel else "user space",
@@ -283,7 +283,10 @@ def _unreachable(node: Node, now: float, started: float) -> list[UnreachableRepo
     """The hosts that gossip does not reach. ``forwarding`` ones have no daemon, but their kernel works. If
     this daemon never reached their daemon, they are reported as last reached at ``started``."""
     forwarding, wall = node.without_daemon(now), time.time()
-    away = dict.fromkeys(forwarding - node.mesh.routes.unicast_all.keys(), started) | node.last_reached()
+    away = (
+        dict.fromkeys(forwarding - node.mesh.routes.unicast_all.keys(), started)
+        | node.datapath.missed_time.last_reached()
+    )
     return [
         UnreachableReport(
             name=format_name(peer),
@@ -296,7 +299,10 @@ def _unreachable(node: Node, now: float, started: float) -> list[UnreachableRepo
 
 def _awaited(node: Node, now: float, started: float) -> list[str]:
     """The hosts that cannot be reached, but may only be restarting."""
-    owners, reached = node.ipam.ring.owners if node.ipam is not None else frozenset(), node.last_reached()
+    owners, reached = (
+        node.ipam.ring.owners if node.ipam is not None else frozenset(),
+        node.datapath.missed_time.last_reached(),
+    )
     members = node.members.view.keys.keys() if node.members is not None else frozenset()
     away = (owners | reached.keys() | members) - {node.mesh.self_name} - node.mesh.routes.unicast_all.keys()
     return [format_name(peer) for peer in sorted(away) if now - reached.get(peer, started) < ABSENCE]

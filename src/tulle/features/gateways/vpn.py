@@ -112,9 +112,9 @@ class VpnClients:
         if members is None:
             raise UserError(_NEEDS_ENCRYPTION, 409)
         members.commands.require_permanent()
-        if members.problem or names is None:
+        if members.gatekeeper.problem or names is None:
             raise UserError(
-                members.problem or "this host runs without DNS: add the client on another one", 409
+                members.gatekeeper.problem or "this host runs without DNS: add the client on another one", 409
             )
         found = self._networks.get(network) if network else SHARED
         mtu = found.mtu or self._mtu

@@ -117,9 +117,13 @@ class PasswordSecret:
         members = self._node.members
         if members is None:
             return UNENCRYPTED
-        if members.changed_password is not None:
-            return members.changed_password.decode(errors="replace")
-        return self._at_launch if members.password.decode(errors="replace") == self._at_launch else None
+        if members.gatekeeper.changed_password is not None:
+            return members.gatekeeper.changed_password.decode(errors="replace")
+        return (
+            self._at_launch
+            if members.gatekeeper.password.decode(errors="replace") == self._at_launch
+            else None
+        )
 
     async def _reconcile(self) -> None:
         current, secret = self._current_password(), self.watch.only

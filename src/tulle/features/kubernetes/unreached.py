@@ -88,5 +88,5 @@ class UnreachedNodes:
         unreached = (others.keys() & self._announced().values()) - connected
         self._unreached_since = {name: self._unreached_since.get(name, moment.mono) for name in unreached}
         fallbacks = {ip for name in self._unreached_for(DIAL_DELAY) for ip in other_ips(others[name], own)}
-        self._runner.node.mesh.set_alternatives({(ip, self._port) for ip in fallbacks}, moment)
+        self._runner.node.mesh.connector.set_alternatives({(ip, self._port) for ip in fallbacks}, moment)
         self._runner.pump()

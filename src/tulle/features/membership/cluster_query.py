@@ -46,7 +46,7 @@ def ask(peer: str, port: int, password: bytes | None, invitation: Invitation | N
     else:
         name, key = PeerName(rng.randrange(1, 1 << 48)), HostKey.from_seed(rng.randbytes(SEED_SIZE))
         members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
-        session = HostKeySession(True, {QUERY: "1"}, members, rng.randbytes(32), name)
+        session = HostKeySession(True, {QUERY: "1"}, members.gatekeeper, rng.randbytes(32), name)
     with socket.create_connection((target.host, target.port or port), _CONNECT_TIMEOUT) as connection:
         connection.settimeout(_PEER_TIMEOUT)
         connection.sendall(session.start())

@@ -41,8 +41,8 @@ class EncryptionRecord:
 
     async def _write(self) -> float | None:
         # ``given`` is the password at launch; ``changed_password`` is None until a rotation replaces it.
-        current = self._members.changed_password
-        self._used_passwords.update(filter(None, (self._members.given, current)))
+        current = self._members.gatekeeper.changed_password
+        self._used_passwords.update(filter(None, (self._members.gatekeeper.given, current)))
         try:
             await asyncio.to_thread(self._update, current)
         except OSError as error:

@@ -127,9 +127,9 @@ class PeerKeys:
         if (address := self._address_of(peer)) is None:
             return False
         members = MembersChannel(self._me, self._rng)
-        members.admit(peer, self.keys[peer])
+        members.gatekeeper.admit(peer, self.keys[peer])
         features: Mapping[str, str] = {"Name": format_name(self._me.name)}
-        session = HostKeySession(True, features, members, secrets.token_bytes(32))
+        session = HostKeySession(True, features, members.gatekeeper, secrets.token_bytes(32))
         with contextlib.suppress(OSError, TimeoutError, BadMessage):
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*address)

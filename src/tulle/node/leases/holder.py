@@ -63,7 +63,7 @@ class Holder:
         """The renewals that await a grant."""
         self._grantor_turn = 0  # the index of the next grantor to ask
         self._description: Statement | None = None  # as last signed
-        self._admissions = members.admissions
+        self._admissions = members.gatekeeper.admissions
         """How often this host had been admitted at the last update. A new admission voids its lease."""
 
     @property
@@ -106,9 +106,9 @@ class Holder:
     def update(self, reachable: Set[PeerName], now: Instant) -> list[Fence | Log]:
         """Expire the lease, send a renewal if one is due, and return the fence if it has changed."""
         host, description = self._own_entry(), self._members.description.current()
-        if self._admissions != self._members.admissions:
+        if self._admissions != self._members.gatekeeper.admissions:
             # It may have been removed while its clock stood still, as in a paused virtual machine.
-            self._admissions, self.expires_at = self._members.admissions, -math.inf
+            self._admissions, self.expires_at = self._members.gatekeeper.admissions, -math.inf
             self._restart_renewals()
         if host is None or description.gone or now.mono >= self.expires_at:
             self.expires_at = -math.inf

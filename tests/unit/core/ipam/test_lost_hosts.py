@@ -23,8 +23,9 @@ async def test_only_silent_machines_are_removed(monkeypatch: pytest.MonkeyPatch)
         return states[address[1]]
 
     monkeypatch.setattr("tulle.core.ipam.lost_hosts.probe", probe)
-    node = Mock(members=None, last_reached=dict, without_daemon=lambda _: ())
-    node.mesh.host_responds.return_value = False
+    node = Mock(members=None, without_daemon=lambda _: ())
+    node.datapath.missed_time.last_reached = dict
+    node.mesh.connector.table.host_responds.return_value = False
     places = {peer: ("192.0.2.1", peer) for peer in states}
     node.hosts = MagicMock(others=list)
     node.hosts.__getitem__.side_effect = lambda peer: host_row(peer, "", address=places.get(peer))
@@ -46,8 +47,9 @@ async def test_a_silent_port_alone_frees_no_addresses(monkeypatch: pytest.Monkey
         return PortState.SILENT
 
     monkeypatch.setattr("tulle.core.ipam.lost_hosts.probe", probe)
-    node = Mock(members=None, last_reached=dict, without_daemon=lambda _: (), hosts=MagicMock(others=list))
-    node.mesh.host_responds.return_value = reason == "still responds"
+    node = Mock(members=None, without_daemon=lambda _: (), hosts=MagicMock(others=list))
+    node.datapath.missed_time.last_reached = dict
+    node.mesh.connector.table.host_responds.return_value = reason == "still responds"
     role = Role.EPHEMERAL if reason == "is ephemeral" else Role.KEYLESS
     node.hosts.__getitem__.return_value = host_row(peer, "", address=("192.0.2.1", 1), role=role)
     node.ipam.unreachable_owners.return_value = unreachable

@@ -212,7 +212,7 @@ async def test_a_burst_of_events_is_pumped_once(rig: Rig, monkeypatch: pytest.Mo
 async def test_sleeve_events_reach_the_node(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[object] = []
     for name in ("arrived", "refused", "counted"):
-        monkeypatch.setattr(rig.member.node, name, lambda what, at: told.append(what))
+        monkeypatch.setattr(rig.member.node.sleeve, name, lambda what, at: told.append(what))
     arrival = ReceivedMessage(PathId(1), b"hello", UdpAddress("10.99.0.2", 6783), 60)
     rig.runner.sleeve_reported(arrival)
     rig.runner.sleeve_reported(SendRefused(PathId(1), 1400))

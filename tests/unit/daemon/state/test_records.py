@@ -64,7 +64,7 @@ def test_damaged_statements_keep_the_cluster_encrypted_and_a_revoked_host_out() 
     lab.settle(1)
     lab.records[1] |= {(kind, key): GARBAGE for kind, key in lab.records[1] if kind == STATEMENT}
     assert was_encrypted((kind, key, value) for (kind, key), value in lab.records[1].items())
-    assert "was revoked" in lab.launch(1).refuses(PeerName(2), revoked)
+    assert "was revoked" in lab.launch(1).gatekeeper.refuses(PeerName(2), revoked)
 
 
 def test_a_damaged_policy_denies_all_even_on_a_read_only_disk(store: Store) -> None:

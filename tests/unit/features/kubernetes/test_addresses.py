@@ -31,7 +31,7 @@ async def test_an_unreached_node_is_dialled_at_its_external_ip(monkeypatch: pyte
 
     async def dialled() -> set[tuple[str, int]]:
         await watcher.check.finish()
-        return mesh.set_alternatives.call_args.args[0]
+        return mesh.connector.set_alternatives.call_args.args[0]
 
     assert (await dialled(), watcher.problems()) == (set(), [])
     clock.mono = unreached.REPORT_DELAY

@@ -22,7 +22,7 @@ def test_a_secret_that_is_missing_or_has_another_password() -> None:
     async def scenario() -> None:
         api: Any = FakeApi()
         core = Mock(records=[])
-        core.runner.node.members.changed_password = b"ours"
+        core.runner.node.members.gatekeeper.changed_password = b"ours"
         secret = password.PasswordSecret(core, api, Mock())
         watching = asyncio.create_task(secret.watch.run())
         await asyncio.sleep(1)

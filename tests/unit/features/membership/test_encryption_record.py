@@ -13,14 +13,14 @@ async def test_an_unwritable_record_is_a_problem_until_it_is_written(tmp_path: P
     state_dir = str(tmp_path / "state")
     path = safeguards.path_of(state_dir, safeguards.ENCRYPTED)
     path.mkdir()
-    members = Mock(given=b"first", changed_password=b"second")
+    members = Mock(gatekeeper=Mock(given=b"first", changed_password=b"second"))
     record = EncryptionRecord(Mock(), members, state_dir)
     assert await record._write() == RETRY
     assert record.problem is not None
     assert "could start unauthenticated" in provoked(Code.SAFEGUARD_UNWRITABLE, [record.problem])
 
     path.rmdir()
-    members.changed_password = b"third"
+    members.gatekeeper.changed_password = b"third"
     assert await record._write() is None
     assert safeguards.replaced_passwords(state_dir) == set(map(safeguards.digest, (b"first", b"second")))
     assert record.problem is None

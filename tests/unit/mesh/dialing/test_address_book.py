@@ -191,7 +191,7 @@ def test_a_removed_peer_is_not_remembered() -> None:
     stage = Stage()
     stage.mesh.closed(stage.meet(2), "reset", stage.now)
     _met(stage)
-    stage.mesh.forget_peer(TWO)
+    stage.mesh.connector.forget_peer(TWO)
     assert _met(stage) == [KnownPeersChanged({})]
 
 
@@ -208,6 +208,6 @@ def test_forgetting_a_lost_host_spares_other_hosts_with_its_address() -> None:
 def test_hosts_that_have_left_do_not_accumulate() -> None:
     stage = Stage()
     for peer in LOST:
-        stage.mesh.peer_left(peer)
+        stage.mesh.connector.peer_left(peer)
     stage.pass_time(1)
-    assert not stage.mesh._connector.status.left
+    assert not stage.mesh.connector.status.left

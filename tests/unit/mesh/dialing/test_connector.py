@@ -29,7 +29,7 @@ def test_targets_are_dialled_immediately_with_our_port_by_default() -> None:
     stage = Stage(port=7000)
     dials = _connect(stage, "10.0.0.2", "10.0.0.3:99", "[fd00::1]:5")
     assert sorted(dials) == [("10.0.0.2", 7000), ("10.0.0.3", 99), ("fd00::1", 5)]
-    assert stage.mesh.targets() == ["10.0.0.2", "10.0.0.3:99", "[fd00::1]:5"]
+    assert stage.mesh.connector.targets() == ["10.0.0.2", "10.0.0.3:99", "[fd00::1]:5"]
 
 
 def test_bad_targets_change_nothing() -> None:
@@ -37,7 +37,7 @@ def test_bad_targets_change_nothing() -> None:
     _connect(stage, "10.0.0.2")
     with pytest.raises(UserError):
         stage.mesh.connect(["10.0.0.3", "not a host"], True, stage.now)
-    assert stage.mesh.targets() == ["10.0.0.2"]
+    assert stage.mesh.connector.targets() == ["10.0.0.2"]
 
 
 def test_refused_dials_are_repeated_soon_then_with_backoff() -> None:
@@ -116,9 +116,9 @@ def test_forget_and_replace() -> None:
     _connect(stage, "10.0.0.2", "10.0.0.3")
     stage.mesh.dial_failed(TARGET, "refused", stage.now)
     stage.mesh.forget(["10.0.0.2", "never heard of"], stage.now)
-    assert stage.mesh.targets() == ["10.0.0.3"]
+    assert stage.mesh.connector.targets() == ["10.0.0.3"]
     assert _connect(stage, "10.0.0.4", replace=True) == [("10.0.0.4", 6783)]
-    assert stage.mesh.targets() == ["10.0.0.4"]
+    assert stage.mesh.connector.targets() == ["10.0.0.4"]
     stage.mesh.dial_failed(("10.0.0.3", 6783), "refused", stage.now)
     assert not _dials(stage.pass_time(100)[1:])
 
@@ -139,20 +139,20 @@ def test_forgetting_leaves_open_links_alone() -> None:
 def test_a_host_is_expected_back_until_it_is_forgotten() -> None:
     stage = Stage(discovery=False)
     stage.meet(2)
-    assert stage.mesh.expects("10.0.0.2")
-    assert not stage.mesh.expects("10.0.0.3")
+    assert stage.mesh.connector.expects("10.0.0.2")
+    assert not stage.mesh.connector.expects("10.0.0.3")
     stage.mesh.forget(["10.0.0.2"], stage.now)
-    assert not stage.mesh.expects("10.0.0.2")
+    assert not stage.mesh.connector.expects("10.0.0.2")
 
 
 def test_a_host_that_cannot_be_our_peer_is_not_expected_back() -> None:
     """As one that has a password by now."""
     stage = Stage(password=None)
     _connect(stage, "10.0.0.2")
-    assert stage.mesh.expects("10.0.0.2")
+    assert stage.mesh.connector.expects("10.0.0.2")
     with patch.object(FakeSession, "receive", side_effect=BadMessage("encrypted")):
         stage.mesh.received(stage.dialled(TARGET), b"...", stage.now)
-    assert not stage.mesh.expects("10.0.0.2")
+    assert not stage.mesh.connector.expects("10.0.0.2")
 
 
 def test_connecting_again_resets_permanent_failures() -> None:

@@ -56,7 +56,7 @@ def test_the_total_number_of_addresses_is_limited() -> None:
     }
     stage = Stage(address_book=entries)
     stage.mesh.connect([], True, stage.now)
-    assert len(stage.mesh._connector.table.by_address) == MAX_DISCOVERED_TARGETS
+    assert len(stage.mesh.connector.table.by_address) == MAX_DISCOVERED_TARGETS
 
 
 def test_addresses_follow_changed_descriptions_and_outlast_them() -> None:

@@ -57,7 +57,7 @@ def test_a_configured_address_gets_one_attempt_unless_it_has_worked() -> None:
 
 def test_an_alternative_address_accepts_an_unknown_peer() -> None:
     stage = Stage()
-    stage.mesh.set_alternatives({ROUTER}, stage.now)
+    stage.mesh.connector.set_alternatives({ROUTER}, stage.now)
     stage.pass_time(1)
     stage.receive_hello(stage.dialled(ROUTER), WORKER)
     assert WORKER in stage.mesh.neighbours

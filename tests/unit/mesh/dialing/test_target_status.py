@@ -11,7 +11,7 @@ OWNER = PeerName(3)
 
 def with_failed_seed(stage: Stage, failure: DialFailure = DialFailure.SILENT) -> Stage:
     stage.mesh.connect([SEED[0]], False, stage.now)
-    stage.mesh.set_seeds([SEED[0]])
+    stage.mesh.connector.set_seeds([SEED[0]])
     stage.pass_time(0)
     stage.mesh.dial_failed(SEED, "failed", stage.now, failure)
     return stage
@@ -35,14 +35,14 @@ def test_a_seed_is_needed_until_the_cluster_is_found() -> None:
     linked(stage, 2)
     assert not is_needed(stage)
     stage.mesh.connect([SEED[0]], False, stage.now)
-    assert stage.mesh.seeds() == []
+    assert stage.mesh.connector.seeds() == []
 
 
 def test_a_seed_is_needed_until_its_host_is_removed() -> None:
     stage = with_failed_seed(Stage(known_peers={OWNER: SEED}))
     linked(stage, 2)
     assert is_needed(stage)
-    stage.mesh.forget_peer(OWNER)
+    stage.mesh.connector.forget_peer(OWNER)
     assert not is_needed(stage)
 
 
@@ -56,7 +56,7 @@ def test_the_last_host_of_a_cluster_needs_no_seed() -> None:
     stage = with_failed_seed(Stage())
     stage.mesh.closed(linked(stage, 2), "reset", stage.now)
     assert is_needed(stage)
-    stage.mesh.forget_peer(PeerName(2))
+    stage.mesh.connector.forget_peer(PeerName(2))
     assert not is_needed(stage)
 
 

@@ -59,5 +59,5 @@ def test_a_search_that_finds_another_cluster_reports_no_disagreement(outbound: b
     hello = features(config(8), 8, 0, "10.0.0.1") | {"Colour": "blue", SEEKS: format_name(lost)}
     stage.give(link, Features(hello))
     assert not stage.mesh.links()
-    assert not stage.mesh.expects(address[0])
+    assert not stage.mesh.connector.expects(address[0])
     assert not stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
