@@ -13,7 +13,8 @@ from tulle.core.requests import Published
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.nftables import nft
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 
 HERE, BANNED, BACKEND = "192.168.7.1", "192.168.7.3", IPv4Address("10.40.1.1")
 RPFILTER = "-t raw -A PREROUTING -m rpfilter --invert -j DROP"

@@ -41,7 +41,7 @@ LIMITS = {
     "DNS servers": "{host.dns.redirect_rules:MAX_FOREIGN}",
     "records": "{names.nameserver:MAX_ENTRIES}",
     "ports per host": "{features.published_ports.port_status:MAX_PORTS}",
-    "ports in one label": "{resources.published_ports:MAX_IN_LABEL}",
+    "ports in one label": "{resources.port_forms:MAX_IN_LABEL}",
     "ports in a range": "{resources.port_forms:MAX_SHIFTED}",
     "backends per port": "{resources.published_ports:MAX_BACKENDS}",
     "host addresses": "{host.firewall.source_routing:MAX_ADDRESSES}",

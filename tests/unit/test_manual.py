@@ -15,13 +15,13 @@ from tulle.cli.reference import context_of
 from tulle.host.firewall import marks
 from tulle.mesh.releases import OLDEST_PEER_NAME
 from tulle.networks import options
-from tulle.resources import labels, policy, published_ports
+from tulle.resources import labels, policy, port_forms
 from tulle.sim import promises
 from tulle.sim.promises import Promise
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-LABELS = {published_ports.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
+LABELS = {port_forms.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
 
 
 def blocks(page: Path, language: str) -> list[str]:

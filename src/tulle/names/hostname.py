@@ -75,7 +75,7 @@ def is_label(name: str) -> bool:
 
 
 def is_of_port(name: str) -> bool:
-    """Whether a container publishes a port with this name: see ``resources.published_ports``."""
+    """Whether a container publishes a port with this name: see ``resources.port_claims``."""
     return _OF_PORT.search(name) is not None
 
 

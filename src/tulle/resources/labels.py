@@ -13,7 +13,7 @@ from functools import lru_cache
 import msgspec
 
 from tulle.resources.policy import LABEL as ALLOW
-from tulle.resources.published_ports import LABEL as PUBLISH
+from tulle.resources.port_forms import LABEL as PUBLISH
 from tulle.resources.traefik import PREFIX as TRAEFIK
 from tulle.resources.traefik_constraints import LABEL as CONSTRAINTS
 

@@ -23,7 +23,8 @@ from tulle.host.nftables import encoder
 from tulle.host.nftables.nfnetlink import NftSocket
 from tulle.networks.endpoints import PODMAN, Container, Endpoint
 from tulle.networks.network import SHARED
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 
 WEB = Endpoint(
     Container("netns:web", "", "netns:web"),

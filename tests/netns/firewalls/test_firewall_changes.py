@@ -22,7 +22,8 @@ from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.nftables import nft
 from tulle.host.nftables.owned_table import OwnedTable
 from tulle.host.reconcile.reconciler import Reconciler
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 
 __all__ = ["boxes"]
 pytestmark = pytest.mark.slow

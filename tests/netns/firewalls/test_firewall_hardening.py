@@ -20,7 +20,8 @@ from netns.hardening_lab import (
 from netns.support import Run
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.table import Firewall
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 
 __all__ = ["servers"]  # fixtures
 

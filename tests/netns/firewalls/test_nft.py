@@ -24,7 +24,8 @@ from tulle.host.netlink.own_interfaces import DEFAULT_RESOLVER
 from tulle.host.nftables import nft
 from tulle.host.nftables.nfnetlink import NftSocket
 from tulle.host.nftables.owned_table import OwnedTable
-from tulle.resources.published_ports import MAX_BACKENDS, Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import MAX_BACKENDS, Backend
 
 IP_PKTINFO = 8
 PLAIN = FirewallConfig("tulle", closed_ports=(8080,), resolver=DEFAULT_RESOLVER)

@@ -26,7 +26,8 @@ from tulle.names.entry import Entry, Key
 from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.channel import PublishedPort
-from tulle.resources.published_ports import claim_name, claims_for, services
+from tulle.resources.port_claims import claim_name, claims_for
+from tulle.resources.published_ports import services
 from tulle.resources.traefik import Labelled
 
 DOMAIN = "tulle.internal."

@@ -11,7 +11,8 @@ from tulle.names.entry import Entry, Key
 from tulle.names.hostname import UNHEALTHY
 from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import PublishedPort
-from tulle.resources.published_ports import Port, running_backends, services
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import running_backends, services
 
 DOMAIN = "tulle.internal."
 HOSTS = [PeerName(number) for number in (1, 2, 3)]

@@ -24,7 +24,8 @@ from tulle.host.nftables.owned_table import OwnedTable, Table
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.port_ranges import PortRanges, port_ranges
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 
 Addresses = dict[int, IPv4Address]
 """A container's address for each IP version (4, 6) over which it is reached. Both have the IPv4 address:

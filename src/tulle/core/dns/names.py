@@ -22,7 +22,7 @@ from tulle.node.records import saved_values
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
 from tulle.resources.containers.dns_records import DnsRecord
-from tulle.resources.published_ports import claim_of_name, name_of
+from tulle.resources.port_claims import claim_of_name, name_of
 
 _WORK, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
 """The key in ``failures``, and the remedy, for a container that gets no DNS name."""

@@ -8,7 +8,7 @@ from aiohttp import web
 from tulle.api.responses import as_json, read_body
 from tulle.errors import UserError
 from tulle.features.claims.takeover import Takeovers
-from tulle.resources.published_ports import parse_ports
+from tulle.resources.port_forms import parse_ports
 
 _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*\Z")
 """What Compose accepts. A project need not have a container yet when it gets a port."""

@@ -18,7 +18,7 @@ from tulle.names.short_names import some_of
 from tulle.resources.containers.claims import next_generation, owners
 from tulle.resources.containers.port_owners import PortOwners
 from tulle.resources.containers.record import Claim, ClaimKind
-from tulle.resources.published_ports import Port
+from tulle.resources.port_forms import Port
 
 
 class ClaimReport(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ from tulle.core.containers.inventory import ContainerInfo, Inventory, RunState
 from tulle.core.feature import Feature
 from tulle.networks import options
 from tulle.resources.labels import KNOWN, SINGLE_ADDRESS, is_for_tulle, nearest
-from tulle.resources.published_ports import LABEL as PUBLISH
+from tulle.resources.port_forms import LABEL as PUBLISH
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 

@@ -20,7 +20,8 @@ from tulle.features.published_ports.port_status import MAX_PORTS, Cause, Obstacl
 from tulle.host.concurrency.checks import Check
 from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.node.node import Node
-from tulle.resources.published_ports import Backend, Port, Service
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend, Service
 
 PAUSE = 0.05
 """Seconds in which further changes are awaited."""

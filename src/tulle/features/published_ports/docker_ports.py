@@ -21,7 +21,8 @@ from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.ranking import ranked
 from tulle.resources.policy import OUTSIDE, NoPolicy, Rules, admits_outside
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 from tulle.resources.unapplied import Unapplied
 
 _PRIORITY = -98

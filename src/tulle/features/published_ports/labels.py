@@ -1,5 +1,5 @@
 """The label ``tulle.publish``: puts its ports into the container's record. They become *claims*, the DNS
-names that make the container a backend of a published port on all hosts (``resources.published_ports``).
+names that make the container a backend of a published port on all hosts (``resources.port_claims``).
 
 Services that claim the same port queue for it, and each claim's name includes its *place* in that queue. It
 also includes the network, so replicas share a port only if they publish it on the same network. A container
@@ -23,17 +23,8 @@ from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort, SettingsChannel
 from tulle.resources.containers.dns_records import project_label, relative_name
 from tulle.resources.containers.record import BackendPort, ContainerRecord
-from tulle.resources.published_ports import (
-    LABEL,
-    Claim,
-    claim_name,
-    claims_for,
-    name_of,
-    parts_outside,
-    port_of,
-    ports_in_label,
-    queued,
-)
+from tulle.resources.port_claims import Claim, claim_name, claims_for, name_of, port_of, queued
+from tulle.resources.port_forms import LABEL, parts_outside, ports_in_label
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 log = logging.getLogger(__name__)

@@ -11,7 +11,8 @@ from tulle.host.probes.listeners import taken_ports
 from tulle.host.system.processes import socket_owners
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.port_ranges import PortRange
-from tulle.resources.published_ports import Port, Service
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Service
 
 
 class HostListeners:

@@ -26,16 +26,8 @@ from tulle.resources.containers.claims import FIRST, MAX_TENURE, seconds_until_n
 from tulle.resources.containers.dns_records import project_label
 from tulle.resources.containers.port_owners import PortOwners, new_claim, port_in
 from tulle.resources.containers.record import BackendPort, Claim, ClaimKind, ContainerRecord
-from tulle.resources.published_ports import (
-    LABEL,
-    WAITING,
-    InQueue,
-    Port,
-    first_project,
-    parse_ports,
-    ports_in_label,
-    queue_of,
-)
+from tulle.resources.port_claims import WAITING, InQueue, first_project, queue_of
+from tulle.resources.port_forms import LABEL, Port, parse_ports, ports_in_label
 
 KEPT_SECONDS = 600.0
 """Longer than a `compose down`, a pull or build, and an `up`."""

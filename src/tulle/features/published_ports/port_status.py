@@ -7,8 +7,8 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 
 import msgspec
 
-from tulle.resources.port_forms import MAX_PORT
-from tulle.resources.published_ports import Port, Service, parts_outside, reachable_over
+from tulle.resources.port_forms import MAX_PORT, Port, parts_outside
+from tulle.resources.published_ports import Service, reachable_over
 
 MAX_PORTS = 1024
 """Further ports are not published: the kernel compares each new connection with all of them."""

@@ -12,8 +12,8 @@ from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.features.published_ports.reports import PortReports
 from tulle.features.published_ports.settings import PortSettings
 from tulle.networks.network import SHARED
-from tulle.resources.port_forms import check_range, parse_listen_address
-from tulle.resources.published_ports import Port, setting_for
+from tulle.resources.port_claims import setting_for
+from tulle.resources.port_forms import Port, check_range, parse_listen_address
 from tulle.resources.unapplied import Unapplied
 
 

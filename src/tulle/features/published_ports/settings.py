@@ -10,7 +10,8 @@ from tulle.features.published_ports.port_status import MAX_PORTS, Cause
 from tulle.names.hostname import is_under
 from tulle.names.short_names import some_of
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
-from tulle.resources.published_ports import LABEL, Port, name_of, parts_outside, port_of
+from tulle.resources.port_claims import name_of, port_of
+from tulle.resources.port_forms import LABEL, Port, parts_outside
 
 
 class PortSettings:

@@ -14,7 +14,7 @@ from tulle.host.concurrency.checks import Check
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.mesh.peername import PeerName
 from tulle.node.hosts import Hosts
-from tulle.resources.published_ports import Port
+from tulle.resources.port_forms import Port
 from tulle.resources.unapplied import Unapplied
 
 SUBJECT = Subject("ingress-has-address", str, bool)

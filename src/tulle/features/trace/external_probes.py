@@ -30,7 +30,7 @@ from tulle.networks.ipv6 import in_version
 from tulle.networks.mac_address import network_of
 from tulle.node.node import Node
 from tulle.problems import Code
-from tulle.resources.published_ports import Port
+from tulle.resources.port_forms import Port
 from tulle.trace.facts import Dropped, EgressChoice, IngressState, Replies
 
 _PROBE_TIMEOUT = 1.0

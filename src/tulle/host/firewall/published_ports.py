@@ -66,7 +66,8 @@ from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
 from tulle.networks.mac_address import network_of
 from tulle.resources.balancing import hash_buckets, share_count
-from tulle.resources.published_ports import Backend, Port, reachable_over
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend, reachable_over
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,8 @@ from typing import NamedTuple
 from tulle.names.catalog import Kind, encode_name, when_not_ready
 from tulle.names.hostname import is_hostname
 from tulle.resources.containers.record import ContainerRecord, EndpointRecord
-from tulle.resources.published_ports import WAITING, Claim, claim_name, parse_ports
+from tulle.resources.port_claims import WAITING, Claim, claim_name
+from tulle.resources.port_forms import parse_ports
 
 _MAX_LABEL = 63
 

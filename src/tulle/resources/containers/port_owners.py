@@ -13,7 +13,7 @@ from tulle.errors import UserError
 from tulle.mesh.peername import PeerName
 from tulle.resources.containers.claims import next_generation, winner
 from tulle.resources.containers.record import Claim, ClaimKind
-from tulle.resources.published_ports import Port, parse_ports
+from tulle.resources.port_forms import Port, parse_ports
 
 
 class PortOwners:

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from tulle.cli.commands.publishing import list_ports, remove
 from tulle.cli.session import Session
-from tulle.resources.published_ports import Port
+from tulle.resources.port_forms import Port
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from core.containers.records_rig import DOMAIN, RecordsRig, service
 from tulle.core.containers.inventory import Runtime
 from tulle.features.published_ports.labels import PublishLabels
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.resources.published_ports import claim_of_name
+from tulle.resources.port_claims import claim_of_name
 
 
 class Shop:

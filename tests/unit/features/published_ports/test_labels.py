@@ -10,7 +10,7 @@ from tulle.features.published_ports.port_status import OpenPorts
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import SHARED
 from tulle.resources.labels import Labels
-from tulle.resources.published_ports import claim_name
+from tulle.resources.port_claims import claim_name
 
 pytestmark = pytest.mark.gate
 

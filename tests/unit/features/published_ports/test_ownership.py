@@ -19,7 +19,8 @@ from tulle.node.hosts import Role
 from tulle.resources.containers.channel import ContainersChannel
 from tulle.resources.containers.port_owners import PortOwners, new_claim
 from tulle.resources.containers.record import ClaimKind, ContainerRecord, HostRecord
-from tulle.resources.published_ports import Port, services
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import services
 
 HTTPS, OTHER_HOST = Port("tcp", 443), PeerName(2)
 

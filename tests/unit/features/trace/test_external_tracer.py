@@ -9,7 +9,8 @@ from msgspec import structs
 
 from tulle.features.published_ports.port_status import PortStatus
 from tulle.features.trace import external_tracer
-from tulle.resources.published_ports import Backend, Port
+from tulle.resources.port_forms import Port
+from tulle.resources.published_ports import Backend
 from tulle.trace.external import unpublished
 from tulle.trace.facts import Found, IngressState, Interface, Location
 

@@ -12,7 +12,7 @@ import pytest
 from testlib.problem_codes import provoked
 from tulle.problems import Code
 from tulle.resources.labels import Labels
-from tulle.resources.published_ports import LABEL
+from tulle.resources.port_forms import LABEL
 from tulle.runtimes.podman import storage
 from tulle.runtimes.podman.database import Database
 from tulle.runtimes.podman.inventory import PodmanInventory, read_labels

@@ -29,7 +29,7 @@ from tulle.host.state.store import Record
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.network import SHARED, Network
 from tulle.resources.labels import PROJECT, SERVICE
-from tulle.resources.published_ports import LABEL as PUBLISH
+from tulle.resources.port_forms import LABEL as PUBLISH
 from tulle.runtimes.docker.client import Summary
 
 KIND = "docker-former-address"
