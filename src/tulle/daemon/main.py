@@ -102,6 +102,7 @@ def _set_up_logging(options: LaunchOptions, background: bool) -> None:
 async def _run(options: LaunchOptions, background: bool) -> bool:
     """Returns whether a signal has stopped the daemon."""
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _ignore_hangup)
+    _preload_programs(options.bridge)
     _import_aiohttp()
     from tulle.daemon.startup import run_daemon
 
@@ -146,6 +147,16 @@ async def _run(options: LaunchOptions, background: bool) -> bool:
 
 def _ignore_hangup() -> None:
     logging.getLogger("tulle").warning("SIGHUP is ignored; restart the daemon to apply changed settings")
+
+
+def _preload_programs(bridge: str) -> None:
+    """After a restart, let the kernel verify the eBPF programs while the other modules are imported."""
+    from tulle.host.netlink.interfaces import index_of
+    from tulle.host.vxlan.device import DeviceNames
+    from tulle.host.vxlan.programs import preload_programs
+
+    if (device := index_of(DeviceNames.of(bridge).vxlan)) is not None:
+        preload_programs(device)
 
 
 def _import_aiohttp() -> None:

@@ -27,6 +27,7 @@ from tulle.host.bpf.filters import Direction, attach, attached
 from tulle.host.bpf.layout import Config, Counter
 from tulle.host.bpf.loader import BpfObject
 from tulle.host.reconcile.objects import restore
+from tulle.host.vxlan import programs as vxlan_programs
 from tulle.host.vxlan.device import DeviceNames, KernelPath, remove_device
 
 pytestmark = pytest.mark.slow
@@ -178,6 +179,26 @@ def _put_older_programs(device: str, tables: Tables) -> None:
             older.map(layout.TREES).set_raw(struct.pack("=I", source), smaller)
         attach(index, Direction.EGRESS, older.program("from_bridge"))
         attach(index, Direction.INGRESS, older.program("from_wire"))
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_preloaded_programs_are_used_unless_their_maps_are_outdated(lab: Lab, is_replaced: bool) -> None:
+    one, _ = nodes = make_nodes(lab, 2)
+    full_mesh(nodes)
+    before, vxlan = one.path.tables, one.path.names.vxlan
+    one.path.close()
+
+    async def preload() -> None:
+        vxlan_programs.preload_programs(socket.if_nametoindex(vxlan))
+        await asyncio.wrap_future(vxlan_programs._preloading[0])
+
+    with patch.object(BpfObject, "load", autospec=True, side_effect=BpfObject.load) as load:
+        one.host.inside(lambda: asyncio.run(preload()))
+        if is_replaced:
+            one.host.ip(f"link delete {vxlan}")
+        one.reopen()
+    assert load.call_count == (2 if is_replaced else 1)
+    assert one.path.tables.routes == ({} if is_replaced else before.routes)
 
 
 def test_a_device_that_is_not_ours_is_replaced(lab: Lab) -> None:

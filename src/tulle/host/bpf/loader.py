@@ -51,6 +51,8 @@ class BpfObject:
         self._lib = libbpf()
         self.data = data or (files("tulle.host.bpf") / "tulle.bpf.o").read_bytes()
         self._object = self._lib.pointer("bpf_object__open_mem", self.data, len(self.data), None)
+        self.copied_maps: list[str] = []
+        """The running maps that ``load`` could not share, because they have another layout."""
         if not btf.is_in_kernel():
             btf.adapt_packet_functions(self._object)
 
@@ -58,6 +60,9 @@ class BpfObject:
         return self
 
     def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
         self._lib.free("bpf_object__close", self._object)
 
     def leave_out(self, names: Iterable[str]) -> None:
@@ -70,14 +75,13 @@ class BpfObject:
 
         Raises BpfUnavailable with the kernel's message.
         """
-        copied = []
         for name, old in found.items():
             with contextlib.suppress(OSError):  # only another version has this map
                 pointer = self._map(name)
                 if self._shape(pointer) == old.shape:
                     self._lib.call("bpf_map__reuse_fd", pointer, old.fd)
                 else:
-                    copied.append(name)
+                    self.copied_maps.append(name)
         self._lib.warnings.clear()
         try:
             self._lib.call("bpf_object__load", self._object)
@@ -86,7 +90,7 @@ class BpfObject:
                 f"the kernel ({os.uname().release}) does not take tulle's eBPF programs: {error.strerror}:"
                 f" {_end_of_log(self._lib.warnings)}"
             ) from error
-        for name in copied:
+        for name in self.copied_maps:
             _copy(found[name], self.raw_map(name), self.shape(name))
 
     def program(self, name: str) -> int:

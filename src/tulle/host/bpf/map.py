@@ -17,7 +17,8 @@ V = TypeVar("V")
 T = TypeVar("T")
 Fields = TypeVar("Fields", bound=tuple[Any, ...])
 
-_BATCH = 4096
+_BATCH, _BATCH_BYTES = 4096, 1 << 20
+"""Limits for one batch lookup. Clearing a buffer for 4096 of the largest values would take 20 ms."""
 _PER_CPU_ALIGNMENT = 8
 _RETRIES = 100
 _RETRY_PAUSE = 0.0003
@@ -97,13 +98,14 @@ class RawMap:
 
     def _batches(self, key_size: int, value_size: int) -> Iterator[tuple[int, bytes, bytes]]:
         """For each system call: the number of entries, their keys and their values."""
-        keys = ctypes.create_string_buffer(key_size * _BATCH)
-        values = ctypes.create_string_buffer(value_size * _BATCH)
+        batch = min(_BATCH, _BATCH_BYTES // value_size)
+        keys = ctypes.create_string_buffer(key_size * batch)
+        values = ctypes.create_string_buffer(value_size * batch)
         cursor = ctypes.create_string_buffer(max(key_size, 8))
         start: ctypes.Array[ctypes.c_char] | None = None
         last = False
         while not last:
-            count = ctypes.c_uint32(_BATCH)
+            count = ctypes.c_uint32(batch)
             arguments = (start, cursor, keys, values, ctypes.byref(count), None)
             try:
                 self._lib.call("bpf_map_lookup_batch", self.fd, *arguments)
