@@ -125,7 +125,7 @@ class Kernel:
         self.reannouncer = Reannouncer(bridge.name)  # repeats gratuitous ARP for hosts that were away
         self._plan = plan
         self.firewall, self.tables = firewall, firewall.tables
-        self.resolver_port = ResolverPort(self.tables, firewall.set_resolver_ports)
+        self.resolver_port = ResolverPort(self.tables, firewall.set_resolver_ports, firewall.resolver_ports)
         firewall.has_ipv6_containers = lambda: any(endpoint.ipv6 for endpoint in veths.endpoints)
         self.published = PublishedPortsTable(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)

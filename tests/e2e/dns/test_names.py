@@ -3,6 +3,7 @@
 import socket
 import subprocess
 import sys
+from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
 
@@ -156,6 +157,31 @@ def test_queries_are_refused_immediately_without_a_daemon(lab: Lab) -> None:
         client.send(b"?")
         with pytest.raises(ConnectionRefusedError):
             client.recv(512)
+
+
+def test_a_new_daemon_ends_the_grace_period_and_removes_unused_ports(lab: Lab) -> None:
+    (host,) = lab.cluster(1)
+    host.stop()
+    host.launch(wait=False)
+    with host.socket() as client:
+        client.settimeout(1)
+        client.connect(("127.0.53.53", 53))
+
+        def is_answered() -> bool:
+            with suppress(ConnectionRefusedError, TimeoutError):  # a refusal begins the grace period
+                client.send(dns.message.make_query("tulle.internal", "SOA").to_wire())
+                return bool(client.recv(512))
+            return False
+
+        wait_until(is_answered, 90, "the new daemon answers", interval=0.01)
+    host.wait_ready()
+    for name in ("grace", "refusing"):
+        assert "expires" not in host.run("nft", f"list set inet tulle {name}").stdout
+
+    host.stop()
+    host.launch("--no-host-access")
+    wait_until(lambda: "of 127.0.53.53" not in host.run("nft", "list table inet tulle").stdout)
+    assert "of 169.254.53.53" in host.run("nft", "list table inet tulle").stdout
 
 
 def test_queries_without_a_udp_checksum_are_answered(lab: Lab) -> None:

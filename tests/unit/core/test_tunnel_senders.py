@@ -35,6 +35,7 @@ class Firewall:
     errors: list[Exception] = field(default_factory=list)
     routed = Routed()
     tables = OwnTables()
+    resolver_ports: dict[str, int] = field(default_factory=dict)
 
     async def set_resolver_ports(self, ports: Any) -> None:
         raise AssertionError("these tests have no DNS server")

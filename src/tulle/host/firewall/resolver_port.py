@@ -61,30 +61,49 @@ PrivatePorts = Mapping[str, int]
 
 
 class ResolverPort:
-    """``set_ports`` changes the main table. All methods raise OSError and UserError."""
+    """``set_ports`` replaces the main table, which has the ``previous`` daemon's ports until then. All
+    methods raise OSError and UserError.
+    """
 
-    def __init__(self, own_tables: OwnTables, set_ports: Callable[[PrivatePorts], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        own_tables: OwnTables,
+        set_ports: Callable[[PrivatePorts], Awaitable[None]],
+        previous: PrivatePorts,
+    ) -> None:
         self._table, self._set_ports = own_tables.own(RESOLVER), set_ports
         self._private_ports: PrivatePorts = {}
+        self._previous = previous  # empty after the first write
 
     async def forward(self, address: str, private_port: int) -> bool:
         """Deliver queries for port 53 of this address to the socket at ``private_port``. Returns False if
         the kernel does not allow that."""
         can_rewrite = await asyncio.to_thread(nft.can_rewrite)
-        await self._write({**self._private_ports, address: private_port} if can_rewrite else {})
+        self._private_ports = {**self._private_ports, address: private_port} if can_rewrite else {}
+        # Containers' queries wait for a write, so a needless one is left to ``finish_start``. For FOR_HOST,
+        # it is needed to end the grace period.
+        if address == FOR_HOST or self._previous.get(address) != private_port:
+            await self._write()
         return can_rewrite
 
-    async def leave(self, is_needed: bool) -> None:
-        """Remove the rules when the daemon stops, unless they are needed: the host's resolv.conf needs the
-        grace period, or a socket waits for the next daemon. Without ``nft_socket``, they are always removed,
-        because clients would not recognize the kernel's refusals (see ``_rules``)."""
-        if self._private_ports and not (is_needed and await asyncio.to_thread(nft.can_find_sockets)):
-            await self._write({})
+    async def finish_start(self) -> None:
+        """Replace the previous daemon's rules, unless ``forward`` has done so."""
+        if self._previous:
+            await self._write()
 
-    async def _write(self, private_ports: PrivatePorts) -> None:
-        self._private_ports = private_ports
-        await self._set_ports(private_ports)
-        await self._table.want(RESOLVER.commands(_CHAINS, _nat_rules(private_ports)) if private_ports else [])
+    async def leave(self) -> None:
+        """The daemon stops. The rules stay, for the grace period and for the sockets that systemd keeps.
+        Only without ``nft_socket`` are they removed, because clients would not recognize the kernel's
+        refusals (see ``_rules``)."""
+        if self._private_ports and not await asyncio.to_thread(nft.can_find_sockets):
+            self._private_ports = {}
+            await self._write()
+
+    async def _write(self) -> None:
+        ports = self._private_ports
+        await self._set_ports(ports)
+        await self._table.want(RESOLVER.commands(_CHAINS, _nat_rules(ports)) if ports else [])
+        self._previous = {}
 
 
 def _nat_rules(addresses: Iterable[str]) -> Iterator[nft.Rule]:

@@ -255,6 +255,8 @@ class Firewall:
 
     def _has_same_rules(self, before: Wanted) -> bool:
         """Whether the change needs no other rules, for example for another address of the same subnet."""
+        if before == self._wanted:
+            return True
         old_rules, new_rules = (rules.all_rules(self.config, state) for state in (before, self._wanted))
         return old_rules == new_rules and self._accepted(before) == self._accepted()
 
@@ -275,6 +277,11 @@ class Firewall:
     def routed(self) -> Routed:
         """The networks whose gateway this host is."""
         return self._wanted.routed
+
+    @property
+    def resolver_ports(self) -> PrivatePorts:
+        """See ``set_resolver_ports``; at first, the previous daemon's ports."""
+        return self._wanted.resolver_ports
 
     @property
     def uplinks(self) -> Sequence[str]:
