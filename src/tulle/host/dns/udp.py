@@ -6,16 +6,15 @@ address also replies through the interface of the query. The routing table would
 address to tulle's bridge, even if the client is on another bridge.
 """
 
-import asyncio
 import functools
 import logging
 import socket
 import struct
 from collections.abc import Callable
-from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any, NamedTuple
 
+from tulle.host.sleeve.event_loop import add_reader
 from tulle.host.sockets.socket_buffers import set_buffer_size
 from tulle.names.question import HEADER
 from tulle.names.resolver import Answers, Verdict
@@ -100,14 +99,19 @@ class UdpPort:
         self._deferred_from = deferred_from
         self._resolver = resolver
         self._forward = forward
+        self._remove_reader: Callable[[], None] | None = None
         self.queries = 0
 
     def start(self) -> None:
-        asyncio.get_running_loop().add_reader(self._socket, self._answer)
+        """Read queries. May be called repeatedly."""
+        if self._remove_reader is None:
+            self._remove_reader = add_reader(self._socket.fileno(), self._answer)
 
     def pause(self) -> None:
         """Leave further queries in the socket. Replies can still be sent."""
-        asyncio.get_running_loop().remove_reader(self._socket)
+        if self._remove_reader is not None:
+            self._remove_reader()
+        self._remove_reader = None
 
     def close(self) -> None:
         self.pause()
@@ -118,15 +122,17 @@ class UdpPort:
             *_MEMINFO.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))
         )
 
-    def _answer(self) -> None:
+    def _answer(self) -> bool:
+        """Returns whether a query was forwarded, which needs the event loop."""
+        has_forwarded = False
         for _ in range(QUERIES_PER_TURN):
             try:
                 query, control, _, client = self._socket.recvmsg(MAX_QUERY_SIZE, _CONTROL_SIZE)
             except BlockingIOError:
-                return
+                break
             except OSError as problem:
                 log.debug("receiving DNS queries: %s", problem)
-                return
+                break
             self.queries += 1
             if self._is_wildcard:
                 control = _without_interface(control)
@@ -135,13 +141,17 @@ class UdpPort:
             if isinstance(reply, bytes) and not is_deferred:
                 self._send(control, client, reply)
             elif is_deferred or reply is not Verdict.DROP:
+                has_forwarded = True
                 send = functools.partial(self._send, control, client)
                 if (error := self._forward(query, send, client)) is not None:
                     send(error)
+        return has_forwarded
 
     def _send(self, control: _Control, client: Address, reply: bytes) -> None:
-        with suppress(OSError):  # the client repeats its query
+        try:  # noqa: SIM105 - ``suppress`` would add 5 % to the CPU time of a query
             self._socket.sendmsg([reply], control, 0, client)
+        except OSError:
+            pass  # the client repeats its query
 
 
 def _without_interface(control: _Control) -> _Control:

@@ -67,7 +67,7 @@ class DirectSelector(selectors.EpollSelector):
                     elif serve():
                         loop_has_work = True
                 except Exception as error:
-                    log_error("frames were not carried", error)
+                    log_error("packets were not handled", error)
                     loop_has_work = True
             if asyncio_is_ready:
                 return super().select(0)
