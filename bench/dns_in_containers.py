@@ -2,6 +2,9 @@
 
 Latency is for one query at a time, each from a new socket; the rate is for 50 at a time. The burst goes to a
 server that needs a second for each answer. ``cpu`` is the daemon's and dockerd's CPU time per query.
+
+For the latency, the client and both servers share one CPU. Otherwise it depends on where the scheduler wakes
+each server, and a placement lasts for seconds: the ratio then varies from 0.8 to 1.5.
 """
 
 import os
@@ -10,14 +13,16 @@ import socket
 import statistics
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import dns.message
 
 from bench.effort import effort
+from bench.interleave import median_ratio
+from bench.paths import pause_firewall_check
 from bench.rivals import docker_version, use_newest_docker
 from lab import Lab, Mode, wait_until
 from lab.engines import Engine
@@ -25,9 +30,11 @@ from lab.lookups import EXTERNAL_NAME, add_name_server, use_name_server
 from lab.namespace import Namespace
 from tulle.host.dns.udp import enlarge_buffer
 
-ROUNDS, LOOKUPS, BURST = effort(7, 1), 300, 600
+ROUNDS, LOOKUPS, BURST = effort(15, 1), 200, 600
 NAMES = {"a container's name": "near", "an external name": EXTERNAL_NAME}
 _DOCKER = "127.0.0.11", 53
+_PAUSE = 0.0005
+"""Seconds before each query, in which the previous server finishes its work."""
 _SLOW_SERVER = "10.99.0.54"
 _ANSWER_LATE = f"""
 import asyncio, socket
@@ -52,10 +59,15 @@ class _Container(Namespace):
         return Path(f"/proc/{self.name}/ns/net")
 
 
+class _Load(NamedTuple):
+    rate: float
+    cpu_us: float
+
+
 def run() -> dict[str, Any]:
     """Medians for tulle and for the bridge; ``ratio`` is the median of the ratios of the turns."""
     use_newest_docker()
-    with Lab(mode=Mode.BARE) as lab:
+    with Lab(mode=Mode.UNAUTHENTICATED) as lab:
         router, engine = add_name_server(lab), Engine(lab)
         router.ip(f"address add {_SLOW_SERVER}/24 dev eth0")
         router.start(sys.executable, "-c", _ANSWER_LATE)
@@ -71,6 +83,7 @@ def run() -> dict[str, Any]:
             clients.append(_Container(str(engine.pid(f"client-{network}"))))
             bursting.append(_Container(str(engine.pid(f"burst-{network}"))))
         wait_until(lambda: engine.host.knows("near"), what="the container's name")
+        pause_firewall_check([engine.host])
         assert engine.host.process is not None
         servers = (
             engine.host.process.pid,
@@ -98,36 +111,70 @@ def _compare(
     case: str, clients: list[_Container], servers: tuple[int, int], queries: Path
 ) -> Iterator[dict[str, Any]]:
     queries.write_text(f"{NAMES[case]} A\n")
-    turns = [[_measure(client, NAMES[case], queries, servers) for client in clients] for _ in range(ROUNDS)]
-    for measure in turns[0][0]:
-        pairs = [(ours[measure], theirs[measure]) for ours, theirs in turns]
-        tulle, bridge = (round(statistics.median(figures)) for figures in zip(*pairs, strict=True))
-        ratio = round(statistics.median(ours / theirs for ours, theirs in pairs), 3)
+    with _on_one_cpu([*servers, os.getpid()]):
+        latencies = [_latencies(clients, NAMES[case]) for _ in range(ROUNDS)]
+    loads = []
+    for number in range(ROUNDS):
+        order = -1 if number % 2 else 1
+        loads.append([_load(client, queries, servers) for client in clients[::order]][::order])
+    measures = {
+        "queries/s": [(ours.rate, theirs.rate) for ours, theirs in loads],
+        "latency, us": latencies,
+        "cpu, us": [(ours.cpu_us, theirs.cpu_us) for ours, theirs in loads],
+    }
+    for measure, pairs in measures.items():
+        ours, theirs = zip(*pairs, strict=True)
+        tulle, bridge = round(statistics.median(ours)), round(statistics.median(theirs))
+        ratio = median_ratio(ours, theirs)
         yield {"case": case, "measure": measure, "tulle": tulle, "bridge": bridge, "ratio": ratio}
 
 
-def _measure(client: _Container, name: str, queries: Path, servers: tuple[int, int]) -> dict[str, float]:
-    latency = client.inside(lambda: statistics.median(_latency(name) for _ in range(LOOKUPS)))
+def _load(client: _Container, queries: Path, servers: tuple[int, int]) -> _Load:
     before = sum(map(cpu_time, servers))
     report = client.run("dnsperf", "-s", _DOCKER[0], "-d", queries, "-l", "1", "-q", "50", "-t", "1").stdout
     used = sum(map(cpu_time, servers)) - before
     if not re.search(r"NOERROR \d+ \(100", report):
         raise RuntimeError(f"some answers were errors:\n{report}")
-    return {
-        "queries/s": figure(report, "Queries per second"),
-        "latency, us": latency * 1e6,
-        "cpu, us": used / figure(report, "Queries completed") * 1e6,
-    }
+    return _Load(figure(report, "Queries per second"), used / figure(report, "Queries completed") * 1e6)
 
 
-def _latency(name: str) -> float:
+@contextmanager
+def _on_one_cpu(pids: Sequence[int]) -> Iterator[None]:
+    """Let all threads of these processes run on the same CPU."""
+
+    def allow(cpus: set[int]) -> None:
+        for thread in (thread for pid in pids for thread in os.listdir(f"/proc/{pid}/task")):
+            with suppress(ProcessLookupError):  # it has just ended
+                os.sched_setaffinity(int(thread), cpus)
+
+    usual = os.sched_getaffinity(0)
+    allow({max(usual)})
+    try:
+        yield
+    finally:
+        allow(usual)
+
+
+def _latencies(clients: Sequence[_Container], name: str) -> list[float]:
+    """Each client's median in microseconds. They take turns with every query."""
     query = dns.message.make_query(name, "A").to_wire()
-    with socket.socket(type=socket.SOCK_DGRAM) as client:
-        client.settimeout(10)
-        began = time.perf_counter()
-        client.sendto(query, _DOCKER)
-        client.recv(512)
-        return time.perf_counter() - began
+    with ExitStack() as opened:
+
+        def new_sockets() -> list[socket.socket]:
+            return [opened.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(LOOKUPS)]
+
+        turns = zip(*(client.inside(new_sockets) for client in clients), strict=True)
+        seconds = [[_latency(each, query) for each in turn] for turn in turns]
+    return [statistics.median(of_client) * 1e6 for of_client in zip(*seconds, strict=True)]
+
+
+def _latency(client: socket.socket, query: bytes) -> float:
+    client.settimeout(10)
+    time.sleep(_PAUSE)
+    began = time.perf_counter()
+    client.sendto(query, _DOCKER)
+    client.recv(512)
+    return time.perf_counter() - began
 
 
 def _lost_in_burst() -> int:
