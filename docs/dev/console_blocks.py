@@ -41,7 +41,7 @@ def _attribute(commands: list[str]) -> str:
 
 
 def _sessions(source: str) -> list[_Session]:
-    """The classes ``gp`` and ``go`` are those of Pygments for prompts and output."""
+    """The classes ``gp`` and ``go`` are Pygments' classes for prompts and output."""
     sessions: list[_Session] = []
     is_continued = False
     for line in source.splitlines():

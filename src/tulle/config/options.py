@@ -51,7 +51,7 @@ Raw = Mapping[str, RawValue | None]
 class LaunchOptions(ProxyOptions):
     """The parsed flags. ``tulle daemon run --help`` has the meaning of each, from ``tulle.cli.flags``.
 
-    For the options in ``INHERITED``, the defaults here are those of 0.15. The daemon replaces them with its
+    For the options in ``INHERITED``, the defaults here are 0.15's defaults. The daemon replaces them with its
     cluster's (``features/membership/inherited_options.py``).
     """
 

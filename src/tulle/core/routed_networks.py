@@ -6,7 +6,7 @@ The networks of the previous daemon stay until ``forget_earlier``, because the s
 other while containers keep running.
 
 A ``Routed`` value has the ``networks`` that are routed, and the exceptions: subnets ``without`` a gateway
-here, such as those of internal networks, which must have no egress. The firewall decides by source address,
+here, such as subnets of internal networks, which must have no egress. The firewall decides by source address,
 so an exception is needed where such a subnet lies inside a routed network. Exceptions take precedence.
 
 Two networks can also use the same addresses. Suppose that 10.1.0.0/16 is routed, and an internal network has

@@ -48,6 +48,6 @@ class ProbeSchedule:
     def take_retry(self, now: float) -> bool:
         """Whether a new, lossy or just lost path may repeat a probe now.
 
-        This budget is separate from that of ``reserve_retry``, so failed paths cannot use it up.
+        This budget is separate from the budget of ``reserve_retry``, so failed paths cannot use it up.
         """
         return self._extra_probes.take(now)

@@ -18,7 +18,7 @@ ReportStep = Callable[[str], None]
 
 
 class Outcome(NamedTuple):
-    """What was done on a host, and whether that changed it. ``problems``: those of a new host."""
+    """What was done on a host, and whether that changed it. Only a new host has ``problems``."""
 
     text: str
     modified: bool

@@ -205,8 +205,8 @@ class OpenInvitations:
         return {end.public for _, end in self._by_members(TOKEN_END, TokenEnd) if not end.used_by}
 
     def _by_members(self, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
-        """The statements of this kind that members have signed. Leaving out those of a revoked host reopens
-        no token, because its revocation has voided all older tokens."""
+        """The statements of this kind that members have signed. Leaving out a revoked host's statements
+        reopens no token, because its revocation has voided all older tokens."""
         members = self._store.sets.members
         return [pair for pair in contents(self._store.statements, kind, content) if pair[0].signer in members]
 

@@ -24,7 +24,7 @@ MAX_DESCRIPTION = 2048
 
 
 class Sponsor:
-    """Signs, ends and withdraws this host's ``Lease`` statements, and adopts those of former members."""
+    """Signs, ends and withdraws this host's ``Lease`` statements, and adopts former members' leases."""
 
     def __init__(self, store: StatementStore) -> None:
         self._store = store

@@ -19,7 +19,7 @@ Time           s      What is kept so long                    Reason
                       its failed connections in ``status``    host never ends
 =============  =====  ======================================  ==============================================
 
-The rings in the table are those of ``topology.rings``. The sleeve ends with its daemon, so none of this keeps
+The rings in the table come from ``topology.rings``. The sleeve ends with its daemon, so none of this keeps
 its paths.
 """
 

@@ -25,8 +25,8 @@ _FREE_FAILURES = 2
 
 
 class TransportChoice:
-    """``offered`` are the transports of both ends, the best first. ``usable`` are those of them that may
-    work, as far as this is known for a new link. ``extra_timeout`` extends ``GRACE`` and
+    """``offered`` are the transports of both ends, the best first. ``usable`` are the offered transports that
+    may work, as far as this is known for a new link. ``extra_timeout`` extends ``GRACE`` and
     ``NEW_LINK_TIMEOUT``, because both hosts must first write their forwarding tables. Times are monotonic
     seconds.
     """

@@ -50,7 +50,7 @@ class _Merger:
         """For each subject, and for each ``_kind``, the first problem in ``merged`` that has it."""
 
     def add(self, host: str, problems: Sequence[ProblemReport]) -> None:
-        """Add all problems of one host. They are compared only with those of earlier hosts."""
+        """Add all problems of one host. They are compared only with earlier hosts' problems."""
         first_new = len(self.merged)
         indexes = [self._place(host, problem) for problem in problems]
         for problem, index in zip(problems, indexes, strict=True):

@@ -40,8 +40,8 @@ class Promise(Enum):
         f"within {REPAIR:g} s. A path that has returned is found within {REDISCOVERY:g} s."
     )
     NAMES = (
-        "Such hosts resolve the names of each other's containers, and drop those of stopped containers, "
-        "within the same time."
+        "Such hosts resolve the names of each other's containers, and drop the names of stopped "
+        "containers, within the same time."
     )
     NO_FALSE_FAILOVER = "After that time, such hosts do not fail each other over."
     UNINTERRUPTED_TRAFFIC = (

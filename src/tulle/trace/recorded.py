@@ -1,6 +1,6 @@
 """Finds the ends of a trace in the gossiped records of containers.
 
-The records also have what no host reports on request: stopped containers, and those of unreachable hosts.
+The records also have what no host reports on request: stopped containers, and unreachable hosts' containers.
 """
 
 from collections.abc import Callable, Sequence

@@ -43,7 +43,7 @@ class BridgedServices:
         return affected
 
     def names_for(self, endpoint: Endpoint) -> frozenset[str]:
-        """The names to leave to Docker for this client: those of its project's services with which it shares
+        """The names to leave to Docker for this client: the services of its project with which it shares
         a bridge, but no tulle network.
 
         Until Docker has described the client, its project is unknown. The result is then every name that

@@ -2,7 +2,7 @@
 
 The allowed addresses of each host-side veth are written before the veth is up.
 
-A container on the shared network is also kept from the *owned* addresses: those of other containers, on any
+A container on the shared network is also kept from the *owned* addresses, which other containers have on any
 host. They come in blocks, each a bitmap of 256 addresses, keyed by the first address.
 """
 

@@ -18,7 +18,7 @@ def split_projects(inventory: Inventory, node: Node) -> Iterator[Problem]:
         if _HOST_NETWORK not in container.networks or not (project := container.labels.project):
             continue
         advertised = node.networks.hosts.project_entries(project)
-        if hosts := sorted(node.hosts[peer].display_name for peer, words in advertised.items() if words):
+        if hosts := sorted(node.hosts[peer].display_name for peer, entries in advertised.items() if entries):
             yield Problem(
                 Code.HOST_NETWORK_LIMITED,
                 f"{container.shown} has network_mode: host, so it cannot reach the containers that its"

@@ -7,7 +7,7 @@ flannel, and reports the ``leftovers`` of other pod networks. ``node_routes`` re
 
 - The API server: ``client``, ``api_endpoints``, ``registry``.
 - The node's runtime: ``runtime``, ``cni_files``, ``containerd_config``, ``namespace_mount``, ``bandwidth``.
-- Other nodes: ``underlay``, ``unreached``. ``feature`` connects all parts, and ``installation`` words their
+- Other nodes: ``underlay``, ``unreached``. ``feature`` connects all parts, and ``installation`` phrases their
   advice.
 - Policies: ``pod_announcer``, ``peer_addresses``, ``denials``, ``stale_connections``.
 

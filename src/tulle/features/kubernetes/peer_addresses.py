@@ -1,4 +1,4 @@
-"""The addresses that network policies need, and that Pod objects lack: those of nodes and starting pods."""
+"""The addresses of nodes and starting pods, which network policies need, and Pod objects lack."""
 
 from collections.abc import Mapping, Sequence
 

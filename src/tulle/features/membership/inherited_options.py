@@ -1,7 +1,7 @@
 """Chooses and stores the defaults that a host takes from its cluster (``INHERITED``).
 
 When a host first starts, or moves to another cluster, it asks its peers for their values. If it has no peers,
-or none responds, it gets those of a new cluster. A flag always takes precedence.
+or none responds, it gets a new cluster's defaults. A flag always takes precedence.
 
 If it has peers, but none tells it the limits of published ports, its record is *provisional*. The host then
 opens no published ports until a neighbour tells it (``late_inheritance``), or the user gives it

@@ -110,7 +110,7 @@ class Probes:
             source.run(watch), run_in_new_thread(watch), source.run(drops), run_in_new_thread(drops)
         )
         path = self._kernel.path.names
-        places = {path.vxlan: "tunnel", path.tap: "tunnel", source.host_side: "port"}  # the result's words
+        places = {path.vxlan: "tunnel", path.tap: "tunnel", source.host_side: "port"}
         if source.is_host:  # then ``inside`` has the packets of all the host's interfaces
             inside, container_drops = {packet for packet in inside if packet.interface in places}, []
         seen = {(packet.source, places[packet.interface]) for packet in on_host if packet.interface in places}

@@ -1,4 +1,4 @@
-"""Adapts an eBPF object to kernels that have no BTF of their own, such as those of Raspberry Pi OS
+"""Adapts an eBPF object to kernels that have no BTF of their own, as on Raspberry Pi OS
 (https://github.com/raspberrypi/linux/issues/6622).
 
 The verifier checks a global function once, by the types of its arguments. It recognizes the packet argument

@@ -62,7 +62,7 @@ def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
 
 
 def absent_bridges(names: Iterable[str]) -> set[str]:
-    """Those of these names that no interface has now, and that an engine or hypervisor would give a bridge.
+    """The given names that no interface has now, and that an engine or hypervisor would give a bridge.
 
     Any other absent interface may be an uplink or a VPN that appears later.
     """

@@ -421,7 +421,7 @@ def _backend_neighbours(index: int) -> set[IPv4Address]:
 def _set_neighbours(
     bridge: str, index: int, neighbours: Mapping[IPv4Address, str], former: Iterable[IPv4Address]
 ) -> None:
-    """Give the bridge permanent neighbour entries for ``neighbours``, and delete those of ``former``."""
+    """Give the bridge permanent neighbour entries for ``neighbours``, and delete the ``former`` entries."""
 
     def addresses(address: IPv4Address) -> Iterable[IPv4Address | IPv6Address]:
         return (address, with_prefix(address)) if _has_ipv6(bridge) else (address,)

@@ -119,7 +119,7 @@ def lifetime_of(table: Table) -> Lifetime | None:
 
 
 def remove_all() -> None:
-    """Remove the tables, also those of a daemon in this process. Blocking. Raises OSError."""
+    """Remove the tables, even if a daemon in this process owns them. Blocking. Raises OSError."""
     kept = {Lifetime.WITH_GWBRIDGE} if index_of(docker_subnets.GWBRIDGE) is not None else set()
     for table in _present(set(Lifetime) - kept):
         table.remove()

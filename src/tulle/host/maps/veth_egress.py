@@ -32,7 +32,7 @@ class VethEgress:
         return {ifindex for ifindex, _ in self._needs_egress.items()} - {_ALL_VETHS}
 
     def add_qdisc(self, ifindex: int) -> None:
-        """Send frames through this veth's qdisc, also those of present flows."""
+        """Send frames through this veth's qdisc, even in existing flows."""
         if self._needs_egress.get(ifindex) is None:
             self._needs_egress.set(ifindex, 1)
             self._invalidate_flows()

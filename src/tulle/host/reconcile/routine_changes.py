@@ -11,9 +11,9 @@ from tulle.host.bpf.filters import PRIORITY
 from tulle.host.netlink.notifications import attributes
 from tulle.host.netlink.requests import SCOPE_LINK
 
-_LINKS = RTM_NEWLINK, RTM_DELLINK = 16, 17
-_ADDRESSES = RTM_NEWADDR, RTM_DELADDR = 20, 21
-_TC_CHAINS = RTM_NEWCHAIN, RTM_DELCHAIN = 100, 101
+_LINKS = 16, 17  # RTM_NEWLINK, RTM_DELLINK
+_ADDRESSES = 20, 21  # RTM_NEWADDR, RTM_DELADDR
+_TC_CHAINS = 100, 101  # RTM_NEWCHAIN, RTM_DELCHAIN
 RTM_NEWQDISC, RTM_NEWTFILTER, RTM_NEWNETCONF, RTM_DELNETCONF = 36, 44, 80, 81
 _LINK_HEADER, _NAME_OFFSET = 16, 20
 """In a message about a link: the size of ``ifinfomsg``, and the offset of the name, its first attribute."""

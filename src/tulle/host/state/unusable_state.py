@@ -1,6 +1,6 @@
 """Refuses to start from a state file that cannot be read, such as an empty or compressed backup.
 
-The file may be that of an encrypted cluster. Starting without it would form a new cluster instead, which is
+The file may belong to an encrypted cluster. Starting without it would form a new cluster instead, which is
 unauthenticated unless a password happens to be configured.
 """
 

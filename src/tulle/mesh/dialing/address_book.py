@@ -93,7 +93,7 @@ class AddressBook:
         self._save_at = -math.inf
 
     def follow_topology(self, now: float) -> None:
-        """Drop the transient entries of hosts that left the topology, and keep those of restarted hosts.
+        """Drop the transient entries of hosts that left the topology, unless the host has restarted.
         Above ``MAX_PEERS`` entries, drop lost hosts, beginning with those that are not in ``last_links``."""
         present = self._topology.peers
         for peer, uid in list(self._transient.items()):

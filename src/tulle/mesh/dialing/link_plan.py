@@ -92,7 +92,7 @@ class LinkPlan:
         self._traffic_at: dict[PeerName, float] = {}  # the last container traffic with each host
         self._unneeded_since: dict[PeerName, float] = {}  # for the links that this host may close
         # The topology's change counters at the last ``review`` and ``update``; -1 forces a recomputation.
-        # ``revision`` counts all changes, and ``hosts_revision`` all but those of links between other hosts.
+        # ``revision`` counts all changes; ``hosts_revision`` ignores links between other hosts.
         self._revision_at_review = self._revision_at_update = self._hosts_revision_at_update = -1
 
     @property

@@ -1,4 +1,4 @@
-"""Signs the offers and answers of NAT traversal with the host key, and verifies those of peers.
+"""Signs the offers and answers of NAT traversal with the host key, and verifies peers' signatures.
 
 Without a signature, only the secret of both host keys authenticates them. Either key yields that secret, so a
 relay with a host's stolen key could pose as any other host towards it.
@@ -18,7 +18,7 @@ _Message = TypeVar("_Message", Offer, Answer)
 
 
 class OfferSignatures:
-    """Signs this host's messages, and verifies those of peers.
+    """Signs this host's messages, and verifies peers' signatures.
 
     ``members`` None: the cluster is unauthenticated. ``offered_key``: the key in the offer that is answered.
     """

@@ -1,4 +1,4 @@
-"""Reads the Docker settings that the Engine API does not report: TLS, the stop timeout, and those of bridges.
+"""Reads the Docker settings that the Engine API does not report: TLS, stop timeout, and bridge settings.
 
 They come from the ``dockerd`` process: its flags, its environment and its configuration file. Everything here
 blocks. The CLI imports this module, so it must not import the engine's client.

@@ -1,6 +1,6 @@
 """Reads a value from a Bolt database, in which Podman before 4.8 keeps its containers.
 
-The file is a B+ tree of pages. A value can be a bucket, which is another such tree. The layouts are those of
+The file is a B+ tree of pages. A value can be a bucket, which is another such tree. The layouts follow
 ``Page``, ``Meta``, ``InBucket`` and the page elements in bbolt's internal/common.
 
 In the functions, ``page`` is the byte offset of a tree's root page.

@@ -1,4 +1,4 @@
-"""Removes the networks that departed ephemeral hosts have left behind, such as those of CI jobs."""
+"""Removes the networks that departed ephemeral hosts have left behind, such as CI jobs' networks."""
 
 import logging
 import time

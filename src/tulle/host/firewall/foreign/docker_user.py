@@ -104,7 +104,7 @@ def _without_twin(rules: list[AddressRule], others: list[AddressRule]) -> list[A
 def commands(containers: list[PortAddresses], client_bridges: Sequence[str] = ()) -> list[nft.Command]:
     """The commands that replace the table; empty if it is not needed.
 
-    ``client_bridges``: the bridges whose packets are treated like those of external clients. Packets from
+    ``client_bridges``: the bridges whose packets are treated like external clients' packets. Packets from
     other bridges stay with Docker's rules, which isolate its networks.
     """
     return DOCKER_PORTS[4].commands(_CHAINS, _rules(containers, client_bridges) if containers else ())

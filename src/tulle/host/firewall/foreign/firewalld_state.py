@@ -34,7 +34,7 @@ class FirewalldState:
         self, table: ProtectedTable | None, foreign: OtherFirewalls, config: FirewallConfig, has_peers: bool
     ) -> list[Difference]:
         """What firewalld lacks, if it has this protected ``table``. Empty if its API is unreachable: the
-        caller then reports firewalld's chains like those of any firewall."""
+        caller then reports firewalld's chains like any firewall's chains."""
         self._is_protected = table is not None
         is_unprotected = table is None and await asyncio.to_thread(nft.exists, "firewalld")
         self._lacks_zone = is_unprotected and await asyncio.to_thread(

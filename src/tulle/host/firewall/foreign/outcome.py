@@ -90,7 +90,7 @@ class Outcome:
         for loss in losses_between(before, counts):
             earlier = self._lost[loss.path][0].packets if loss.path in self._lost else 0
             self._lost[loss.path] = loss._replace(packets=earlier + loss.packets), now
-        # Forget old losses, and those of paths that a packet has left recently.
+        # Forget old losses, and losses on paths that a packet has left recently.
         self._lost = {
             path: (loss, last)
             for path, (loss, last) in self._lost.items()

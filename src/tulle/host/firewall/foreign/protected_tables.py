@@ -72,7 +72,7 @@ def interfaces_of(family: int, table: str) -> set[str]:
 
 
 def includes(interfaces: Iterable[str], name: str) -> bool:
-    """Whether an interface is among those of a table, which can be patterns such as ``tulle*``."""
+    """Whether an interface matches the interfaces of a table, which can be patterns such as ``tulle*``."""
     return any(fnmatchcase(name, pattern) for pattern in interfaces)
 
 
