@@ -4,16 +4,23 @@ Debian's kernels have it, so this also runs in a guest of scripts/test-kernels.
 """
 
 import asyncio
+import shlex
 from ipaddress import IPv4Network
+from pathlib import Path
 
 import pytest
 
 from lab import Container, Lab, machine
-from tulle.host.firewall.gwbridge_isolation import GwbridgeIsolation
+from tulle.host.firewall import gwbridge_isolation
+from tulle.host.firewall.boot_rules import BootRules
+from tulle.host.firewall.gwbridge_isolation import GwbridgeIsolation, removal_warning
 
 
 @pytest.mark.parametrize("br_netfilter", ["0", "1"])
-def test_only_dnat_connects_its_containers(lab: Lab, br_netfilter: str) -> None:
+@pytest.mark.parametrize("loaded_from", ["a saved ruleset", "the systemd unit"])
+def test_only_dnat_connects_its_containers(
+    lab: Lab, br_netfilter: str, loaded_from: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def plug(bridge: str, prefix: str) -> Container:
         host.ip(f"link add {bridge} up type bridge", f"address add {prefix}.1/24 dev {bridge}")
         for number in (3, 2):
@@ -26,6 +33,10 @@ def test_only_dnat_connects_its_containers(lab: Lab, br_netfilter: str) -> None:
     def pings(client: Container, address: str, seconds: int = 20) -> bool:
         return not client.run("ping", "-c1", f"-w{seconds}", address, check=False).returncode
 
+    units = tmp_path / "etc/systemd/system"
+    for directory in (units, tmp_path / "run/systemd/system"):
+        directory.mkdir(parents=True)
+    monkeypatch.setattr(gwbridge_isolation, "BOOT_RULES", BootRules("rules.service", "the bridge", tmp_path))
     host = lab.host()
     if machine.is_guest():
         host.run("modprobe", "br_netfilter", check=False)  # it may be built in, or missing
@@ -36,11 +47,23 @@ def test_only_dnat_connects_its_containers(lab: Lab, br_netfilter: str) -> None:
     assert pings(task, "172.16.212.3")
     isolation = GwbridgeIsolation()
     host.inside(lambda: asyncio.run(isolation.set(IPv4Network("172.16.212.0/24"))))
-    host.nft("flush ruleset\n" + host.run("nft", "list", "ruleset").stdout)
-    assert not host.inside(lambda: asyncio.run(isolation.differences(complete=True)))
+    assert not host.inside(removal_warning)
+    if loaded_from == "a saved ruleset":
+        host.nft("flush ruleset\n" + host.run("nft", "list", "ruleset").stdout)
+        assert not host.inside(lambda: asyncio.run(isolation.differences(complete=True)))
+    else:  # a boot without tulle
+        host.nft("delete table ip tulle-gwbridge; delete table bridge tulle-gwbridge")
+        assert pings(task, "172.16.212.3")
+        lines = (units / "multi-user.target.wants/rules.service").read_text().splitlines()
+        unit = dict(line.split("=", 1) for line in lines if "=" in line)
+        assert not {"%", "\\"} & set(unit["StandardInputText"]), "systemd would replace these"
+        host.run("sh", "-c", f"echo {shlex.quote(unit['StandardInputText'])} | {unit['ExecStart']}")
 
     assert not pings(task, "172.16.212.3", 1)
     assert pings(task, "192.0.2.1")
     assert pings(guest, "192.168.1.3")
     task.ip("route add 172.16.212.3 via 172.16.212.1")
     assert not pings(task, "172.16.212.3", 1)
+
+    host.inside(lambda: asyncio.run(isolation.set(None)))
+    assert not list(units.rglob("*.service"))

@@ -7,14 +7,20 @@ same bridge, and relies on the option to separate them.
 
 tulle's rules specify no veth, so they also apply to containers that start while no daemon runs. They stay
 as long as the bridge. At boot, Docker starts containers before its API responds, so the subnet is stored.
+
+The bridge cannot get Docker's option later: a network's options never change, and a swarm's ingress sandbox
+uses the bridge from the moment that the engine joins. So the bridge can outlast tulle, and a systemd unit
+loads the rules at each boot (``BOOT_RULES``).
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network
 
 from tulle.events import Save
 from tulle.host.firewall import tables
+from tulle.host.firewall.boot_rules import BootRules
 from tulle.host.firewall.tables import OwnTables
 from tulle.host.netlink.interfaces import index_of
 from tulle.host.nftables import nft
@@ -37,6 +43,9 @@ _BRIDGED, _ROUTED = tables.GWBRIDGE["bridge"], tables.GWBRIDGE["ip"]
 _FORWARD = nft.Chain("forward", "forward", "filter", -5)
 _POSTROUTING = nft.Chain("postrouting", "postrouting", "nat", 200)
 _ON_BRIDGE = match(meta("ibrname"), GWBRIDGE)
+BOOT_RULES = BootRules("tulle-gwbridge.service", f"the Docker network {GWBRIDGE}")
+
+log = logging.getLogger(__name__)
 
 
 class GwbridgeIsolation:
@@ -65,9 +74,22 @@ class GwbridgeIsolation:
 
     async def _write(self) -> None:
         async with self._lock:
+            both: list[nft.Command] = []
             for table, commands in (self._bridged, _bridged_table), (self._routed, _routed_table):
                 wanted = await asyncio.to_thread(commands, self._subnet) if self._subnet else []
                 await table.want(wanted)
+                both += wanted
+            await asyncio.to_thread(_load_at_boot, both)
+
+
+def _load_at_boot(commands: list[nft.Command]) -> None:
+    try:
+        if commands:
+            BOOT_RULES.install(commands)
+        else:
+            BOOT_RULES.remove()
+    except OSError as error:  # as with a read-only /etc; ``removal_warning`` tells the user when it matters
+        log.warning("the systemd unit with the rules for %s was not updated: %s", GWBRIDGE, error)
 
 
 def is_supported() -> bool:
@@ -76,8 +98,9 @@ def is_supported() -> bool:
 
 
 def removal_warning() -> str:
-    """What a user must know who stops tulle while the bridge stays; otherwise empty. Blocking."""
-    if index_of(GWBRIDGE) is None or not _ROUTED.exists():
+    """What a user must know who stops tulle while the bridge stays without ``BOOT_RULES``; otherwise empty.
+    Blocking."""
+    if index_of(GWBRIDGE) is None or not _ROUTED.exists() or BOOT_RULES.is_installed:
         return ""
     return (
         f"Docker's network {GWBRIDGE} stays. After a boot without tulle, swarm overlays can reach each other"

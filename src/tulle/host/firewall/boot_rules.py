@@ -1,0 +1,63 @@
+"""A systemd unit that loads nftables rules at each boot, before Docker starts.
+
+The unit contains its rules and runs only `nft`, so it works while tulle is disabled or uninstalled. All
+functions block, and raise OSError.
+"""
+
+import json
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from tulle.host.nftables import nft
+from tulle.host.state.atomic_files import replace_file
+
+_UNIT = """\
+# Written by tulle, which removes it together with {subject}. Delete it only after {subject}.
+[Unit]
+Description=Firewall rules for {subject}
+# That service flushes all rules.
+After=nftables.service
+Before=docker.service
+ConditionFileIsExecutable={nft}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart={nft} --json --file -
+StandardInputText={rules}
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+class BootRules:
+    """The unit ``name``, with the rules for ``subject``. ``root``: the root of the file system."""
+
+    def __init__(self, name: str, subject: str, root: Path = Path("/")) -> None:
+        self._subject, self._systemd_runs = subject, root / "run/systemd/system"
+        self._file = root / "etc/systemd/system" / name
+        self._link = self._file.parent / "multi-user.target.wants" / name
+
+    @property
+    def is_installed(self) -> bool:
+        return self._link.exists()
+
+    def install(self, commands: Sequence[nft.Command]) -> None:
+        """Write and enable the unit, if this host has systemd and `nft`."""
+        executable = shutil.which("nft")
+        if executable is None or not self._systemd_runs.is_dir():
+            return
+        rules = json.dumps({"nftables": commands})
+        text = _UNIT.format(subject=self._subject, nft=executable, rules=rules).encode()
+        if not self._file.exists() or self._file.read_bytes() != text:
+            replace_file(self._file, text, 0o644)
+        if not self._link.is_symlink():
+            self._link.parent.mkdir(exist_ok=True)
+            self._link.symlink_to(self._file)
+
+    def remove(self) -> None:
+        for path in (self._link, self._file):
+            if path.is_symlink() or path.exists():  # on a read-only file system, even a missing file fails
+                path.unlink()
