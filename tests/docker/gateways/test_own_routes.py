@@ -195,6 +195,17 @@ def test_a_socket_that_binds_the_tulle_address_uses_the_containers_tunnel(site: 
     assert " dev eth0 " in route_from(app, own, 80), "replies return"
 
 
+def test_an_attached_container_follows_a_vpn_container_on_its_bridge(site: Site) -> None:
+    app = site.start("app", "front")
+    site.engine.docker("network", "connect", "a-bridge", "app")
+    site.engine.docker("network", "disconnect", "front", "app")
+    own = site.engine.host.tulle("container", "attach", "app").strip()
+    assert " dev tulle0 " in route_from(app, own)
+    router = address_of(site.engine, "app", "a-bridge") + 1
+    app.ip(f"route replace default via {router}")
+    wait_until(lambda: f" via {router} " in route_from(app, own))
+
+
 @pytest.mark.parametrize("options", [(), ("--publish=8080:80",)])
 def test_replies_keep_their_interface_when_the_default_route_moves(site: Site, options: list[str]) -> None:
     app = site.start("app", "front", *options)

@@ -59,7 +59,7 @@ spec:
           ports: [{name: metrics, containerPort: 6781}]
           {{- if .Values.useCapabilities }}
           securityContext:
-            capabilities: {add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_NICE]}
+            capabilities: {add: [NET_ADMIN, NET_BROADCAST, NET_RAW, SYS_ADMIN, SYS_NICE]}
             seLinuxOptions: {type: spc_t} # the default type may not write to the node's directories
           {{- else }}
           # Some runtimes grant /dev/net/tun only to privileged pods. The Helm chart can use capabilities instead.

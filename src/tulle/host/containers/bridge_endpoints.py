@@ -40,6 +40,7 @@ from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import alias, ipv6_addresses, netns_lookup, veth
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
+from tulle.host.containers.default_routes import DefaultRoutes
 from tulle.host.containers.endpoint_events import EndpointEvents
 from tulle.host.containers.existing_veths import take_over
 from tulle.host.containers.interface_requests import InterfaceRequests, MakeRequest
@@ -90,6 +91,7 @@ class Veths:
         self._tasks = Tasks()
         self._rechecks = Rechecks("the interface of the container at")  # retries failed work, by veth
         self._requests = InterfaceRequests(self.endpoints, self._rechecks)  # see ``send_inside``
+        self._default_routes = DefaultRoutes(self.endpoints, self._rechecks)
         self._addressed_at: dict[str, float] = {}
         """When each endpoint received its last address, by veth. For ``Announcement.since``."""
         self._up_counts: dict[str, int] = {}
@@ -165,6 +167,7 @@ class Veths:
     def stop(self) -> None:
         """Stop watching. Containers stay attached."""
         self._rechecks.cancel()
+        self._default_routes.stop()
         while self._watchers:
             self._watchers.pop().close()
         if self._announcer is not None:
@@ -386,6 +389,8 @@ class Veths:
     def _publish(self, change: Change) -> None:
         self._update_announcements(change.before, change.after)
         if change.before != change.after:
+            if self._watchers and self.has_gateway:  # it has started
+                self._default_routes.changed(change)
             for handler in self.events.changed:
                 handler(change)
 
@@ -520,6 +525,7 @@ class Veths:
             return False
         used_config = self._config
         completed = await veth.complete(endpoint, index, used_config)
+        self._default_routes.request_check(veth_name)  # only now is the interface in the container
         if veth_name in self._config.without_ipv6 - used_config.without_ipv6:
             return False  # ``turn_off_ipv6`` ran meanwhile, and this may have turned IPv6 on again
         if self.endpoints.at(veth_name) == endpoint:

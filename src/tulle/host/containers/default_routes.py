@@ -1,78 +1,94 @@
-"""Keeps a container's reply routing (``follow_own_routes``) in step with its default route.
+"""Keeps each container's reply routing (``follow_own_routes``) in step with its default route.
 
-Docker reports when it moves that route, but nothing reports a route that the container sets itself, as to a
-VPN container. With several interfaces, the rules differ between both cases. So the daemon listens to the
-route changes inside such containers.
+No engine reports a route that a container sets itself, as to a VPN. So the daemon listens to the kernel,
+which identifies a container by the id of its network namespace.
 """
 
-from tulle.core.containers import Containers
 from tulle.errors import UserError
+from tulle.host.concurrency import failures
+from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.containers import netns_lookup
-from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.reply_routing import follow_own_routes
-from tulle.host.netlink import notifications
-from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
-from tulle.networks.endpoints import Change, Endpoint
-from tulle.runtimes.docker.rechecks import Rechecks
-
-_PREFIX_LENGTH = 1
-"""The offset of ``rtm_dst_len`` in a route message. It is 0 for a default route."""
+from tulle.host.netlink.notifications import DefaultRouteNotifications
+from tulle.host.netlink.requests import Rtnl, get_link
+from tulle.networks.endpoints import Change, Endpoint, Endpoints
+from tulle.problems import Code
 
 
 class DefaultRoutes:
-    def __init__(self, containers: Containers) -> None:
-        self._endpoints, self._inventory = containers.endpoints, containers.inventory
-        self._rechecks = Rechecks("the routing of")
-        self._listeners: dict[str, Notifications] = {}
-        """By host-side veth. Each keeps a network namespace alive, so it must end with its endpoint."""
-        containers.veths.events.changed.subscribe(Subscriber.DOCKER_FINISHER, self._endpoint_changed)
+    def __init__(self, endpoints: Endpoints, rechecks: Rechecks) -> None:
+        self._endpoints, self._rechecks = endpoints, rechecks
+        self._listener: DefaultRouteNotifications | None = None  # opened for the first container
+        self._namespace_of: dict[str, int] = {}
+        """By host-side veth. ``_veths_in`` is the inverse."""
+        self._veths_in: dict[int, set[str]] = {}
 
-    async def stop(self) -> None:
-        await self._rechecks.stop()
-        for listener in self._listeners.values():
-            listener.close()
+    def stop(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+        self._listener = None
+
+    def changed(self, change: Change) -> None:
+        before, after = change.before, change.after
+        if before is not None and after is not None and _placement(before) == _placement(after):
+            return
+        if before is not None:
+            self._forget(before.veth)
+        if after is not None and after.container.reference:
+            self.request_check(after.veth)
 
     def request_check(self, veth: str) -> None:
-        """The default route may have changed in the container of this host-side veth."""
+        """Update the rules in the container of this host-side veth, and watch it from now on."""
         self._rechecks.request(self._check, veth)
 
     async def _check(self, veth: str) -> None:
-        endpoint = self._endpoints.at(veth)
-        if endpoint is None or not endpoint.container.reference:
+        if veth not in self._namespace_of and not self._watch(veth):
             return
+        endpoint = self._endpoints.at(veth)
         try:
-            if veth not in self._listeners and self._needs_listener(endpoint):
-                await self._listen(endpoint)
-            await netns_lookup.run_with_netlink(
-                endpoint.container, lambda _, inside: follow_own_routes(inside)
-            )
+            if endpoint is not None:
+                await netns_lookup.run_with_netlink(endpoint.container, follow_own_routes)
         except UserError as error:
             if not netns_lookup.means_gone(error):
                 raise
 
-    def _needs_listener(self, endpoint: Endpoint | None) -> bool:
-        """Only for the driver's endpoints, whose removal Docker announces. The others end when their
-        namespace does, which a listener would prevent."""
-        if endpoint is None or not endpoint.engine.moves_interface or not endpoint.container.reference:
+    def _watch(self, veth: str) -> bool:
+        """Listen for the container of this host-side veth. False if the interface is in no container."""
+        endpoint = self._endpoints.at(veth)
+        if endpoint is None or not endpoint.container.reference:
             return False
-        container = self._inventory.of(endpoint)
-        return container is not None and len(container.interfaces) > 1
+        with Rtnl() as host:
+            link = host.get(get_link(veth))
+        if link is None or link.peer_namespace is None:
+            return False
+        self._listen()
+        self._namespace_of[veth] = link.peer_namespace
+        self._veths_in.setdefault(link.peer_namespace, set()).add(veth)
+        return True
 
-    async def _listen(self, endpoint: Endpoint) -> None:
-        veth = endpoint.veth
+    def _listen(self) -> None:
+        try:
+            self._listener = self._listener or DefaultRouteNotifications(self._route_changed, self._check_all)
+        except PermissionError:
+            effect = "containers with several networks can bypass their VPN"
+            remedy = "run `tulle up`, which updates the systemd unit, or grant that capability"
+            cause = "the daemon lacks the capability NET_BROADCAST"
+            failures.report("default routes", Code.REPAIR_FAILED, effect, cause, remedy)
 
-        def take(data: bytes) -> None:
-            if not all(body[_PREFIX_LENGTH] for _, body in notifications.messages(data)):
-                self.request_check(veth)
+    def _forget(self, veth: str) -> None:
+        if (namespace := self._namespace_of.pop(veth, None)) is not None:
+            self._veths_in[namespace].remove(veth)
+            if not self._veths_in[namespace]:
+                del self._veths_in[namespace]
 
-        opened = await netns_lookup.run_inside(endpoint.container, lambda: notifications.new_socket(ROUTING))
-        if self._needs_listener(self._endpoints.at(veth)):
-            groups = ROUTES, IPV6_ROUTES
-            self._listeners[veth] = Notifications(opened, groups, take, lambda: self.request_check(veth))
-        else:  # it has left its container meanwhile
-            opened.close()
+    def _route_changed(self, namespace: int) -> None:
+        for veth in self._veths_in.get(namespace, ()):
+            self.request_check(veth)
 
-    def _endpoint_changed(self, change: Change) -> None:
-        before = change.before
-        if before is not None and before.veth in self._listeners and not self._needs_listener(change.after):
-            self._listeners.pop(before.veth).close()
+    def _check_all(self) -> None:
+        for namespace in self._veths_in:
+            self._route_changed(namespace)
+
+
+def _placement(endpoint: Endpoint) -> tuple[object, ...]:
+    return endpoint.container, endpoint.index

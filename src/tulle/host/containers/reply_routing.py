@@ -33,11 +33,13 @@ from tulle.host.netlink.requests import (
     Request,
     Rtnl,
     find_neighbour,
+    find_route,
     list_links,
     list_routes,
     on_link_route,
     set_link,
 )
+from tulle.host.netlink.values import Link
 from tulle.networks.ipv6 import in_version
 from tulle.networks.port_ranges import PortRange, PortRanges
 
@@ -50,7 +52,11 @@ _OWN_DEFAULT_ROUTE = 6783  # a default route that the container has set applies 
 _SPECIFIC_ROUTES = 6784  # the main table applies, except for its default route (``reply_through``)
 _INTERFACE_TABLE = 6785  # all other replies use the interface's table
 _GWBRIDGE_SPECIFIC_ROUTES, _GWBRIDGE_TABLE = 6786, 6787  # the same two steps for ``replies_of_ports``
+_MAIN_RULE = 32766  # the kernel's rule for the main table
 
+_ENGINE_GROUP = _REPLY_TABLE
+"""The link group of other drivers' links that have had the default route."""
+_LOCAL = 2  # the type of a route to an own address
 _ON_LINK = 4
 _LOOKUP, _GOTO = 1, 2
 _EXISTS, _NO_IPV6 = frozenset({errno.EEXIST}), frozenset({errno.EAFNOSUPPORT})
@@ -134,15 +140,16 @@ def own_group(index: int) -> Request:
     return set_link(index, [("IFLA_GROUP", _REPLY_TABLE + index)])
 
 
-def follow_own_routes(inside: Rtnl, is_watched: bool = True) -> None:
+def follow_own_routes(host: Rtnl, inside: Rtnl) -> None:
     """Let replies follow a default route that the container has set, such as to a VPN. Raises OSError.
 
     Each tulle address gets a rule that tries the whole main table before ``reply_through`` applies. The rule
     must ignore the engine's default route if that uses another link. A rule cannot ignore a link, only a link
-    group, so each tulle link has its ``own_group``.
+    group, so each tulle link has its ``own_group``, and another driver's link leaves group 0, in which
+    tunnels are. If there is no route to ignore, ``reply_through`` is skipped, so that nothing leaves through
+    the host when a VPN's default route disappears.
 
-    The caller repeats this when the engine has moved its route. If the caller would not notice that (not
-    ``is_watched``), the rules ignore group 0 meanwhile, which has the links of other drivers and tunnels.
+    ``DefaultRoutes`` repeats this whenever the default route changes.
     """
     with _UPDATING:
         links = {link.index: link for link in inside.dump(list_links())}
@@ -155,16 +162,35 @@ def follow_own_routes(inside: Rtnl, is_watched: bool = True) -> None:
             if default_link in tulle_links and gateway:  # only the host has a permanent neighbour entry
                 entry = inside.get(find_neighbour(default_link, ip_address(gateway)))
                 is_from_engine = bool(entry and entry.is_permanent)
-            else:  # an engine's veth has its other end on the host; a tunnel has none
-                link = links.get(default_link)
-                is_from_engine = link is not None and link.peer_namespace is not None
+            else:
+                is_from_engine = _is_other_drivers_route(host, links.get(default_link), gateway)
+                if is_from_engine and not groups[default_link]:
+                    groups[default_link] = _ENGINE_GROUP
+                    inside.send([set_link(default_link, [("IFLA_GROUP", _ENGINE_GROUP)])])
             # If the engine has set the default route, replies of the other links must not follow it.
             for index in tulle_links:
-                ignored_group = None if is_watched else 0
-                if is_from_engine and default_link != index:
-                    ignored_group = groups[default_link]
+                ignored_group = groups[default_link] if is_from_engine and default_link != index else None
                 for address in (found.ip for found in inside.ipv4_addresses(index)):
-                    inside.send(_replace_rule(in_version(address, version), ignored_group))
+                    source = in_version(address, version)
+                    only_main = _only_main_table(source, is_wanted=ignored_group is None)
+                    inside.send([*_replace_rule(source, ignored_group), only_main])
+
+
+def _is_other_drivers_route(host: Rtnl, link: Link | None, gateway: str) -> bool:
+    """Whether a default route belongs to a bridge or macvlan network, not to a tunnel or VPN container."""
+    if link is None or link.peer_namespace is None:  # a tunnel has no other end on the host
+        return False
+    if link.kind != "veth" or not gateway or ip_address(gateway).is_link_local:
+        return True
+    on_host = host.get(find_route(ip_address(gateway)))
+    return on_host is not None and on_host.type == _LOCAL
+
+
+def _only_main_table(source: IPv4Address | IPv6Address, is_wanted: bool) -> Request:
+    """Add or remove the rule with which packets from this address skip ``reply_through``."""
+    rule = _source_rule(source, _OWN_DEFAULT_ROUTE, [("FRA_GOTO", _MAIN_RULE)])
+    rule = replace(rule, fields={**rule.fields, "action": _GOTO})
+    return rule if is_wanted else replace(rule, kind=DELRULE, flags=0, tolerated=frozenset({errno.ENOENT}))
 
 
 def _replace_rule(source: IPv4Address | IPv6Address, ignored_group: int | None) -> list[Request]:

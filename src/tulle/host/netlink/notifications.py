@@ -18,7 +18,8 @@ IPV6_ADDRESSES, IPV6_ROUTES, IPV6_RULES = 9, 11, 19
 NFTABLES = 7
 """The group of ``NETFILTER``."""
 
-_SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1
+_SOL_NETLINK, _ADD_MEMBERSHIP, _LISTEN_ALL_NSID = 270, 1, 8
+_NAMESPACE_ID = struct.Struct("=i")
 _ATTACH_EBPF = 50
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
@@ -27,7 +28,7 @@ _MAX_DATAGRAM_SIZE = 1 << 18
 _DATAGRAMS_PER_TURN = 64
 _PAUSED_QUEUE_SIZE = 1 << 20
 _NEWLINK, _DELLINK = 16, 17
-_TYPE_OFFSET, _LINK_NAME_OFFSET = 4, 32
+_TYPE_OFFSET, _ROUTE_OFFSET, _LINK_NAME_OFFSET = 4, 16, 32
 _DOCKER_VETH_NAME = _ATTRIBUTE.pack(16, 3) + b"veth"
 """The start of the attribute IFLA_IFNAME for "veth" and seven more characters."""
 
@@ -37,25 +38,17 @@ notifications, and reading each immediately would slow down the thread that conn
 """
 
 
-def new_socket(family: int) -> socket.socket:
-    """A socket for ``Notifications``, in the network namespace of the calling thread."""
-    return socket.socket(
-        socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
-    )
-
-
 class Notifications:
     """A subscription to netlink multicast groups: passes each datagram to ``take``, in the running event
     loop, until it is closed.
 
     ``missed`` is called when notifications were lost because the socket's queue was full. When the queue is
-    empty, it is not read for ``pause`` seconds. ``source`` is a netlink family of this host, or a
-    ``new_socket`` from another network namespace.
+    empty, it is not read for ``pause`` seconds.
     """
 
     def __init__(
         self,
-        source: int | socket.socket,
+        family: int,
         groups: int | Iterable[int],
         take: Callable[[bytes], None],
         missed: Callable[[], None],
@@ -63,7 +56,9 @@ class Notifications:
     ) -> None:
         self._take, self._pause = take, pause
         self._missed = missed
-        self._socket = new_socket(source) if isinstance(source, int) else source
+        self._socket = socket.socket(
+            socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
+        )
         self._socket.bind((0, 0))
         if pause:
             set_buffer_size(self._socket, socket.SO_RCVBUF, _PAUSED_QUEUE_SIZE)
@@ -113,7 +108,7 @@ class Notifications:
             if self._socket.fileno() < 0:
                 return
             try:
-                data = self._socket.recv(_MAX_DATAGRAM_SIZE)
+                data = self._receive()
             except BlockingIOError:
                 if self._pause:
                     self._loop.remove_reader(self._socket.fileno())
@@ -125,6 +120,42 @@ class Notifications:
                 self._missed()
             else:
                 self._take(data)
+
+    def _receive(self) -> bytes:
+        return self._socket.recv(_MAX_DATAGRAM_SIZE)
+
+
+class DefaultRouteNotifications(Notifications):
+    """Reports changed default routes in other network namespaces, each by its id (``Link.peer_namespace``).
+
+    Unlike a socket inside a namespace, this does not keep the namespace alive. Raises PermissionError without
+    the capability NET_BROADCAST.
+    """
+
+    def __init__(self, changed: Callable[[int], None], missed: Callable[[], None]) -> None:
+        self._changed, self._namespace = changed, -1
+        super().__init__(ROUTING, (ROUTES, IPV6_ROUTES), self._report, missed)
+        try:
+            self._socket.setsockopt(_SOL_NETLINK, _LISTEN_ALL_NSID, 1)
+        except OSError:
+            self.close()
+            raise
+        # A route message begins with its family and its prefix length, which is 0 for a default route.
+        program = [
+            (socket_filter.LOAD_HALF, 0, 0, _ROUTE_OFFSET),
+            (socket_filter.EQUAL, 1, 0, socket.AF_INET << 8),
+            (socket_filter.EQUAL, 0, 1, socket.AF_INET6 << 8),
+        ]
+        socket_filter.attach(self._socket, [*program, socket_filter.TAKE, socket_filter.DROP])
+
+    def _receive(self) -> bytes:
+        data, extras, _, _ = self._socket.recvmsg(_HEADER.size, socket.CMSG_SPACE(_NAMESPACE_ID.size))
+        self._namespace = _NAMESPACE_ID.unpack(extras[0][2])[0] if extras else -1  # -1: the host's own
+        return data
+
+    def _report(self, data: bytes) -> None:
+        if self._namespace >= 0:
+            self._changed(self._namespace)
 
 
 def messages(data: bytes) -> Iterator[tuple[int, bytes]]:

@@ -20,7 +20,6 @@ from tulle.host.containers.mac_change import change_mac
 from tulle.host.netlink.requests import on_link_route, prepend_route
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint
 from tulle.networks.ranking import ranked
-from tulle.runtimes.docker.plugin.containers.default_routes import DefaultRoutes
 from tulle.runtimes.docker.plugin.containers.interface_naming import InterfaceNaming
 from tulle.runtimes.docker.plugin.containers.mapped_addresses import MappedAddresses
 from tulle.runtimes.docker.plugin.containers.port_redirects import PortRedirects
@@ -48,7 +47,6 @@ class Finisher:
         self.shared_routes: dict[str, IPv4Network] = {}
         """Routes to the host that ``finish_interface`` adds, as Docker would refuse duplicates; by veth."""
         self._rechecks = Rechecks("the interface at")  # in messages, the veth's name follows
-        self._default_routes = DefaultRoutes(containers)
         containers.inventory.listeners.append(self._container_changed)
         containers.veths.events.disturbed.subscribe(
             Subscriber.DOCKER_FINISHER,
@@ -57,7 +55,6 @@ class Finisher:
 
     async def stop(self) -> None:
         await self.ports.stop()
-        await self._default_routes.stop()
         await self._rechecks.stop()
 
     async def finish_interface(self, endpoint: Endpoint) -> None:
@@ -86,7 +83,6 @@ class Finisher:
             for sibling in self._veths.endpoints.beside(endpoint.container)
             if (record := self._networks.find(sibling.engine_network)) is not None and record.multicast
         ]
-        self._default_routes.request_check(endpoint.veth)
         if len(siblings) > 1:
             await multicast_route.follow_default_route(siblings)
 
@@ -111,8 +107,6 @@ class Finisher:
                 self._rechecks.request(self._correct_mac, endpoint.veth)
         self.hosts_files.correct_container(container)
         self.ports.follow(container.id)
-        for endpoint in self._containers.inventory.endpoints_of(container)[:1]:  # once for the namespace
-            self._default_routes.request_check(endpoint.veth)
 
     async def _leave_multicast_to_lan(self, veth_name: str) -> None:
         endpoint = self._veths.endpoints.at(veth_name)
