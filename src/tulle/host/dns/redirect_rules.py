@@ -108,6 +108,7 @@ _ELEMENT = "ip"
 _DAEMON_ZONE, _REDIRECTED_ZONE = 6783, 6784
 _SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED = "scope", "resolvers", "suspended", "verified"
 _PASSTHROUGH, _REPLIES, _NEAREST = "passthrough", "replies", "nearest"
+_LONGEST_LABEL = 63
 _LONGEST_TLD = 24
 """Characters of the longest top-level domain in IANA's root zone. Each costs a rule in every container."""
 _ANSWERING = nft.Set(  # the servers of ``PassTo.ANSWERING``, which the chain ``replies`` collects
@@ -182,6 +183,10 @@ class PassTo(enum.Enum):
     """The servers that get a container's queries for external names without the daemon."""
 
     NONE = enum.auto()
+    NEVER = enum.auto()
+    """No servers, even without a lease: they would bypass the container's internet gateway. Only names
+    without a dot pass then, because Docker's resolver knows the containers of this host by those.
+    """
     ANSWERING = enum.auto()
     """Servers that have replied, and were not unreachable since. Queries to other servers are redirected, so
     that the daemon can ask the host's servers instead.
@@ -190,6 +195,10 @@ class PassTo(enum.Enum):
     """All servers. For Docker networks, where the daemon never asks the host's servers instead. Docker asks
     its upstream servers from inside the container.
     """
+
+    @property
+    def needs_filter(self) -> bool:
+        return self in (PassTo.ANSWERING, PassTo.ALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,6 +306,8 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
     """The change that exempts the queries which an eBPF program (``suffix_filter``) finds external."""
     if servers is PassTo.NONE:
         return _replace({_PASSTHROUGH: [], _REPLIES: []})
+    if servers is PassTo.NEVER:
+        return _replace({_PASSTHROUGH: _dropped_without_lease(), _REPLIES: []})
     exempt = [*_OVER_UDP, {"xt bpf": program}, put(_ZONE, _DAEMON_ZONE), ACCEPT]
     if servers is PassTo.ALL:
         is_real_server = match(field("ip", "daddr"), FOR_HOST, "!=")  # only tulle answers at 127.0.53.53
@@ -313,6 +324,14 @@ def passthrough(servers: PassTo, program: int) -> list[Message]:
     is_usable = match(field("ip", "daddr"), answering), match(field("ip", "saddr"), str(NO_ROUTE), "!=")
     chains = {_PASSTHROUGH: [[*is_usable, *exempt]], _REPLIES: replies}
     return [*nft.encode(nft.contents(TABLE, (), (), [_ANSWERING])), *_replace(chains)]
+
+
+def _dropped_without_lease() -> list[list[Expression]]:
+    found = [[_ALIVE.runs, RETURN], [_GRACE.runs, RETURN], [jump(_SCOPE)]]
+    for length in range(1, _LONGEST_LABEL + 1):  # offsets are constants in nftables
+        is_last = match(transport(_NAME + 8 * (1 + length), 8), 0)
+        found.append([*_OVER_UDP, match(transport(_NAME, 8), length), is_last, RETURN])
+    return [*found, [DROP]]
 
 
 def suspension(is_suspended: bool) -> list[Message]:

@@ -38,6 +38,8 @@ class RedirectScope:
         # ``Redirects`` sets these two if queries for external names can skip the daemon (the passthrough).
         self.may_pass_through: Callable[[Container], bool] = lambda container: False
         self.add_search_domains: Callable[[Iterable[bytes]], object] = lambda domains: None
+        self.needs_daemon: Callable[[Container, Servers], bool] = lambda container, resolvers: False
+        """Whether these resolvers must not get the container's queries even while no daemon runs."""
         self._endpoints: dict[str, dict[str, Endpoint]] = {}
         """The endpoints of each namespace, by veth."""
         self._scopes: dict[str, Scope] = {}
@@ -172,6 +174,8 @@ class RedirectScope:
 
     def _pass_to(self, namespace: str, resolvers: Servers | None) -> PassTo:
         endpoints = list(self._endpoints[namespace].values())
+        if resolvers is not None and self.needs_daemon(endpoints[0].container, resolvers):
+            return PassTo.NEVER
         if resolvers is None or not self.may_pass_through(endpoints[0].container):
             return PassTo.NONE
         if all(endpoint.engine.moves_interface for endpoint in endpoints):

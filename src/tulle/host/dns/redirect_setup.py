@@ -136,7 +136,7 @@ def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
     if scope is None:
         nft.send(changes)
     elif _try_send(changes, scope.passthrough, program):
-        if scope.passthrough is not PassTo.NONE:
+        if scope.passthrough.needs_filter:
             failures.cured(Code.DNS_PASSTHROUGH_OFF)
     else:  # the kernel lacks xt_bpf; any other error is raised here
         nft.send([*changes, *redirect_rules.passthrough(PassTo.NONE, program)])
@@ -145,7 +145,7 @@ def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
 
 def _try_send(changes: list[Message], servers: PassTo, program: int) -> bool:
     try:
-        if servers is not PassTo.NONE:
+        if servers.needs_filter:
             _load_bpf_match(program)
         nft.send([*changes, *redirect_rules.passthrough(servers, program)])
     except OSError as error:

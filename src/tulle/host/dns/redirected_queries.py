@@ -18,6 +18,7 @@ A UDP query that has no immediate answer takes these steps; TCP takes the same f
    asks that server, and chooses between both answers.
 4. ``_ask_original`` asks the original server. The host's servers replace it if it does not exist, or if
    Podman only chose it in their place. A container that is only on internal networks may get SERVFAIL.
+   An internet gateway (``upstream.gateway``) replaces the host's servers, also behind Docker's resolver.
 """
 
 import asyncio
@@ -136,6 +137,7 @@ class RedirectedQueries:
             endpoint is not None
             and self._has_asked_docker(endpoint, client)
             and self._answers.is_external(query, source.packed)
+            and self._upstream.gateway_for(endpoint) is None
         ):
             return self._docker_relay.forward(endpoint.container, query, send, client)
         return self._enqueue(query, send, client)
@@ -238,6 +240,8 @@ class RedirectedQueries:
             return bare_error(query, dns.rcode.SERVFAIL)
         if await self._is_podman_default(client, socket.SOCK_DGRAM):
             return await self._ask_host_servers(query, client, tcp=False)
+        if relayed := await self._ask_gateway(query, client, socket.SOCK_DGRAM):
+            return relayed
         try:
             server = await self._connect(client, socket.SOCK_DGRAM)
             if server is None:
@@ -295,6 +299,9 @@ class RedirectedQueries:
         if not is_foreign and await self._is_podman_default(client, socket.SOCK_STREAM):
             yield await self._ask_host_servers(query, client, tcp=True)
             return
+        if not is_foreign and (relayed := await self._ask_gateway(query, client, socket.SOCK_STREAM)):
+            yield relayed
+            return
         try:
             server = await self._connect(client, socket.SOCK_STREAM)
         except UserError as problem:
@@ -319,6 +326,14 @@ class RedirectedQueries:
                 yield await receive(reader)
         finally:
             writer.close()
+
+    async def _ask_gateway(self, query: bytes, client: Address, kind: socket.SocketKind) -> bytes | None:
+        """The reply of the container's internet gateway; None if the original server is to be asked."""
+        endpoint = self._locate(address_of(client))
+        if endpoint is None or (gateway := self._upstream.gateway_for(endpoint)) is None:
+            return None
+        flow = await self._originals.flow(endpoint.container, client, kind)
+        return await gateway.forward(endpoint, flow and flow.server, query, kind is socket.SOCK_STREAM)
 
     async def _must_stay_inside(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
         """Whether no server may get this query, as the container is only on internal networks.
@@ -390,7 +405,7 @@ class RedirectedQueries:
         if self._answers.stays_inside(address_of(client).packed):
             return bare_error(query, dns.rcode.SERVFAIL)
         try:
-            return await self._upstream.forward(query, tcp)
+            return await self._upstream.forward(query, tcp, self._locate(address_of(client)))
         except Refused as refused:
             return refused.reply or bare_error(query, dns.rcode.FORMERR)
 

@@ -10,7 +10,9 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
+from typing import Protocol
 
 import dns.message
 import dns.rcode
@@ -21,6 +23,7 @@ from tulle.host.dns.fair_queue import FairQueue, HoldingQueue
 from tulle.host.dns.resolv_conf import ResolvConf, ResolvConfFile
 from tulle.host.dns.udp import PORT
 from tulle.names.question import answer_to, bare_error
+from tulle.networks.endpoints import Container, Endpoint
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +40,18 @@ _ROOT_SERVERS = dns.message.make_query(".", dns.rdatatype.NS).to_wire()
 """A query that every server can answer."""
 
 
+class Gateway(Protocol):
+    """Resolves names in place of the host's servers, for containers that use an internet gateway."""
+
+    def may_apply(self, container: Container) -> bool:
+        """A quick test: if it is false, ``forward`` need not be called."""
+
+    async def forward(
+        self, client: Endpoint, server: IPv4Address | IPv6Address | None, query: bytes, tcp: bool
+    ) -> bytes | None:
+        """The reply to a query for this ``server`` (None: the host's servers); None if that should get it."""
+
+
 class Upstream:
     """The servers in the host's resolv.conf, which may change at any time.
 
@@ -49,6 +64,7 @@ class Upstream:
         self, resolv_conf: Path, timeout: float, is_self: Callable[[str], bool], port: int = PORT
     ) -> None:
         self.queue, self.held = FairQueue(), HoldingQueue()
+        self.gateway: Gateway | None = None
         self.path = resolv_conf
         self._file = ResolvConfFile(resolv_conf)
         self._timeout = timeout
@@ -94,8 +110,16 @@ class Upstream:
             servers = sorted([*servers[first:], *servers[:first]], key=self._avoided_until.__contains__)
         return servers
 
-    async def forward(self, query: bytes, tcp: bool) -> bytes:
+    def gateway_for(self, client: Endpoint | None) -> Gateway | None:
+        """The ``gateway``, if it may apply to this client."""
+        gateway = self.gateway
+        return gateway if gateway is not None and client and gateway.may_apply(client.container) else None
+
+    async def forward(self, query: bytes, tcp: bool, client: Endpoint | None = None) -> bytes:
         """The reply to a valid query, or an error. ``tcp``: the client can receive long replies."""
+        gateway = self.gateway_for(client)
+        if client and gateway and (relayed := await gateway.forward(client, None, query, tcp)):
+            return relayed
         content = self._file.current()
         reply = await self._race(self._next_servers(content), query, tcp, content)
         return bare_error(query, dns.rcode.SERVFAIL) if reply is None else answer_to(query, reply)

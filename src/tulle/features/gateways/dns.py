@@ -1,0 +1,155 @@
+"""Resolves external names at the internet gateway, for the containers whose traffic leaves through it.
+
+The DNS servers of a container's own host are usually on its loopback or its LAN, which no gateway routes. So
+they would see every name that the container looks up. Instead, the daemon sends the query to the gateway's
+daemon, which asks its own host's servers. If that fails, the container gets SERVFAIL.
+"""
+
+import asyncio
+import logging
+from collections.abc import Collection
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import Path
+
+import dns.rcode
+import msgspec
+
+from tulle.core.core import Core
+from tulle.core.node.rpc import MAX_SECONDS, Subject
+from tulle.errors import UserError
+from tulle.features.gateways.egress import EgressGateways
+from tulle.host.containers import netns_lookup
+from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER, Servers
+from tulle.host.dns.redirects import Redirects
+from tulle.host.dns.resolv_conf import ResolvConfFile
+from tulle.host.dns.upstream import Upstream
+from tulle.host.probes.uplinks import mac_towards
+from tulle.mesh.peername import PeerName
+from tulle.names.question import HEADER, Refused, answer_to, bare_error, is_single_label, question_name
+from tulle.networks.endpoints import DOCKER, Container, Endpoint
+from tulle.node.rpc_channel import DNS_SUBJECT
+from tulle.resources.egress import INTERNET
+
+log = logging.getLogger(__name__)
+
+MAX_PENDING = 256
+"""Queries of other hosts that a gateway forwards concurrently. Each needs a socket."""
+_RESOLVED_SERVERS = Path("/run/systemd/resolve/resolv.conf")
+"""The servers behind systemd-resolved, which engines copy into containers in place of its stub."""
+
+
+class Query(msgspec.Struct, frozen=True):
+    """``tcp``: the client can receive long replies."""
+
+    message: bytes
+    tcp: bool
+
+
+SUBJECT = Subject(DNS_SUBJECT, Query, bytes, MAX_SECONDS)
+
+
+class GatewayDns:
+    """Both ends of the relay. On the container's host, it is the ``Upstream.gateway``."""
+
+    def __init__(
+        self, core: Core, gateways: EgressGateways, upstream: Upstream, redirects: Redirects
+    ) -> None:
+        self._core, self._gateways, self._upstream, self._redirects = core, gateways, upstream, redirects
+        self._endpoints, self._hosts = core.kernel.veths.endpoints, core.runner.node.hosts
+        self._resolved = ResolvConfFile(_RESOLVED_SERVERS)
+        self._networks: Collection[str] = ()  # those with an internet gateway, at the last ``update``
+        upstream.gateway, redirects.scope.needs_daemon = self, self._needs_daemon
+        core.rpc.serve(SUBJECT, self._serve, asyncio.Semaphore(MAX_PENDING))
+
+    def update(self) -> None:
+        """Let containers' queries skip the daemon only while their networks have no internet gateway."""
+        if self._networks != self._gateways.to_internet.keys():
+            self._networks = set(self._gateways.to_internet)
+            for endpoint in self._endpoints:
+                self._redirects.check_passthrough(endpoint.container)
+
+    def may_apply(self, container: Container) -> bool:
+        """See ``upstream.Gateway``."""
+        networks = self._gateways.to_internet
+        return bool(networks) and any(
+            endpoint.network.name in networks and not self._core.dns_views.has_chosen_dns(endpoint)
+            for endpoint in self._endpoints.beside(container)
+        )
+
+    def _needs_daemon(self, container: Container, resolvers: Servers) -> bool:
+        """Whether a container's queries would leave from this host if they went straight to its resolvers."""
+        if not self.may_apply(container):
+            return False
+        # The default route of an attached Docker container is on a bridge, so it uses no gateway.
+        if all(endpoint.engine == DOCKER for endpoint in self._endpoints.beside(container)):
+            return False
+        return resolvers == ALWAYS or any(map(self._is_hosts_server, resolvers - ALWAYS))
+
+    async def forward(
+        self, client: Endpoint, server: IPv4Address | IPv6Address | None, query: bytes, tcp: bool
+    ) -> bytes | None:
+        """See ``upstream.Gateway``."""
+        if server == DOCKER_RESOLVER:
+            if self._is_dockers_name(client, query):
+                return None
+        elif server is not None and not self._is_hosts_server(server):
+            return None  # the user chose it, and the container's routes apply
+        try:
+            host = await self._gateway_of(client.container)
+            # A host with the previous release cannot answer, and names must resolve during an upgrade.
+            if host is None or host == self._hosts.me or not self._hosts[host].is_current:
+                return None
+            reply = await self._core.rpc.call(host, SUBJECT, Query(query, tcp))
+        except (UserError, OSError) as error:
+            log.debug("the internet gateway has not resolved a name: %s", error)
+            reply = b""
+        return answer_to(query, reply) if len(reply) >= HEADER else bare_error(query, dns.rcode.SERVFAIL)
+
+    async def _gateway_of(self, container: Container) -> PeerName | None:
+        """The host to ask; None if the container's route to the internet uses no gateway. Raises UserError
+        if no daemon of its gateway is reachable, and OSError."""
+        mac = await netns_lookup.run_inside(container, lambda: mac_towards(INTERNET))
+        for endpoint in self._endpoints.beside(container):
+            hosts = self._gateways.to_internet.get(endpoint.network.name)
+            if hosts is not None and mac in ("", endpoint.mac):  # "": it has no route
+                for host in hosts:
+                    if host == self._hosts.me or (
+                        self._hosts.is_connected(host) and self._hosts[host].version
+                    ):
+                        return host
+                raise UserError("none of its hosts is reachable", 503)
+        return None
+
+    def _is_hosts_server(self, server: IPv4Address | IPv6Address) -> bool:
+        behind_stub = self._resolved.current().servers if _RESOLVED_SERVERS.exists() else ()
+        listed = (ip_address(text.partition("%")[0]) for text in (*self._upstream.servers(), *behind_stub))
+        return server in ALWAYS or (not server.is_loopback and server in listed)
+
+    def _is_dockers_name(self, client: Endpoint, query: bytes) -> bool:
+        """Whether the name may belong to a container on a Docker bridge, or to a Swarm service."""
+        if is_single_label(query):
+            return True
+        name, is_swarm = question_name(query), self._core.options.plugin_v2
+        container = self._core.inventory.of(client)
+        networks = set(container.networks if container is not None else ())
+        if not is_swarm:
+            networks -= {endpoint.network.name for endpoint in self._endpoints.beside(client.container)}
+        elif name.startswith(b"\5tasks"):
+            return True
+        return any(name.endswith(_wire(network)) for network in networks) or any(
+            name == _wire(bridged) for bridged in self._core.dns_views.bridged_names(client)
+        )
+
+    async def _serve(self, query: Query) -> bytes:
+        if not any(self._hosts.me in hosts for hosts in self._gateways.to_internet.values()):
+            raise UserError("this host is not an internet gateway", 409)
+        try:
+            return await self._upstream.forward(query.message, query.tcp)
+        except Refused as refused:
+            return refused.reply or b""
+
+
+def _wire(name: str) -> bytes:
+    """The wire form of any name of Docker, even if it is not valid in DNS."""
+    labels = (label[:63] for label in name.lower().encode().split(b"."))
+    return b"".join(bytes([len(label)]) + label for label in labels) + b"\0"
