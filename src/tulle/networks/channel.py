@@ -331,7 +331,7 @@ class NetworkChannel:
     def free_subnet(self, wanted: Network, pools: Sequence[SubnetPool] = ()) -> IPv4Network:
         """A subnet for a new network. Raises UserError if there is none."""
         shared = {self.shared_range} if self.shared_range is not None else set()
-        return choose_subnet(wanted, self.taken() | shared, pools)
+        return choose_subnet(wanted, self.taken() | self.needs.last_routes() | shared, pools)
 
     # -- calls of the node ---------------------------------------------------------------------------------
 

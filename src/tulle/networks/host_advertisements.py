@@ -286,6 +286,7 @@ class HostAdvertisements:
             self.network_changes += 1
             if note.entries != old.entries:
                 self.route_changes += 1
+                self._changed_needs.add(note.key.peer)
         elif note.number in note_numbers.RUNNING:
             self.network_changes += 1
             self._changed_needs.add(note.key.peer)
@@ -370,7 +371,7 @@ class HostAdvertisements:
         return running, with_containers
 
     def changed_needs(self) -> set[PeerName]:
-        """The other hosts with news for ``networks_of`` since the last call."""
+        """The other hosts with news for ``networks_of`` or ``routes_of`` since the last call."""
         changed, self._changed_needs = self._changed_needs, set()
         return changed
 
@@ -411,6 +412,9 @@ class HostAdvertisements:
         """The private subnets to which any host has routes."""
         notes = (notes[note_numbers.ROUTES] for notes in self._notes.values() if note_numbers.ROUTES in notes)
         return {IPv4Network(entry) for note in notes for entry in note.entries}
+
+    def routes_of(self, peer: PeerName) -> set[IPv4Network]:
+        return set(map(IPv4Network, self._latest(AdvertisementKey(peer, note_numbers.ROUTES)).entries))
 
     def routes_elsewhere(self) -> set[IPv4Network]:
         """The ``routes`` of the other hosts."""

@@ -4,10 +4,14 @@ A host needs the networks on which it has containers, running or stopped. It lis
 (notes), but these disappear with its daemon while its containers keep running. So all hosts store the last
 needs of the others. These apply until the host returns, or is neither a member nor owns addresses: then it
 has left or was removed.
+
+The host's private routes are stored with its needs, so that both sides of a partition avoid the same subnets,
+and so choose the same subnet for a new network.
 """
 
 import math
 from collections.abc import Container, Iterable, Set
+from ipaddress import IPv4Network
 
 import msgspec
 
@@ -23,24 +27,32 @@ KIND = "network-needs"
 MAX_NEEDS = 4096
 """Maximum number of stored needs of one host, which is the limit for creating networks."""
 
+MAX_ROUTES = 64
+"""Maximum number of stored routes of one host. The widest are kept, because they matter most."""
+
 NOTES_TIMEOUT = 5.0
 """Seconds after which a host that has returned without notes is known to have none."""
 
 
 class HostNeeds(msgspec.Struct, frozen=True):
-    """The IDs of the networks on which a host has running containers, and only stopped containers."""
+    """The IDs of the networks on which a host has running containers, and only stopped containers, and the
+    subnets of its routes."""
 
     peer: PeerName
     running: frozenset[str] = frozenset()
     stopped: frozenset[str] = frozenset()
+    routes: frozenset[str] = frozenset()
 
 
-def _bounded(peer: PeerName, running: Set[str], stopped: Set[str]) -> HostNeeds:
+def _bounded(peer: PeerName, running: Set[str], stopped: Set[str], routes: Set[IPv4Network]) -> HostNeeds:
     """A host's needs, limited to ``MAX_NEEDS`` valid IDs, because it can advertise anything. Networks with
     running containers take precedence.
     """
     kept = frozenset([*filter(is_id, sorted(running)), *filter(is_id, sorted(stopped))][:MAX_NEEDS])
-    return HostNeeds(peer, kept.intersection(running), kept.intersection(stopped))
+    widest = sorted(routes, key=lambda route: (route.prefixlen, route))[:MAX_ROUTES]
+    return HostNeeds(
+        peer, kept.intersection(running), kept.intersection(stopped), frozenset(map(str, widest))
+    )
 
 
 def restored_needs(records: Iterable[tuple[str, str, bytes]]) -> list[HostNeeds]:
@@ -81,6 +93,10 @@ class NetworkNeeds:
         remembered = (peer for peer, last in self._last.items() if network.id in last.running)
         return {*self._hosts.users(network), *remembered}
 
+    def last_routes(self) -> set[IPv4Network]:
+        """The routes that the other hosts have now, or had when they were last connected."""
+        return set(map(IPv4Network, {route for last in self._last.values() for route in last.routes}))
+
     # -- calls of the node
 
     def update(
@@ -119,7 +135,7 @@ class NetworkNeeds:
         if self._awaited.pop(peer, None) is not None:  # its needs no longer count as ABSENT
             self.changes += 1
         running, with_containers = self._hosts.networks_of(peer)
-        self._remember(_bounded(peer, running, with_containers - running))
+        self._remember(_bounded(peer, running, with_containers - running, self._hosts.routes_of(peer)))
 
     def _remember(self, needs: HostNeeds) -> None:
         nothing = HostNeeds(needs.peer)

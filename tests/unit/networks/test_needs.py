@@ -1,12 +1,20 @@
 """A network outlasts its removal while a host needs it, even an absent host."""
 
+from ipaddress import IPv4Network
+
 import pytest
 
 from networks.channel_lab import NOW, ONE, TWO, exchange, hosts
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.networks.channel import MAX_NETWORKS, NetworkChannel
-from tulle.networks.host_advertisements import Fact, has_containers_on, has_route, uses_network
+from tulle.networks.host_advertisements import (
+    Fact,
+    has_containers_on,
+    has_legacy_names,
+    has_route,
+    uses_network,
+)
 from tulle.networks.lifecycle import Need, Removal, outcome
 from tulle.networks.needs import NOTES_TIMEOUT, restored_needs
 from tulle.networks.network import Network
@@ -61,12 +69,22 @@ def test_a_host_that_returns_without_containers_needs_nothing(has_notes: bool) -
     one.needs.update(BOTH, BOTH, NOW)
     assert one.needs.of(SHOP) == {TWO: Need.ABSENT}, "its notes follow the connection"
     if has_notes:
-        two.advertise("routes", None, [has_route(SHOP.range)])
+        two.advertise("names", None, [has_legacy_names(SHOP.id)])
         exchange(one, two)
     else:
         one.needs.tick(Instant(NOW.mono + NOTES_TIMEOUT, NOW.wall))
     assert [save.value for save in one.needs.update(BOTH, BOTH, NOW)] == [None]
     assert one.needs.of(SHOP) == {}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_both_sides_of_a_partition_avoid_the_routes_of_one_side(restarts: bool) -> None:
+    vpn, wanted = IPv4Network("10.0.0.0/8"), Network(name="new", subnet="")
+    one, (_, two) = with_absent_host(has_route(vpn), restarts), hosts()
+    two.advertise("routes", None, [has_route(vpn)])
+    assert one.create(wanted, NOW).id == two.create(wanted, NOW).id
+    one.needs.update(ALONE, ALONE, NOW)
+    assert one.free_subnet(wanted).subnet_of(vpn), "the routes of a removed host no longer matter"
 
 
 def test_an_absent_host_stays_on_its_own_definition_of_a_changed_network() -> None:
