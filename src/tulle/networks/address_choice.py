@@ -9,6 +9,8 @@ both, so the ownership of the shared range keeps the network's addresses unique 
 
 Hosts allocate from the window. A host that owns nothing in that part of the reserve allocates its shares. So
 each side of a partition has addresses for every network. Docker allocates the lowest addresses first.
+
+A network with an ``ip_range`` divides that range in the same way, instead of its subnet (``Network.pool``).
 """
 
 import math
@@ -25,6 +27,9 @@ MAX_BITS = 15
 
 MIN_PIECE_SIZE = 16
 """Minimum number of addresses of the reserve that represent one address in ``Shares``."""
+
+MIN_POOL_SIZE = 8
+"""In a smaller pool, the window has no usable address."""
 
 
 def reserve_of(allocation_range: IPv4Network) -> IPv4Network:
@@ -51,10 +56,10 @@ class Window(msgspec.Struct, frozen=True):
         if network.range.subnet_of(allocation_range):
             return cls(network, network.range, int(network.range.network_address))
         reserve = reserve_of(allocation_range)
-        half = network.range.num_addresses // 2
+        half = max(1, network.pool.num_addresses // 2)
         size = min(half, reserve.num_addresses)
         index = number_of(network.id) % (reserve.num_addresses // size)
-        return cls(network, _nth_subnet(reserve, index, size), int(network.range.network_address) + half)
+        return cls(network, _nth_subnet(reserve, index, size), int(network.pool.network_address) + half)
 
     def contains(self, address: IPv4Address) -> bool:
         """Whether this address of the network is in the window, whose first and last are not used."""
@@ -87,10 +92,10 @@ class Shares(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, network: Network, allocation_range: IPv4Network) -> "Shares":
-        quarter, reserve = network.range.num_addresses // 4, reserve_of(allocation_range)
+        quarter, reserve = network.pool.num_addresses // 4, reserve_of(allocation_range)
         inside = network.range.subnet_of(allocation_range)
         count = 0 if inside else min(quarter, reserve.num_addresses // MIN_PIECE_SIZE)
-        return cls(network, reserve, int(network.range.network_address) + quarter, count)
+        return cls(network, reserve, int(network.pool.network_address) + quarter, count)
 
     def piece(self, address: IPv4Address) -> IPv4Network | None:
         """The piece that represents this address; None if there is none."""

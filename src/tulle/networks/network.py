@@ -35,6 +35,10 @@ HOST_ADDRESS = f"{OWN_LABELS}host-address"
 IP_RANGE = f"{OWN_LABELS}ip-range"
 """The label with ``Network.ip_range``."""
 
+ALLOCATES_IN_RANGE = f"{OWN_LABELS}allocates-in-range"
+"""The label of networks whose ``Network.pool`` is their ``ip_range``. All hosts must agree on the pool, and
+version 0.15 knows only the subnet, so a network keeps the pool with which it was created."""
+
 IPV6_LABEL = f"{OWN_LABELS}ipv6"
 """The label of networks that were created with Docker's ``--ipv6``."""
 
@@ -138,11 +142,17 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @cached_property
     def ip_range(self) -> IPv4Network | None:
-        """Docker's ``--ip-range``; None if there is none. Only Docker's own IPAM driver keeps to it."""
+        """Docker's ``--ip-range``; None if there is none. See ``pool``."""
         try:
             return IPv4Network(self.labels[IP_RANGE])
         except (KeyError, ValueError):
             return None
+
+    @cached_property
+    def pool(self) -> IPv4Network:
+        """The part of the subnet from which tulle chooses addresses."""
+        part = self.ip_range if ALLOCATES_IN_RANGE in self.labels else None
+        return part if part is not None and part.subnet_of(self.range) else self.range
 
     @property
     def routed(self) -> bool:

@@ -105,13 +105,7 @@ def test_docker_containers_behave_as_on_a_bridge(lab: Lab) -> None:
     first, second = (Cli(engine.host, client) for engine in engines)
     differences = documented("Docker", "Docker 28") if is_current else documented("Docker")
     compare(first, second, outside, differences, is_current)
-    ignored = "the ip_range 10.60.32.16/28 of the network range3 is ignored"
-    wait_until(lambda: ignored in second.host.view("status"), what=ignored)
-    assert "ip_range" not in first.host.view("status")
-    second("rm", "--force", "ranged3")
-    second.start("ranged3", "--network", "range3", "--ip", "10.60.32.77")
-    wait_until(lambda: second.host.knows("ranged3.range3.tulle.internal"), what="its name")
-    assert "ip_range" not in second.host.view("status"), "a fixed address may be outside the range"
+    assert "ip_range" not in first.host.view("status") + second.host.view("status")
 
 
 @pytest.mark.skipif(bool(podman.missing()), reason=podman.missing())

@@ -202,7 +202,7 @@ def test_an_attached_container_follows_a_vpn_container_on_its_bridge(site: Site)
     own = site.engine.host.tulle("container", "attach", "app").strip()
     assert " dev tulle0 " in route_from(app, own)
     router = address_of(site.engine, "app", "a-bridge") + 1
-    app.ip(f"route replace default via {router}")
+    app.run("ip", "route", "replace", "default", "via", str(router))
     wait_until(lambda: f" via {router} " in route_from(app, own))
 
 

@@ -110,7 +110,7 @@ def _of_ports(container: str, endpoints: Iterable[Endpoint]) -> Iterator[Unappli
 
 def of_ip_ranges(dynamic: Iterable[Endpoint], inventory: Inventory) -> Iterator[Unapplied]:
     """Report each ``ip_range`` outside of which a container has its address. ``dynamic``: the endpoints
-    whose address tulle has chosen.
+    whose address tulle has chosen. That happens only if the range is not the network's ``pool``.
     """
     outside: dict[str, list[str]] = {}
     for endpoint in dynamic:
@@ -122,7 +122,8 @@ def of_ip_ranges(dynamic: Iterable[Endpoint], inventory: Inventory) -> Iterator[
         yield Unapplied(
             subject,
             f"is ignored, because tulle chooses the addresses on this host ({min(examples)})",
-            f"give the containers fixed addresses (ipv4_address, --ip), or {_RECREATE}",
+            "give the containers fixed addresses (ipv4_address, --ip); or, once all hosts are upgraded,"
+            " recreate the network with a subnet outside of the cluster's address range",
         )
 
 

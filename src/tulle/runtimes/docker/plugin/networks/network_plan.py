@@ -10,6 +10,7 @@ from ipaddress import IPv4Network
 
 import msgspec
 
+from tulle.networks.address_choice import MIN_POOL_SIZE
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import SWARM_ENGINE, Network
 from tulle.runtimes.docker.plugin.networks.network_records import NetworkRecord
@@ -142,12 +143,18 @@ def compare(
 def _may_collide(network: Network, ip_ranges: Sequence[IPv4Network], channel: NetworkChannel) -> bool:
     """Whether Docker's IPAM driver could choose the address of a container on another host.
 
-    It chooses from the ``ip_ranges``, or else the lowest addresses. Other hosts allocate from the upper half.
+    It chooses from the ``ip_ranges``, or else the lowest addresses. Other hosts allocate from the upper half
+    of the network's pool.
     """
-    lower_half, lowest = next(network.range.subnets()), next(network.range.subnets(2))
-    if network.range[2] not in lowest:  # in a /29, Docker's first address is in the second quarter
+    pool = network.pool
+    if pool.num_addresses < MIN_POOL_SIZE:  # other hosts allocate nothing
+        return any(address in pool for address in channel.hosts.held_elsewhere(network))
+    lower_half, lowest = next(pool.subnets()), next(pool.subnets(2))
+    if pool[2] not in lowest:  # in a /29, Docker's first address is in the second quarter
         lowest = lower_half
-    reaches_upper_half = not all(subnet.subnet_of(lower_half) for subnet in ip_ranges)
+    reaches_upper_half = pool == network.range and not all(
+        subnet.subnet_of(lower_half) for subnet in ip_ranges
+    )
     if reaches_upper_half and channel.hosts.users(network):
         return True
     return any(address in lowest for address in channel.hosts.held_elsewhere(network))

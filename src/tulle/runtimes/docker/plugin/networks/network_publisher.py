@@ -22,7 +22,14 @@ from tulle.errors import Kind, UserError
 from tulle.host.concurrency.waiting import wait_until
 from tulle.networks.definitions import check_change, differences, is_same_file
 from tulle.networks.docker_subnets import DOCKER, is_left_to_hosts, may_borrow
-from tulle.networks.network import SWARM_ENGINE, UNCONFIRMED, Network, with_subnet, without_subnet
+from tulle.networks.network import (
+    ALLOCATES_IN_RANGE,
+    SWARM_ENGINE,
+    UNCONFIRMED,
+    Network,
+    with_subnet,
+    without_subnet,
+)
 from tulle.networks.subnets import PREFIX
 from tulle.runtimes.docker.client import TIMEOUT, DockerClient, EngineUnreachable, Info
 from tulle.runtimes.docker.plugin.addresses.ipam_driver import Ipam
@@ -129,7 +136,10 @@ class NetworkPublisher:
         return keeps_id(listed) or self._records.get(listed.id).scope is Scope.UNKNOWN
 
     def _definition(self, listed: ListedNetwork, record: NetworkRecord, generation: int = 0) -> Network:
-        wanted = definition(listed, record, self._networks.own_name, self._ipam.covers(record.subnet))
+        in_shared_range = self._ipam.covers(record.subnet)  # there, each address represents itself
+        wanted = definition(listed, record, self._networks.own_name, in_shared_range)
+        if wanted.ip_range is not None and not in_shared_range and not self._networks.has_older_hosts():
+            wanted = msgspec.structs.replace(wanted, labels={**wanted.labels, ALLOCATES_IN_RANGE: "true"})
         wanted = wanted.with_ipv6_default(self._networks.ipv6_by_default)
         return msgspec.structs.replace(wanted, generation=generation)
 
