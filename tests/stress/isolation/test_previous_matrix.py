@@ -29,8 +29,16 @@ def _is_client_of_ports_with_rules(connection: Connection) -> bool:
     return (connection.server, connection.port) == ("vault", SERVICE) and not is_direct
 
 
+def _is_bound_without_default_route(connection: Connection) -> bool:
+    """The attached namespaces have no default route, so they keep only their own network and their host."""
+    target, *_, scope, _ = connection.target.split()
+    is_outside = scope == "address" and target not in ("web", "vault", "db", "worker")
+    return connection.client in ("hermit", "loner") and bool(connection.binding) and is_outside
+
+
 SECURITY_FIXES = {
     "clients of `ports:` count as `outside`": _is_client_of_ports_with_rules,
+    "left through the host if the container had no default route": _is_bound_without_default_route,
 }
 """The connections that have ended on purpose, by their words in CHANGELOG.md. Empty it after a release."""
 
