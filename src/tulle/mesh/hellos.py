@@ -66,7 +66,7 @@ class Hellos:
 
     def accept(self, link: Link, received: Features, now: Instant) -> PeerHello:
         """Check the peer's features, and note them in ``link``. Raises BadMessage and Unacceptable."""
-        dial_target = self._connector.dial_target(link.remote) if link.outbound else None
+        dial_target = self._connector.target_of(link)
         if dial_target is not None:
             dial_target.handshake_error = None
         theirs = read_features(received.values)

@@ -5,6 +5,7 @@ The caller carries out Dial, CloseLink, Writable and Resolve; the others are inf
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import NewType
 
 import msgspec
@@ -17,6 +18,13 @@ LinkId = NewType("LinkId", int)
 """The number of a TCP connection. The caller assigns it and never uses it again; it is not sent to other
 hosts.
 """
+
+
+class Planned(StrEnum):
+    """The reasons to close a connection that are no failure. All other reasons are plain text."""
+
+    DUPLICATE = "there is another connection to the same peer"
+    IDLE = "idle"  # the link is not needed; this text is part of the protocol
 
 
 class Dial(msgspec.Struct, frozen=True):

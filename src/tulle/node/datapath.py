@@ -31,8 +31,7 @@ from tulle.datapath.transport import (
 from tulle.datapath.wireguard import WireguardTransport, is_inside
 from tulle.events import Log
 from tulle.instant import Instant
-from tulle.mesh.link_lifecycle import Planned
-from tulle.mesh.mesh_events import LinkDown, LinkId, LinkUp
+from tulle.mesh.mesh_events import LinkDown, LinkId, LinkUp, Planned
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.node.direct_paths import DirectPaths
