@@ -127,7 +127,7 @@ class Kernel:
         self.firewall, self.tables = firewall, firewall.tables
         self.resolver_port = ResolverPort(self.tables, firewall.set_resolver_ports, firewall.resolver_ports)
         firewall.has_ipv6_containers = lambda: any(endpoint.ipv6 for endpoint in veths.endpoints)
-        self.published = PublishedPortsTable(firewall, bridge.name)
+        self.published = PublishedPortsTable(firewall, bridge.name, plan.published_addresses)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None  # kept for a recreated TAP device
         self._mark_conflicts = MarkConflicts(self.describe)  # other software that uses our packet marks
@@ -420,6 +420,7 @@ class Plan:
     mark: str
     """A salted hash of the password, kept on the VXLAN device. Unencrypted tunnels that a daemon with another
     mark has left behind are closed."""
+    published_addresses: tuple[IPv4Network | IPv6Network, ...] = ()
     keep_cleartext: bool = False
     """Whether unencrypted tunnels stay for a moment, because the cluster was just encrypted."""
     same_cluster: bool = False

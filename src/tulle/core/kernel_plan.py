@@ -59,6 +59,7 @@ def kernel_plan(
         bypass=not options.no_bypass,
         pm_qos=not options.no_pm_qos,
         mark=mark,
+        published_addresses=options.published_addresses,
     )
 
 

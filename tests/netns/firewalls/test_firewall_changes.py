@@ -66,14 +66,11 @@ def test_a_refused_change_is_repeated(host: Namespace, run: Run, by_caller: bool
 @pytest.mark.parametrize("case", ["all IPv4 addresses", "a port without rules"])
 def test_ports_are_published(run: Run, boxes: Boxes, case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def publish(firewall: Firewall) -> None:
-        table, backends = (
-            PublishedPortsTable(firewall, "tulle"),
-            frozenset({Backend(BACKEND, 80, ipv4_only=True)}),
-        )
+        addresses = [IPv4Network("0.0.0.0/0")] if case == "all IPv4 addresses" else []
+        table = PublishedPortsTable(firewall, "tulle", addresses)
+        backends = frozenset({Backend(BACKEND, 80, ipv4_only=True)})
         ports = {Port("tcp", 8080): backends}
-        if case == "all IPv4 addresses":
-            table.addresses = [IPv4Network("0.0.0.0/0")]
-        else:
+        if case == "a port without rules":
             monkeypatch.setattr(nft, "can_reject", lambda: False)
             await table.publish({**ports, Port("tcp", 8081, address="fd00::1"): backends}, {})
         await table.publish(ports, {})

@@ -111,16 +111,15 @@ class PublishedPortsTable:
     of all hosts. A ``reconciler.Part``.
     """
 
-    def __init__(self, firewall: Firewall, bridge: str) -> None:
-        self._firewall = firewall
+    def __init__(
+        self, firewall: Firewall, bridge: str, addresses: Sequence[IPv4Network | IPv6Network] = ()
+    ) -> None:
+        """With ``addresses``, ports open only at loopback and at the host's addresses in those subnets."""
+        self._firewall, self._addresses = firewall, addresses
         self._bridge = bridge
         self._table = firewall.tables.own(PUBLISHED)
         self._source_routing = SourceRouting(firewall.tables, bridge)
         self._lock = asyncio.Lock()
-        self.addresses: Sequence[IPv4Network | IPv6Network] = ()
-        """Ports open only at the host's addresses in these subnets, and at loopback; without any, at all
-        addresses.
-        """
 
         # What the last ``publish`` has set
         self.ports: BackendsByPort = {}
@@ -223,7 +222,7 @@ class PublishedPortsTable:
         self._similar, self._comments = similar, comments
 
     def _write_whole_table(self, rules: Sequence[nft.Rule]) -> None:
-        commands = partial(cluster_table, rules, self.addresses)
+        commands = partial(cluster_table, rules, self._addresses)
         try:
             self._table.write(commands(spares_listeners=True))
         except FileNotFoundError:  # the kernel cannot look for listening sockets, so only the daemon does
@@ -238,7 +237,7 @@ class PublishedPortsTable:
         wanted = Counter(comment for rules in new for _, comment, _ in rules)
         kept = {comment for comment, count in wanted.items() if found[comment] == count}
         missing = [rule for rules in new for rule in rules if rule[1] not in kept]
-        common = _common_rules(self.addresses, spares_listeners=True)
+        common = _common_rules(self._addresses, spares_listeners=True)
         with suppress(FileNotFoundError):  # a chain is missing, or the kernel cannot look for sockets
             return bool(kept) and self._table.change_rules(found.keys() - kept, [*missing, *common])
         return False
