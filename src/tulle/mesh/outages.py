@@ -51,11 +51,6 @@ class Kept(Generic[V]):
         self.values[host] = value
         self._until[host] = now + self._seconds
 
-    def renew(self, host: PeerName, now: float) -> None:
-        """Restart the timer, if there is a value for this host."""
-        if host in self._until:
-            self._until[host] = now + self._seconds
-
     def drop(self, host: PeerName) -> V | None:
         """Remove a host, and return its value."""
         self._until.pop(host, None)

@@ -222,7 +222,8 @@ def test_removing_leaves_nothing(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     index = node.host.inside(lambda: socket.if_nametoindex(f"{BRIDGE}-vx"))
     assert node.host.inside(lambda: attached(index, Direction.EGRESS)) is not None
-    node.host.inside(lambda: asyncio.run(node.path.remove()))
+    node.host.inside(node.path.close)
+    node.host.inside(lambda: asyncio.run(remove_device(BRIDGE)))
     node.host.inside(lambda: asyncio.run(remove_device(BRIDGE)))
     links = node.host.run("ip", "-o", "link").stdout
     assert f"{BRIDGE}-vx" not in links

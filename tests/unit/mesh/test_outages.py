@@ -32,7 +32,6 @@ def test_a_returning_neighbour_is_removed_from_the_recent_ones() -> None:
     recent.put(ONE, HOP, 10.0)
     recent.drop(ONE)
     recent.drop(TWO)
-    recent.renew(ONE, 11.0)
     assert recent.values == {}
     assert recent.next_deadline() == math.inf
 

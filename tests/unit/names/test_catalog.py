@@ -87,7 +87,7 @@ def test_dns_published_ports_and_traefik_choose_the_same_replicas(
 
     catalog = Catalog(directory)
     assert len(catalog.named(WEB)) == len(replicas)
-    assert {record.ip for record in catalog.backends(WEB)} == expected
+    assert {record.ip for record in catalog.serving(catalog.named(WEB))} == expected
     (port,) = services(directory, DOMAIN, {}, (), [PublishedPort("tcp", 80, "web", 80)], bool).values()
     assert {backend.address for backend in port.targets} == expected
     servers = served_configuration(told, catalog)["http"]["services"]["web"]["loadbalancer"]["servers"]

@@ -170,9 +170,6 @@ class Reconciler:
         self._parts.append(part)
         self._check.request()
 
-    def remove(self, part: Part) -> None:
-        self._parts.remove(part)
-
     def start(self) -> None:
         groups = (LINKS, PROGRAMS, ADDRESSES, IPV6_ADDRESSES, RULES, IPV6_RULES, SETTINGS)
         links = Notifications(ROUTING, groups, self._kernel_changed, self._check.request, LATER)

@@ -153,10 +153,6 @@ class UserSpacePath:
         """Remove the TAP device, because the daemon forwards all frames."""
         self.tap.close()
 
-    async def remove(self) -> None:
-        """The same as ``close``: there is nothing else."""
-        self.close()
-
 
 DataPath = KernelPath | UserSpacePath
 
