@@ -216,17 +216,18 @@ def test_hosts_that_shared_a_service_keep_it_after_the_upgrade(
             second.docker("stop", "single-db-1")
             first.host.stop()
         first.host.relaunch()
-        start_db(first, "later")
-        wait_owners([first], "later", first)
+        lab.wait_connected(lab.hosts)
+        wait_served_by([first], "later", second)
+        assert f"{REFUSED} {second.host.short}" in try_db(first, "later").stderr
         second.host.stop()
     second.host.relaunch()
-    wait_owners(both, "single", second)
-    assert REFUSED in try_db(first, "single").stderr
-    for project in ("shared", "later"):
-        wait_owners(both, project, first, second)
-        for engine in both:
-            start_db(engine, project)
-        wait_served_by([first], project, first, second)
+    for project in ("single", "later"):
+        wait_owners(both, project, second)
+        assert REFUSED in try_db(first, project).stderr
+    wait_owners(both, "shared", first, second)
+    for engine in both:
+        start_db(engine, "shared")
+    wait_served_by([first], "shared", first, second)
     wait_until(lambda: "the service db of shared also runs on" in first.host.view("status"))
 
 

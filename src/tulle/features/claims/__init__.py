@@ -11,5 +11,6 @@ more likely to have the data (``resources/containers/claims.py``).
 
 - ``subjects``: what a container claims. ``ledger``: who owns it.
 - ``own_claims``: makes, ages and ends this host's claims. ``takeover``: the command that moves them.
+- ``unclaimed_data``: tells other hosts about data that has no claim yet.
 - ``refusals``, ``second_copies``: what happens to other hosts' containers.
 """

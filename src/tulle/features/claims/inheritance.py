@@ -36,6 +36,7 @@ class Inheritance:
         self._core, self._node, self._ledger, self._timers = core, core.runner.node, ledger, timers
         self._clones = {PeerName(int(record.key)) for record in core.records if CLONES.describes(record)}
         self._about_own_data: set[tuple[PeerName, Subject]] = set()
+        self._unexamined: set[Subject] = set()  # their claims have changed since the last complete pass
 
     @property
     def waits(self) -> bool:
@@ -45,17 +46,19 @@ class Inheritance:
     async def reconcile(self, containers: Mapping[Subject, Mapping[str, ContainerInfo]]) -> None:
         """``containers`` are this host's, by subject and ID."""
         hosts, examined = self._node.hosts, self._ledger.examined
+        self._unexamined |= self._ledger.changed_subjects()
+        subjects = {*self._unexamined, *containers, *(subject for _, subject in self._about_own_data)}
         foreign = {
             (claim.host, subject): claim
-            for subject, claims in self._ledger.all().items()
-            for claim in claims
+            for subject in subjects
+            for claim in self._ledger.claims(subject)
             if claim.host != hosts.me and claim.kind is ClaimKind.DATA
         }
-        examined.intersection_update(foreign)
         due = [  # a disk may have been mounted since the first look
             (host, subject)
             for host, subject in foreign
-            if (host, subject) not in examined or (subject in containers and not hosts.is_connected(host))
+            if host not in examined.get(subject, ())
+            or (subject in containers and not hosts.is_connected(host))
         ]
         if due:
             self._about_own_data |= await asyncio.to_thread(
@@ -69,7 +72,11 @@ class Inheritance:
         }
         for key in self._about_own_data:
             self._inherit(foreign[key])
-        examined.update(due)
+        for subject in subjects:
+            examined.pop(subject, None)
+        for host, subject in foreign:
+            examined.setdefault(subject, set()).add(host)
+        self._unexamined.clear()
 
     def _inherit(self, claim: Claim) -> None:
         subject, channel = Subject.of(claim), self._node.containers

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.containers.inventory import ContainerInfo, RunState
 from tulle.core.core import Core
 from tulle.errors import UserError
 from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.own_claims import OwnClaims
-from tulle.features.claims.subjects import data_subject
+from tulle.features.claims.subjects import data_holders, data_subject
 from tulle.host.concurrency.checks import Check
 from tulle.host.containers import netns_lookup
 from tulle.host.containers.inbound_block import set_blocked
@@ -39,10 +39,19 @@ class SecondCopies:
 
     def owners_elsewhere(self, container: ContainerInfo) -> list[Claim]:
         """The claims that make a container a second copy."""
+        if container.network_of:
+            owner = self._inventory.network_owner(container)
+            if owner is None or data_subject(owner) is not None:  # then the owner's claim applies to both
+                return []
         subject = data_subject(container)
         if subject is None or container.id in self._own.upgraded:
             return []
         return self._ledger.owners_elsewhere(subject)
+
+    def is_cut_off(self, container: ContainerInfo) -> bool:
+        """Whether a running container, or a sidecar that clients reach through it, is a second copy."""
+        holders = data_holders(container, self._inventory)
+        return any(each.state is not RunState.STOPPED and self.owners_elsewhere(each) for each in holders)
 
     def update(self) -> None:
         """Follow a change of the claims or of the containers."""
@@ -57,10 +66,18 @@ class SecondCopies:
             {each.id: each for each in running if self.owners_elsewhere(each)},
         )
         for container_id in before.keys() ^ self._copies.keys():
-            self._refresh(container_id)
+            copy = self._copies.get(container_id) or before[container_id]
+            self._refresh(self._network_owner(copy).id)
+
+    def _network_owner(self, container: ContainerInfo) -> ContainerInfo:
+        return self._inventory.network_owner(container) or container
 
     def _namespaces(self, containers: list[ContainerInfo]) -> dict[str, Container]:
-        endpoints = (endpoint for each in containers for endpoint in self._inventory.endpoints_of(each))
+        endpoints = (
+            endpoint
+            for each in map(self._network_owner, containers)
+            for endpoint in self._inventory.endpoints_of(each)
+        )
         return {each.container.namespace: each.container for each in endpoints if each.container.reference}
 
     async def _reconcile(self) -> None:
@@ -80,9 +97,10 @@ class SecondCopies:
             if owners := self.owners_elsewhere(container):
                 service, project = container.labels.service, container.labels.project
                 hosts = some_of(self._ledger.host_names(owners))
+                cut_off = self._network_owner(container).shown if container.network_of else "it"
                 facts = (
                     f"{container.shown} is a second copy of the service {service} of {project}, whose data"
-                    f" is on {hosts}, so it has no DNS names and accepts no connections"
+                    f" is on {hosts}, so {cut_off} has no DNS names and accepts no connections"
                 )
                 remedy = (
                     f"run `docker compose up -d --scale {service}=0` here, which keeps its volumes; or, if"

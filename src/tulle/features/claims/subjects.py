@@ -5,7 +5,7 @@ from functools import lru_cache
 from pathlib import PurePath
 from typing import NamedTuple
 
-from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.host.containers.local_data import DataMount
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.containers.record import Claim, ClaimKind
@@ -72,6 +72,27 @@ def paths_of(container: ContainerInfo, subject: Subject) -> list[str]:
     return [mount.path for mount in container.data or ()]
 
 
+def mount_key(service: str, mount: DataMount) -> str:
+    """What identifies a mount of a project on all hosts. The path of a directory may differ between them."""
+    return mount.volume or f"{service}:{mount.target}"
+
+
+def mounts_by_key(container: ContainerInfo) -> dict[str, DataMount]:
+    """Its local data without anonymous volumes, which no container uses again after ``down``."""
+    lasting = (mount for mount in container.data or () if mount.is_named_volume or not mount.volume)
+    return {mount_key(container.labels.service, mount): mount for mount in lasting}
+
+
+def data_holders(container: ContainerInfo, inventory: Inventory) -> list[ContainerInfo]:
+    """The containers whose data decides whether this container may serve: itself, or else its sidecars.
+
+    Clients reach a sidecar (``network_mode: service:NAME``) by this container's names and addresses.
+    """
+    if data_subject(container) is not None:
+        return [container]
+    return list(filter(data_subject, inventory.sidecars_of(container)))
+
+
 def detail_of(container: ContainerInfo, subject: Subject) -> str:
     """For messages: the project's directory, or the mounts."""
     if subject.kind is ClaimKind.PROJECT:
@@ -91,7 +112,7 @@ def is_named_after_directory(container: ContainerInfo) -> bool:
     return name.lstrip("_-") == container.labels.project
 
 
-@lru_cache(maxsize=4096)  # each start of a container asks about all others
+@lru_cache(maxsize=4096)  # each start of a container asks about all unconnected ones
 def _chosen_name(project: str, service: str, container_name: str) -> str:
     """The ``container_name`` of a service; "" if Compose has called it PROJECT-SERVICE-NUMBER."""
     name = _DURING_UPDATE.sub("", container_name)

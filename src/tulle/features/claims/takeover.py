@@ -126,6 +126,12 @@ class Takeovers:
         if here := list(filter(is_meant, self._own.containers)):
             return here
         claimed = list(filter(is_meant, self._ledger.all()))
+        if not claimed and self._ledger.of_project(ClaimKind.UNCLAIMED, project):
+            raise UserError(
+                f"no host has claimed {service[:80]} of {project}, and this host has no container of it; run"
+                f" `docker compose create {service[:80]}` here first",
+                404,
+            )
         if not claimed:
             raise UserError(
                 f"no host has data of {service[:80]} of {project[:80]}; see `tulle project ls`", 404

@@ -35,6 +35,7 @@ class Subscriber(IntEnum):
     DNS_REDIRECTS = auto()
     DNS_PROBES = auto()
     DOCKER_INVENTORY = auto()
+    DOCKER_START_CHECK = auto()
     DOCKER_FORMER_ADDRESSES = auto()  # after the quarantine feature has read an address's former holder
     DOCKER_PORTS = auto()
     DOCKER_FINISHER = auto()

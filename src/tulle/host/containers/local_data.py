@@ -37,7 +37,11 @@ _SHARED_FILE_SYSTEMS = re.compile(
 _ROOTS = ("", "/proc/1/root")
 """Where the host's paths are. The daemon has its own /tmp under systemd, and its own root in a container."""
 _MAX_ENTRIES = 100
-"""Entries of a directory whose age is read."""
+"""Entries of a directory that are examined."""
+_PLACEHOLDERS = {".gitignore", ".gitkeep", ".keep"}
+"""Files that only make Git keep an empty directory."""
+_COPY_TIME = 10.0
+"""Seconds after the creation of a volume within which the engine has copied the image's files into it."""
 _CLOCK_STEP = 1.0
 """Seconds by which the time of a file may be rounded down."""
 _AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
@@ -45,11 +49,17 @@ _AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
 
 class DataMount(msgspec.Struct, frozen=True, omit_defaults=True):
     """A directory of the host that a container writes to. ``volume`` is its name, or "" for a bind mount.
-    ``target`` is its path in the container."""
+    ``target`` is its path in the container. ``is_empty``: it had no data when tulle first saw the
+    container."""
 
     path: str
     volume: str = ""
     target: str = ""
+    is_empty: bool = False
+
+    @property
+    def is_named_volume(self) -> bool:
+        return bool(self.volume) and not is_engine_id(self.volume)
 
 
 def volume_mount(volume: DataMount, driver: str, options: Mapping[str, str]) -> DataMount | None:
@@ -80,6 +90,37 @@ def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[D
     return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
 
 
+def has_data(mount: DataMount) -> bool:
+    """Whether a mount has a file, other than those that the engine copies from the image into a new volume.
+    True if that is not known."""
+    root, status = _find(mount.path)
+    if status is None:  # the engine creates a volume with the container, but a directory only at its start
+        return bool(mount.volume)
+    born = _birth_time(root + mount.path) if mount.volume else ()
+    created = born[0] + born[1] / 1e9 if born else 0.0
+    directories, count = [root + mount.path], 0
+    try:
+        for directory in directories:  # the list grows during the loop
+            with os.scandir(directory) as entries:
+                for entry in entries:
+                    if (count := count + 1) > _MAX_ENTRIES:
+                        return True
+                    if entry.is_dir(follow_symlinks=False):
+                        directories.append(entry.path)
+                    elif entry.name not in _PLACEHOLDERS and not _is_from_image(entry, created):
+                        return True
+    except OSError as error:
+        log.debug("the content of %s is not known: %s", mount.path, error)
+        return True
+    return False
+
+
+def _is_from_image(file: os.DirEntry[str], volume_created: float) -> bool:
+    """The copy keeps the modification time that the file has in the image."""
+    status = file.stat(follow_symlinks=False)
+    return status.st_mtime < volume_created - _CLOCK_STEP and status.st_ctime < volume_created + _COPY_TIME
+
+
 def has_files_before(mounts: Sequence[DataMount], moment: float) -> bool:
     """Whether a service had data before this time of the host's clock.
 
@@ -87,8 +128,8 @@ def has_files_before(mounts: Sequence[DataMount], moment: float) -> bool:
     nothing. If a service has named volumes, only they count. Otherwise none of its directories may be new.
     """
     moment -= _CLOCK_STEP
-    if named := [mount for mount in mounts if mount.volume and not is_engine_id(mount.volume)]:
-        return any(_has_entry_before(mount, moment) for mount in named)
+    if named := [mount for mount in mounts if mount.is_named_volume]:
+        return any(not mount.is_empty and _has_entry_before(mount, moment) for mount in named)
     older = [mount for mount in mounts if _has_entry_before(mount, moment)]
     others = (_find(mount.path)[1] for mount in mounts if not mount.volume and mount not in older)
     return bool(older) and all(status is not None and status.st_ctime < moment for status in others)

@@ -6,7 +6,7 @@ The first letter of an entry's key gives the type of its body. A body that this 
 and passed on, but not returned.
 """
 
-from collections.abc import Iterable, Set
+from collections.abc import Callable, Iterable, Set
 from typing import TypeVar
 
 import msgspec
@@ -36,8 +36,12 @@ class ContainersChannel(Replica):
         super().__init__(own.host)
         self.claims_generation = 0
         """Increases with every change of the claims."""
+        self.claim_listeners: list[Callable[[Claim], None]] = []
+        """They get each claim that has begun, changed or ended, and must not write."""
         self._ephemeral: Set[PeerName] = frozenset()
         self._claims: dict[tuple[PeerName, str], Claim] = {}
+        self._project_claims: dict[ClaimKind, dict[str, set[tuple[PeerName, str]]]] = {}
+        """The keys of ``_claims``, by kind and project."""
         self._decoded: dict[PeerName, dict[str, ContainerRecord | None]] = {}
         """The containers that were read since their last change. Keeping all would take much memory."""
         self._by_project: dict[str, set[tuple[PeerName, str]]] = {}  # the hosts and keys of its containers
@@ -92,10 +96,10 @@ class ContainersChannel(Replica):
 
     def claims(self, kind: ClaimKind, project: str | None = None) -> list[Claim]:
         """The claims of all hosts: the highest generation first, then the lowest peer ID."""
+        by_project = self._project_claims.get(kind, {})
+        groups = by_project.values() if project is None else [by_project.get(project, set())]
         found = (
-            claim
-            for claim in self._claims.values()
-            if claim.kind is kind and project in (None, claim.project) and claim.host not in self._ephemeral
+            self._claims[host, key] for keys in groups for host, key in keys if host not in self._ephemeral
         )
         return sorted(found, key=lambda claim: (-claim.generation, claim.host, claim.project, claim.subject))
 
@@ -125,9 +129,9 @@ class ContainersChannel(Replica):
     def set_ephemeral(self, hosts: Set[PeerName]) -> None:
         """Ignore the claims of these hosts: they may vanish at any time, and must not block other hosts."""
         changed, self._ephemeral = hosts ^ self._ephemeral, hosts
-        if any(host in changed for host, _ in self._claims):
+        for claim in [claim for claim in self._claims.values() if claim.host in changed] if changed else ():
             self.generation += 1
-            self.claims_generation += 1
+            self._claim_changed(claim)
 
     # -- inside ----------------------------------------------------------------------------------------------
 
@@ -151,9 +155,19 @@ class ContainersChannel(Replica):
             before = self._claims.pop((host, key), None)
             if (claim := _decode_claim(host, key, body)) is not None:
                 self._claims[host, key] = claim
-            if claim != before:
-                self.claims_generation += 1
+            if claim != before and (changed := claim or before) is not None:
+                by_project = self._project_claims.setdefault(changed.kind, {})
+                keys = by_project.setdefault(changed.project, set())
+                (keys.remove if claim is None else keys.add)((host, key))
+                if not keys:
+                    del by_project[changed.project]
+                self._claim_changed(changed)
                 self.save_now()
+
+    def _claim_changed(self, claim: Claim) -> None:
+        self.claims_generation += 1
+        for listener in self.claim_listeners:
+            listener(claim)
 
     def _index(self, host: PeerName, key: str, old_body: bytes, body: bytes) -> None:
         before, after = (_decode(host, each, ContainerRecord) for each in (old_body, body))

@@ -111,6 +111,8 @@ class ClaimKind(StrEnum):
     """The project's name itself; there is no subject."""
     PORT = "port"
     """The subject is a published port, such as "443/tcp"."""
+    UNCLAIMED = "unclaimed"
+    """The subject is a mount with data that no host has claimed. It owns nothing, but stops empty copies."""
 
 
 class Location(msgspec.Struct, frozen=True):
@@ -141,6 +143,8 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What the kind needs to know, or to tell users, such as a mount or a directory."""
     locations: tuple[Location, ...] = ()
     """The directories with which it ends."""
+    mounts: tuple[str, ...] = ()
+    """Its service's mounts, as the subjects of UNCLAIMED claims, which it ends."""
     has_older_data: bool = False
     """The data existed before the container that made the claim, so it is not a new, empty copy."""
     tenure: int = 0

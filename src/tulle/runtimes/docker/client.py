@@ -227,6 +227,12 @@ class Volume(msgspec.Struct, frozen=True, rename="pascal"):
     driver: str = ""
     mountpoint: str = ""
     options: dict[str, str] | None = None
+    name: str = ""
+    labels: dict[str, str] | None = None
+
+
+class _Volumes(msgspec.Struct, frozen=True, rename="pascal"):
+    volumes: list[Volume] | None = None
 
 
 class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
@@ -401,6 +407,11 @@ class DockerClient:
     async def find_volume(self, name: str) -> Volume | None:
         """None if there is no such volume."""
         return await unless_missing(self.get(f"/volumes/{quote(name, safe='')}", Volume))
+
+    async def local_volumes(self, label: str) -> list[Volume]:
+        """The volumes of the driver "local" that have a label."""
+        filters = json.dumps({"driver": ["local"], "label": [label]})
+        return (await self.get("/volumes", _Volumes, {"filters": filters})).volumes or []
 
     async def info(self) -> Info:
         """This is slow, above all on a swarm manager whose leader is unreachable."""

@@ -11,7 +11,7 @@ from lab.power import RebootableHost
 from lab.released import released_source
 from stress.operations.cluster import Cluster
 from stress.operations.history import ONLY_RELEASE
-from stress.operations.hurried.workloads import bystander_file, project_file
+from stress.operations.hurried.workloads import bridge_file, bystander_file, project_file
 from stress.operations.workloads import HOSTS
 
 LATECOMER = HOSTS[-1]
@@ -88,6 +88,8 @@ class HurriedCluster(Cluster):
             return host not in self.members and not self.has_fault and not self.removed
         if verb == "remove":
             return len(self.present) == len(HOSTS) and not self.has_fault
+        if verb == "on-bridge":  # tulle does not watch Podman's bridges
+            return host in self.present and not self.has_fault and not self.has_podman(host)
         if verb == "claim":
             return host in set(self.present) - self.without_daemon and ONLY_RELEASE not in self.variants
         return host in self.present
@@ -99,6 +101,9 @@ class HurriedCluster(Cluster):
                 self.compose(host, project, project_file(version), *arguments)
             case ["bystander", project]:
                 self.compose(host, project, bystander_file(project, host), "up", "-d")
+            case ["on-bridge", project]:
+                self.compose(host, project, bridge_file(), "up")
+                self.compose(host, project, bridge_file(), "down")
             case ["claim", project]:
                 self.engines[host].host.tulle("project", "claim", project, "db")
             case ["join"]:

@@ -8,7 +8,7 @@ from stress.operations.hurried.cluster import LATECOMER, HurriedCluster
 from stress.operations.hurried.model import HurriedModel
 from stress.operations.hurried.workloads import BYSTANDERS, PRODUCTION, STAGING
 
-_HABITS = ("same-file", "staging", "bystanders", "removal", "moves", "faults")
+_HABITS = ("same-file", "staging", "bystanders", "removal", "moves", "faults", "bridge")
 
 
 class HurriedGenerator(Generator):
@@ -45,6 +45,8 @@ class HurriedGenerator(Generator):
         yield 6, up
         if "same-file" in self._habits:  # as Ansible does
             yield 3, CONCURRENTLY.join(f"{self._file(each, project)} up -d" for each in hosts)
+        if "bridge" in self._habits and self._model.is_new(project):
+            yield 20, f"{host} on-bridge {project}"
         if owner in hosts:
             yield 2, self._up(owner, project)
         if any((one.host, one.project) == (host, project) for one in self._model.containers):

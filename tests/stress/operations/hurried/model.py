@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from stress.operations.containers import Container
 from stress.operations.hurried.cluster import HurriedCluster
-from stress.operations.hurried.workloads import PROJECTS
+from stress.operations.hurried.workloads import OLD_ROW, PROJECTS
 from stress.operations.model import Model
 
 PORT_KEPT = 60.0
@@ -24,6 +24,8 @@ class Database:
     """The hosts that could have heard of the last change of the owner."""
     is_moved: bool = False
     """A command has chosen the owner, so a first start in a partition does not compete with it."""
+    is_unclaimed: bool = False
+    """The owner has run it only on a bridge."""
     holders: set[str] = field(default_factory=set)
     """The hosts that have run it, and still have the volume."""
     rows: set[str] = field(default_factory=set)
@@ -31,6 +33,7 @@ class Database:
 
     def give_to(self, owner: str, informed: set[str], is_moved: bool = False) -> None:
         self.owner, self.informed, self.is_moved, self.rows = owner, informed, is_moved, set()
+        self.is_unclaimed = False
 
 
 class HurriedModel(Model):
@@ -60,6 +63,7 @@ class HurriedModel(Model):
         for project, database in self.databases.items():
             for host in {container.host for container in self.running(project, "db")}:
                 database.holders.add(host)
+                database.is_unclaimed &= host != database.owner
                 is_unaware = host not in database.informed | self._returned
                 if database.owner and is_unaware and not database.is_moved:
                     database.give_to("", set())
@@ -106,6 +110,10 @@ class HurriedModel(Model):
                 self.databases[project].holders.discard(host)
                 if self.databases[project].owner in (host, ""):
                     self.databases[project].give_to("", {host})
+            case ["on-bridge", project]:
+                database = self.databases[project]
+                database.give_to(host, {host})
+                database.holders, database.rows, database.is_unclaimed = {host}, {OLD_ROW}, True
             case ["claim", project]:
                 self.databases[project].give_to(host, {host}, is_moved=True)
                 self.databases[project].holders.add(host)
@@ -119,6 +127,13 @@ class HurriedModel(Model):
                         database.give_to("", set(self.cluster.present))
                 if all(web.host == host for web in self.running(self.port_owner, "web")):
                     self.port_owner = ""
+
+    def is_new(self, project: str) -> bool:
+        """Whether no host has a database of a project, and all know that."""
+        database = self.databases[project]
+        has_containers = any((one.project, one.service) == (project, "db") for one in self.containers)
+        is_known = database.informed >= set(self.cluster.present)
+        return is_known and not (database.owner or database.holders or has_containers)
 
     def has_returned(self, host: str) -> bool:
         """Whether a host was removed, and has not been in contact with all others since."""

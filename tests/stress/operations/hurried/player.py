@@ -14,7 +14,7 @@ from stress.operations.player import Player
 
 GRACE = 5.0
 """Seconds after hosts have reconnected for which a copy that could not know of the claim may serve."""
-_SPREADS = re.compile(r" (heal|returns|join|remove|claim|daemon start|reboot|engine|down -v)\b| & ")
+_SPREADS = re.compile(r" (heal|returns|join|remove|claim|on-bridge|daemon start|reboot|engine|down -v)\b| & ")
 """After these steps, hosts may have news for each other."""
 _REFUSED_DATABASE, _REFUSED_PORT = "has its data on", re.compile(r"port 8001\S* .*project")
 
@@ -38,8 +38,10 @@ class HurriedPlayer(Player):
             return ""
         if verb == "claim":  # a user who moves a database knows where it is
             database = self.model.databases[words[0]]
-            if not database.owner or host not in database.informed:
+            if not database.owner or database.is_unclaimed or host not in database.informed:
                 return ""
+        if verb == "on-bridge" and not self.model.is_new(words[0]):
+            return ""
         if not (error := super()._error_of(command)):
             self.model.note_success(command)
         return error

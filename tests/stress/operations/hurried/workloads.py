@@ -7,6 +7,7 @@ from stress.operations.workloads import HOSTS, IMAGE
 PRODUCTION, STAGING = PROJECTS = "shop", "staging"
 PUBLISHED_PORT = 8001
 ROWS = "/data/rows"
+OLD_ROW = "from-the-bridge"
 BYSTANDERS = "wiki", "hub"
 """Projects without tulle networks: on a bridge with ``ports``, and also on a macvlan network."""
 WIKI_PORT = 8101
@@ -30,6 +31,12 @@ def project_file(version: str) -> str:
             "networks": {"default": {"driver": "tulle"}},
         }
     )
+
+
+def bridge_file() -> str:
+    """The database before its project came to tulle. It stores one row, and exits."""
+    db = {"image": IMAGE, "command": ["sh", "-c", f"echo {OLD_ROW} >{ROWS}"], "volumes": ["data:/data"]}
+    return json.dumps({"services": {"db": db | {"network_mode": "bridge"}}, "volumes": {"data": {}}})
 
 
 def lan_address(host: str) -> str:

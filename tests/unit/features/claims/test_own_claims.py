@@ -39,6 +39,7 @@ class Site:
         data.mkdir()
         self.rig, self.data, self.passes = RecordsRig(), data, 0
         self.rig.node.hosts = MagicMock(me=ME)
+        self.rig.node.networks = None
         self.rig.node.hosts.__getitem__.return_value.name = "h2"
         self.ledger, self.tasks = Ledger(self.rig.node), list[asyncio.Task[None]]()
         self.rig.runner.spawn = lambda work: self.tasks.append(asyncio.create_task(work))

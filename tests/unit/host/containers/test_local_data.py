@@ -1,5 +1,6 @@
 """Which mounts are local data, and when that data is gone."""
 
+import os
 import shutil
 import time
 from pathlib import Path
@@ -10,6 +11,7 @@ from msgspec import structs
 from tulle.host.containers import local_data as module
 from tulle.host.containers.local_data import (
     DataMount,
+    has_data,
     has_files_before,
     is_deleted,
     local_data,
@@ -91,3 +93,18 @@ def test_data_on_a_disk_that_is_not_mounted_is_not_deleted(tmp_path: Path) -> No
     shutil.rmtree(tmp_path / "data")
     assert is_deleted(location)
     assert not is_deleted(structs.replace(location, mount_point=str(tmp_path)))
+
+
+def test_placeholders_and_the_files_of_an_image_are_no_data(tmp_path: Path) -> None:
+    directory, volume = DataMount(str(tmp_path)), DataMount(str(tmp_path), "shop_data")
+    (tmp_path / "deep").mkdir()
+    (tmp_path / ".gitkeep").touch()
+    assert not has_data(directory)
+    assert not has_data(DataMount(str(tmp_path / "missing")))
+    assert has_data(DataMount(str(tmp_path / "not visible"), "shop_data"))
+    (file := tmp_path / "deep" / "settings").touch()
+    assert has_data(volume)
+    os.utime(file, (1, 1))
+    assert has_data(directory)
+    has_birth_time = bool(locate(str(tmp_path)).fingerprint)
+    assert has_data(volume) is not has_birth_time

@@ -3,7 +3,7 @@
 Docker does not tell a driver which container joins a network, and ``inspect`` blocks while that container
 starts. But by ``Join``, Docker has stored the endpoint under the container's name, and lists it with the
 network (``createEndpoint`` in moby 28's libnetwork/network.go). That takes a request, which is only made
-while this host has a container that would be refused, or that is not described yet.
+while this host has a container without endpoints that would be refused, or that is not described yet.
 
 A container that cannot be identified is never refused. That is the case while Docker itself starts, because
 its API is silent until it has started the containers with a restart policy.
@@ -17,6 +17,7 @@ import msgspec
 
 from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime
 from tulle.errors import UserError
+from tulle.networks.endpoints import Change
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.addresses.requester import BOOT_TIMEOUT, TIMEOUT
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import EndpointReference
@@ -46,10 +47,30 @@ class StartCheck:
         or "". ``is_connected``: whether the engine's events are being received."""
         self._engine, self._inventory, self._describe = engine, inventory, describe
         self._refusal, self._is_connected = refusal, is_connected
+        self._unconnected = {container.id for container in inventory}
+        """The IDs of the containers that may be starting. ``check`` drops those that have endpoints."""
+        inventory.listeners.append(self._container_changed)
+
+    def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
+        if after is not None:
+            self._unconnected.add(after.id)
+        elif before is not None:
+            self._unconnected.discard(before.id)
+
+    def endpoint_changed(self, change: Change) -> None:
+        if change.before and not change.after and (container := self._inventory.of(change.before)):
+            self._unconnected.add(container.id)
 
     async def check(self, request: EndpointReference) -> None:
         """Raise UserError if the container that joins with this endpoint must not start."""
-        if not any(map(self._may_be_refused, self._inventory)):
+        candidates = [
+            container
+            for container in filter(None, map(self._inventory.get, self._unconnected))
+            if container.runtime is Runtime.DOCKER
+            and not (container.is_described and self._inventory.endpoints_of(container))
+        ]
+        self._unconnected = {container.id for container in candidates}
+        if all(container.is_described and not self._refusal(container) for container in candidates):
             return
         container = await self.identify(request)
         if container is not None and (reason := self._refusal(container)):
@@ -63,11 +84,6 @@ class StartCheck:
         except (UserError, TimeoutError) as error:
             log.info("a container starts without checks, because it is not identified: %r", error)
             return None
-
-    def _may_be_refused(self, container: ContainerInfo) -> bool:
-        if container.runtime is not Runtime.DOCKER:
-            return False
-        return not container.is_described or bool(self._refusal(container))
 
     async def _identify(self, request: EndpointReference) -> ContainerInfo | None:
         network = await self._engine.get(f"/networks/{request.network_id}", _Network)
