@@ -15,7 +15,7 @@ from tulle.features.discovery.replicas import unintended_replicas
 from tulle.features.labels.feature import check_labels
 from tulle.features.policy.effective_rules import OPEN, UNDECIDED, Access, Decision, decide
 from tulle.features.policy.store import NOTHING, StoredPolicy
-from tulle.features.published_ports.labels import desired_backend
+from tulle.features.published_ports.desired_backend import desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.features.traefik.http_backends import desired_http_backend
 from tulle.host.containers.local_data import DataMount

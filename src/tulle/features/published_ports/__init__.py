@@ -8,7 +8,7 @@ already uses is not taken over. A *draining* backend gets no new connections, bu
 
 - Commands and reports: ``routes``, ``settings``, ``port_status``, ``reports``; ``feature`` connects the
   parts.
-- Backends: ``ownership``, ``backend_flows``, ``local_servers``.
+- Backends: ``desired_backend``, ``ownership``, ``backend_flows``, ``local_servers``.
 - Warnings about addresses: ``unowned_addresses``, ``unrestricted_host``.
 - Docker's own ``ports``: ``docker_ports``, ``docker_firewall``.
 """

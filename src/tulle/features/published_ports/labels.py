@@ -7,7 +7,7 @@ on several networks must therefore choose the network that its replicas use (``P
 """
 
 import logging
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Sequence, Set
 from typing import NamedTuple
 
 from msgspec import structs
@@ -15,31 +15,18 @@ from msgspec import structs
 from tulle.core.containers import Containers
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.dns.views import belongs_to
-from tulle.errors import UserError
+from tulle.features.published_ports.desired_backend import DesiredBackend, desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
-from tulle.names.catalog import Catalog, Record
-from tulle.names.short_names import some_of
+from tulle.names.catalog import Record
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort, SettingsChannel
 from tulle.resources.containers.dns_records import project_label, relative_name
 from tulle.resources.containers.record import BackendPort, ContainerRecord
-from tulle.resources.port_claims import Claim, claim_name, claims_for, name_of, port_of, queued
-from tulle.resources.port_forms import LABEL, parts_outside, ports_in_label
-from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+from tulle.resources.port_claims import Claim, claim_name, queued
+from tulle.resources.port_forms import LABEL
+from tulle.resources.unapplied import Unapplied, label_of
 
 log = logging.getLogger(__name__)
-
-
-class DesiredBackend(NamedTuple):
-    """The ``claims``, not yet queued, that a container has at its ``endpoint``; and what was left out.
-
-    ``moves_from``: the endpoint whose places in the ports' queues it takes over.
-    """
-
-    endpoint: Endpoint | None = None
-    claims: Sequence[Claim] = ()
-    unapplied: Sequence[Unapplied] = ()
-    moves_from: Endpoint | None = None
 
 
 class _Rank(NamedTuple):
@@ -49,64 +36,6 @@ class _Rank(NamedTuple):
     is_foreign: bool
     """The network is not its Compose project's. That loses a tie, so replicas follow a moved claim."""
     name: str
-
-
-def desired_backend(
-    container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts, is_old: bool = False
-) -> DesiredBackend:
-    """What the label of a container asks for. The first endpoint that is not internal gets the clients.
-
-    ``is_old``: the container is from before the upgrade to 0.16, so it keeps exactly the ports that it had.
-    """
-    labels, subject = container.labels, label_of(LABEL, container.shown)
-    if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
-        return DesiredBackend()
-    if labels.inherited.get(LABEL, "").strip():
-        reason = "is ignored: it is inherited from the image"
-        remedy = "set another value on the container (an empty one for no port), or use `tulle port add`"
-        return DesiredBackend(unapplied=[Unapplied(subject, reason, remedy)])
-    text, unapplied = labels.own.get(LABEL, "").strip(), []
-    try:
-        text = text if is_old else ports_in_label(text)
-        if not text:
-            return DesiredBackend()
-        claims = claims_for(text, labels.service or container.name)
-    except UserError as error:
-        reason, remedy = f"publishes no port: {error}", f"correct the label, and {RECREATE}"
-        return DesiredBackend(unapplied=[Unapplied(subject, reason, remedy)])
-    endpoint = next((endpoint for endpoint in endpoints if not endpoint.network.internal), None)
-    if endpoint is None:
-        reason = "publishes no port, because all its networks are internal"
-        return DesiredBackend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
-    try:
-        ports_in_label(text)
-    except UserError as error:  # only for an old container
-        reason = f"opens a port to everybody, and is refused for new containers: {error}"
-        unapplied.append(Unapplied(subject, reason, f"then {RECREATE}"))
-    closed = [
-        str(port) for _, _, port, _ in claims if list(parts_outside(port, open_ports.closed())) != [port]
-    ]
-    if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
-        reason = f"names {some_of(closed)}, which this host does not open"
-        remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
-        unapplied.append(Unapplied(subject, reason, remedy))
-    return DesiredBackend(endpoint, claims, tuple(unapplied))
-
-
-def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, domain: str) -> list[Unapplied]:
-    """The ports that `tulle port add` has given to a name that no container has, healthy or not."""
-    found = []
-    for setting in settings:
-        name, port = name_of(setting), port_of(setting)
-        if not catalog.named(f"{name}.{domain}"):
-            reason = f"has no backend, because no running container is called {name}"
-            remedy = "start one, or bring its host back if that is unreachable"
-            if "." not in name:
-                reason += " on the shared network"
-                remedy += "; for another network, add the port with --network"
-            remedy += f". Only if the port is no longer needed, run `tulle port rm {port}`"
-            found.append(Unapplied(f"port {port}", reason, remedy))
-    return found
 
 
 class PublishLabels:

@@ -1,17 +1,19 @@
 """Adds and removes the cluster settings behind ``tulle port add`` and ``tulle port rm``."""
 
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
 from tulle.features.published_ports.planner import PortPlanner
 from tulle.features.published_ports.port_status import MAX_PORTS, Cause
+from tulle.names.catalog import Catalog
 from tulle.names.hostname import is_under
 from tulle.names.short_names import some_of
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
 from tulle.resources.port_claims import name_of, port_of
 from tulle.resources.port_forms import LABEL, Port, parts_outside
+from tulle.resources.unapplied import Unapplied
 
 
 class PortSettings:
@@ -106,3 +108,19 @@ class PortSettings:
         if any(port_of(setting).overlaps(port) for setting in self._settings()):
             return f"run `tulle port rm {port}`"
         return f"recreate its containers without the label {LABEL}"
+
+
+def without_containers(settings: Iterable[PublishedPort], catalog: Catalog, domain: str) -> list[Unapplied]:
+    """The ports that `tulle port add` has given to a name that no container has, healthy or not."""
+    found = []
+    for setting in settings:
+        name, port = name_of(setting), port_of(setting)
+        if not catalog.named(f"{name}.{domain}"):
+            reason = f"has no backend, because no running container is called {name}"
+            remedy = "start one, or bring its host back if that is unreachable"
+            if "." not in name:
+                reason += " on the shared network"
+                remedy += "; for another network, add the port with --network"
+            remedy += f". Only if the port is no longer needed, run `tulle port rm {port}`"
+            found.append(Unapplied(f"port {port}", reason, remedy))
+    return found

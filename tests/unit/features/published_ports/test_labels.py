@@ -5,7 +5,7 @@ from ipaddress import IPv4Interface
 import pytest
 
 from tulle.core.containers.inventory import ContainerInfo, Runtime
-from tulle.features.published_ports.labels import DesiredBackend, desired_backend
+from tulle.features.published_ports.desired_backend import DesiredBackend, desired_backend
 from tulle.features.published_ports.port_status import OpenPorts
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import SHARED
