@@ -17,6 +17,7 @@ from ipaddress import IPv4Address, IPv6Address
 from tulle.host.concurrency.tasks import uncancelled
 from tulle.host.dns.container_resolvers import ALWAYS, Resolvers, Servers, are_podman_defaults, read_servers
 from tulle.host.dns.redirect_rules import PassTo, Scope
+from tulle.host.dns.suffix_filter import SuffixFilter
 from tulle.networks.endpoints import Container, Endpoint
 
 log = logging.getLogger(__name__)
@@ -35,9 +36,8 @@ def namespace_of(container: Container) -> str:
 class RedirectScope:
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
-        # ``Redirects`` sets these two if queries for external names can skip the daemon (the passthrough).
-        self.may_pass_through: Callable[[Container], bool] = lambda container: False
-        self.add_search_domains: Callable[[Iterable[bytes]], object] = lambda domains: None
+        self._may_pass_through: Callable[[Container], bool] = lambda container: False
+        self._suffix_filter: SuffixFilter | None = None
         self.needs_daemon: Callable[[Container, Servers], bool] = lambda container, resolvers: False
         """Whether these resolvers must not get the container's queries even while no daemon runs."""
         self._endpoints: dict[str, dict[str, Endpoint]] = {}
@@ -47,6 +47,10 @@ class RedirectScope:
         self._pending: dict[str, set[Server]] = {}
         """The unknown servers of the queries that wait."""
         self._reading = asyncio.Lock()
+
+    def use_filter(self, suffix_filter: SuffixFilter, may_pass_through: Callable[[Container], bool]) -> None:
+        """Let queries for external names skip the daemon (the passthrough), in the containers that may."""
+        self._suffix_filter, self._may_pass_through = suffix_filter, may_pass_through
 
     def put(self, endpoint: Endpoint) -> None:
         """An endpoint is new, or has changed."""
@@ -156,7 +160,8 @@ class RedirectScope:
                 continue  # its files cannot be read now, and no query waits for a decision
             scope = self._new_scope(namespace, resolvers, queried[namespace])
             if scope != self._scopes.get(namespace):
-                self.add_search_domains(scope.search)
+                if self._suffix_filter is not None:
+                    self._suffix_filter.add(scope.search)
                 self._scopes[namespace] = scope
                 changed.append(container)
         return changed
@@ -176,7 +181,7 @@ class RedirectScope:
         endpoints = list(self._endpoints[namespace].values())
         if resolvers is not None and self.needs_daemon(endpoints[0].container, resolvers):
             return PassTo.NEVER
-        if resolvers is None or not self.may_pass_through(endpoints[0].container):
+        if resolvers is None or not self._may_pass_through(endpoints[0].container):
             return PassTo.NONE
         if all(endpoint.engine.moves_interface for endpoint in endpoints):
             return PassTo.ALL
