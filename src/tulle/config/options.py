@@ -310,7 +310,7 @@ def closed_listeners(options: LaunchOptions) -> list[FlagError]:
             " or add --insecure-listeners"
         )
         closed.append(FlagError("http_addr", text))
-    is_on_tcp = not options.no_proxy and any(isinstance(one, TcpAddress) for one in options.proxy_listen)
+    is_on_tcp = not options.no_proxy and any(isinstance(each, TcpAddress) for each in options.proxy_listen)
     if is_on_tcp and options.has_tls_options and not (options.tlscacert or options.may_admit_anybody):
         text = "every TCP client would be root; add --tlsverify and --tlscacert, or --insecure-listeners"
         closed.append(FlagError("proxy_listen", text))

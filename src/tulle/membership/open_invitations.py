@@ -166,9 +166,8 @@ class OpenInvitations:
         ends = {}
         for public, (statement_id, offer) in offers.items():
             if public not in self._received_at:
-                may_be_old = (
-                    offer.end and statement_id not in self.just_made
-                )  # a stored token may have no ``end``
+                # A stored token may have no ``end``.
+                may_be_old = offer.end and statement_id not in self.just_made
                 begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if may_be_old else now.wall
                 self._received_at[public] = max(begun, 0.0)
                 self._store.events.append(received_record(public, self._received_at[public]))

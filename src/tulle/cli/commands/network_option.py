@@ -54,7 +54,8 @@ def network_with(session: Session, name: str, *, include_internal: bool) -> str:
 
     Raises UserError if several have it.
     """
-    networks = [one["name"] for one in isolated_networks(session) if include_internal or not one["internal"]]
+    isolated = isolated_networks(session)
+    networks = [network["name"] for network in isolated if include_internal or not network["internal"]]
     entries = (session.client.get_json("report")["DNS"] or {}).get("Entries", ()) if networks else ()
     live = (entry["Hostname"].lower() for entry in entries if not entry["Tombstone"])
     similar = [hostname for hostname in live if name.lower() in hostname]

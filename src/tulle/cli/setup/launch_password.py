@@ -72,7 +72,8 @@ def add_password(ctx: click.Context, flags: dict[str, Any], settings: str, foreg
             if name in os.environ:
                 raise click.UsageError(f"{name}: the password is empty; set one, or unset the variable", ctx)
     if "password" in flags and is_new_host(session):
-        origin = repr(file) if file else f"{settings}: {variable}" if settings else "the password's option"
+        without_file = f"{settings}: {variable}" if settings else "the password's option"
+        origin = repr(file) if file else without_file
         checked(partial(refuse_reference, origin=origin), str(flags["password"]), ctx)
     _report_lost_settings(ctx, session, flags, settings)
     note_mistakes(str(flags.get("password", "")))

@@ -35,9 +35,8 @@ async def _renumber(containers: AttachmentReconciler, endpoint: Endpoint) -> Non
     if mac is None:
         return
     try:
-        containers.networks.guard.protect(
-            replace(endpoint, mac=mac)
-        )  # its host-side veth accepts only the new MAC address now
+        # Its host-side veth accepts only the new MAC address now.
+        containers.networks.guard.protect(replace(endpoint, mac=mac))
         containers.networks.forget_macs(endpoint.mac, mac)
         await containers.veths.change_mac(endpoint, mac)
     except (UserError, OSError) as error:

@@ -365,9 +365,8 @@ class _Container:
         self._update_guard(former, None)
         link.reveal(self._inside)
         link.detach_arp_programs()
-        if not any(
-            route.is_default for route in self._routes()
-        ):  # the default route left with the tulle link
+        # The default route may have left with the tulle link.
+        if not any(route.is_default for route in self._routes()):
             self._inside.send([netlink.main_default_route(link.ifindex, link.gateway)])
         filters.detach(link.ifindex, Direction.INGRESS, filters.HANDLE)
 

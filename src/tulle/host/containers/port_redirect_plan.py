@@ -57,9 +57,7 @@ class Sandbox(msgspec.Struct, frozen=True):
     # The interface on docker_gwbridge:
     gwbridge_name: str = ""
     gwbridge_mtu: int = 0
-    gwbridge_routes: tuple[
-        Route, ...
-    ] = ()  # those with a gateway, in any table, unless the address is hidden
+    gwbridge_routes: tuple[Route, ...] = ()  # with a gateway, in any table; none if the address is hidden
     has_arp_programs: bool = False
     has_dnat: bool = False
     can_disable_rp_filter: bool = False  # only if ``all`` is off, because the higher of both values applies

@@ -49,7 +49,8 @@ def _is_of_service(state_dir: str) -> bool:
         return False
     # TULLE_STATE_DIR=PATH, or --state-dir PATH among the options.
     setting = re.compile(rf"""state[-_]dir[=\s"']+{re.escape(state_dir)}/*(?![^\s"'])""", re.IGNORECASE)
-    return any(setting.search(os.fsdecode(b"%s=%s" % (one.name, one.value))) for one in assignments(settings))
+    lines = (b"%s=%s" % (assignment.name, assignment.value) for assignment in assignments(settings))
+    return any(setting.search(os.fsdecode(line)) for line in lines)
 
 
 def read(path: Path) -> bytes:

@@ -156,9 +156,8 @@ class HostKeySession:
         is_older = len(start) > _HIGHEST and start[_HIGHEST] < VERSION
         has_no_password = len(start) > _FLAG and start[_FLAG] != 1
         if is_older and not (self._allows_weave_net or is_other_protocol or has_no_password):
-            if (
-                len(start) > _FLAG
-            ):  # until then, it may be a host without a password, which gets another error
+            # Until then, it may be a host without a password, which gets another error.
+            if len(start) > _FLAG:
                 raise BadMessage(WEAVE_NET_REFUSED)
         elif is_other_protocol or is_older or has_no_password:
             self._use_version_2()

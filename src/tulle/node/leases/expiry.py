@@ -87,9 +87,8 @@ class Expiry:
             elif verdict is not None or host.lease.ended:
                 self._sponsor.end(name)  # step 1
         if self._me == view.coordinator:
-            self._ipam.reclaim_blocks(
-                [name for name, verdict in agreed.items() if verdict.ended], now
-            )  # step 2
+            # Step 2.
+            self._ipam.reclaim_blocks([name for name, verdict in agreed.items() if verdict.ended], now)
             self._sponsor.adopt()  # take over the leases that former members sponsored
 
     def _report(self) -> Overdue:
