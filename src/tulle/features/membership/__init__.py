@@ -11,6 +11,8 @@ has the terms of the protocol.
 - ``members`` rotates the password and revokes hosts; ``invitations`` creates join tokens.
 - ``joining`` moves this host to another cluster, with ``readdressing``.
 - ``locking`` encrypts a cluster, with ``lock_channel``, ``peer_keys`` and ``encryption_record``.
+- ``inherited_options`` takes a new host's defaults from its cluster, with ``cluster_query`` and
+  ``late_inheritance``.
 - ``setup`` and ``differing_options`` report problems; ``early_bootstrap`` starts the IPAM bootstrap.
 - ``ephemeral`` has the daemon's part of ephemeral hosts.
 """

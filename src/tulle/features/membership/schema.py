@@ -26,8 +26,8 @@ class PasswordChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 class LockTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How to encrypt an unauthenticated cluster.
 
-    ``without``: peer IDs or host names of hosts that stay outside. ``trusted_subnets``: see the option of
-    ``launch``. ``force``: proceed even if other hosts would stay outside. ``preview``: change nothing.
+    ``without``: peer IDs or host names of hosts that stay outside. ``trusted_subnets``: as the daemon's
+    option. ``force``: proceed even if other hosts would stay outside. ``preview``: change nothing.
     ``expected``: the names of the members that the user has seen; None: all current hosts.
     """
 
