@@ -32,7 +32,7 @@ from tulle.host.nftables.expressions import (
     jump,
     match,
     meta,
-    prefix,
+    network_header,
     put,
     span,
     tracked_destination,
@@ -45,6 +45,7 @@ ADMITTED, MACHINES = "admitted", "machines"
 """The sets in the main table."""
 _MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
 _TCP_RESET = 0x04
+_IPV4_SOURCE = 96  # its offset in bits
 _NAT = 0x30
 """The status bits of connections with SNAT or DNAT."""
 _CHAINS = nft.Chain("chosen", "output", "nat", -110), nft.Chain("source", "postrouting", "nat", 98)
@@ -129,13 +130,16 @@ def rules(gateway: Gateway, dns_ports: Sequence[int], can_rewrite: bool) -> Iter
 
 
 def from_range(container_range: IPv4Network) -> Expression:
-    return match(field("ip", "saddr"), prefix(container_range))
+    """Match the source of IPv4 packets. For speed, the IP version is not tested, so IPv6 may match too."""
+    source = bits(network_header(_IPV4_SOURCE, 32), int(container_range.netmask))
+    return match(source, int(container_range.network_address))
 
 
 def _machine_rules(bridge: str, container_range: IPv4Network) -> Iterator[nft.Rule]:
     """Only replies count: other packets with such a source can be forged, or come from routed containers."""
     reply = [
         from_range(container_range),
+        match(meta("nfproto"), "ipv4"),
         match(meta("iifname"), any_of([bridge, "lo"]), "!="),
         IS_REPLY,
         match(bits(connection("status"), _NAT), 0),

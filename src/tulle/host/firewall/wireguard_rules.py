@@ -66,8 +66,8 @@ def wireguard_rules(device: str, mesh_port: int) -> list[Rule]:
 
 def source_port_rule(mesh_port: int) -> Rule:
     """Send WireGuard's messages from the mesh port."""
-    source = field("udp", "sport")
-    return "untracked", "WireGuard messages", [match(source, mesh_port + PORT_OFFSET), put(source, mesh_port)]
+    from_device = match(field("th", "sport"), mesh_port + PORT_OFFSET), match(meta("l4proto"), "udp")
+    return "untracked", "WireGuard messages", [*from_device, put(field("udp", "sport"), mesh_port)]
 
 
 def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:

@@ -12,15 +12,17 @@ meaning.
 
 from collections.abc import Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
-from itertools import takewhile
+from itertools import groupby, takewhile
 
-from tulle.host.nftables.expressions import ACCEPT, RETURN, Expression, field, goto, match
+from tulle.host.nftables.expressions import ACCEPT, RETURN, Expression, field, goto, match, transport
 from tulle.host.nftables.nft import Rule
 
 SUFFIX = "_rules"
-_MAX_PORT_GAP = 32
-"""Ports that are closer share one range, because a lookup in a set takes as long as about ten comparisons."""
-_ENDS = {"dport": "to", "sport": "from"}
+_MAX_SINGLE_PORTS = 3
+"""More ports with the same high byte are selected by that byte. The kernel inlines the comparison of a byte
+or a port (``nft_do_chain``); a range takes as long as ten of these, and a lookup in a set longer."""
+_ENDS = {"dport": ("to", 16), "sport": ("from", 0)}
+"""The word for comments, and the port's offset in bits."""
 
 
 def with_early_exits(
@@ -53,31 +55,26 @@ def _covering(rules: Iterable[Rule], selectors: Mapping[str, Expression]) -> dic
         if not any(option <= used for option in options):
             used |= options[0]
     needed = {name: selector for name, selector in selectors.items() if name in used}
-    for end, word in _ENDS.items():
+    for end, (word, offset) in _ENDS.items():
         ports = sorted(each[1] for each in used if isinstance(each, tuple) and each[0] == end)
-        for first, last in _ranges(ports):
-            if first == last:
-                needed[f"{word} port {first}"] = match(field("th", end), first)
+        for high, group in groupby(ports, lambda port: port >> 8):
+            if len(near := list(group)) > _MAX_SINGLE_PORTS:
+                needed[f"{word} ports {high << 8}-{high << 8 | 255}"] = match(transport(offset, 8), high)
             else:
-                needed[f"{word} ports {first}-{last}"] = match(field("th", end), {"range": [first, last]})
+                needed |= {f"{word} port {port}": match(field("th", end), port) for port in near}
     return needed
 
 
 def _choices(
     conditions: Sequence[Expression], selectors: Mapping[str, Expression]
 ) -> list[set[str | tuple[str, int]]]:
+    """Ports come first, because they are compared faster than interfaces, marks and connections."""
     found: list[set[str | tuple[str, int]]] = [
+        {(end, port) for port in ports} for end in _ENDS if (ports := _ports(conditions, end))
+    ]
+    return found + [
         {name} for name, selector in selectors.items() if any(_implies(each, selector) for each in conditions)
     ]
-    return found + [{(end, port) for port in ports} for end in _ENDS if (ports := _ports(conditions, end))]
-
-
-def _ranges(ports: Iterable[int]) -> list[tuple[int, int]]:
-    ranges: list[tuple[int, int]] = []
-    for port in ports:
-        is_near = ranges and port - ranges[-1][1] <= _MAX_PORT_GAP
-        ranges.append((ranges.pop()[0] if is_near else port, port))
-    return ranges
 
 
 def _implies(condition: Expression, selector: Expression) -> bool:

@@ -32,6 +32,11 @@ def transport(offset: int, length: int) -> Expression:
     return {"payload": {"base": "th", "offset": offset, "len": length}}
 
 
+def network_header(offset: int, length: int) -> Expression:
+    """Bits of a packet, counted from the beginning of its IP header, of either version."""
+    return {"payload": {"base": "nh", "offset": offset, "len": length}}
+
+
 def connection(key: str) -> Expression:
     """Connection tracking data of the packet's connection."""
     return {"ct": {"key": key}}

@@ -22,14 +22,17 @@ from tulle.host.nftables.expressions import (
     field,
     match,
     meta,
+    transport,
 )
 from tulle.host.nftables.nft import Rule
 
 DEVICE, PORT, MARK = meta("iifname"), field("th", "dport"), meta("mark")
+HIGH_BYTE = transport(16, 8)
 SELECTORS = {"from a": match(DEVICE, "a"), "from b": match(DEVICE, "b"), "marked": match(MARK, 0, "!=")}
 EXPRESSIONS = [
     *SELECTORS.values(),
     *(match(PORT, ports) for ports in (1, 2, any_of([2, 3]), any_of([1, 5]), 4, any_of(range(4, 11)))),
+    match(PORT, any_of(range(254, 260))),
     match(DEVICE, "a", "!="),
     match(PORT, 1, "!="),
     *(match(MARK, mark) for mark in (0, 1)),
@@ -44,12 +47,10 @@ RULES = st.builds(
 
 
 def holds(condition: Expression, device: str, port: int, mark: int) -> bool:
-    value = (device, port, mark)[(DEVICE, PORT, MARK).index(condition["left"])]
+    value = (device, port, port >> 8, mark)[(DEVICE, PORT, HIGH_BYTE, MARK).index(condition["left"])]
     match condition["right"]:
         case {"set": members}:
             is_equal = value in members
-        case {"range": [first, last]}:
-            is_equal = first <= value <= last
         case other:
             is_equal = value == other
     return bool(is_equal == (condition["op"] == "=="))
@@ -73,7 +74,7 @@ def actions(rules: Sequence[Rule], packet: tuple[str, int, int], chain: str = "i
 @given(st.lists(RULES, min_size=2, max_size=6))
 def test_every_packet_is_treated_as_without_the_exit(rules: list[Rule]) -> None:
     faster = with_early_exits(rules, ["input"], SELECTORS)
-    for packet in product("abc", range(12), range(3)):
+    for packet in product("abc", [*range(12), *range(253, 261)], range(3)):
         assert actions(faster, packet) == actions(rules, packet)
 
 
