@@ -82,7 +82,6 @@ def test_readers_get_records_with_their_host() -> None:
     deliver(owner, reader)
     assert reader.all() == reader.of_host(FIRST) == [former, DB]
     assert reader.of_project("shop") == [reader.get(FIRST, DB.id)] == [DB]
-    assert reader.with_address("10.0.0.5") == [DB, former]
     assert {host: record.name for host, record in reader.hosts().items()} == {FIRST: "h1", SECOND: "h2"}
 
 

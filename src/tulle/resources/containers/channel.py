@@ -28,7 +28,7 @@ Value = TypeVar("Value", HostRecord, ContainerRecord, Claim)
 
 
 class ContainersChannel(Replica):
-    """``own`` describes this host. Of the ``stored`` records, it ignores those of other modules."""
+    """``own`` describes this host. It ignores other modules' records in ``stored``."""
 
     name = "tulle-containers"
 
@@ -87,12 +87,6 @@ class ContainersChannel(Replica):
         """The containers of a Compose project or Nomad job, in the order of ``all``."""
         records = (self._container(host, key) for host, key in sorted(self._by_project.get(project, ())))
         return list(filter(None, records))
-
-    def with_address(self, address: object) -> list[ContainerRecord]:
-        """The containers that have this IPv4 address, and then the stopped ones that had it."""
-        text = str(address)
-        found = (record for record in self.all() if any(text in each.addresses for each in record.endpoints))
-        return sorted(found, key=lambda record: not record.runs)
 
     def claims(self, kind: ClaimKind, project: str | None = None) -> list[Claim]:
         """The claims of all hosts: the highest generation first, then the lowest peer ID."""

@@ -135,7 +135,7 @@ class Finisher:
     def _has_wrong_mac(self, endpoint: Endpoint, dockers_mac: str) -> bool:
         """Whether the interface's MAC address must be corrected, for one of two reasons.
 
-        Docker has set another address, as when Portainer repeats that of a former container. Or the number
+        Docker has set another address, as when Portainer reuses a previous container's address. Or the number
         that identifies the network in its MAC addresses has changed during the start, after a collision
         with another network's number.
         """
