@@ -46,7 +46,7 @@ class ContainerFiles:
         except (OSError, UserError) as error:
             _report(request.container.id, error)
         else:
-            failures.cured(_WORK, of=request.container.id)
+            failures.resolved(_WORK, of=request.container.id)
 
     def search_domains(self) -> list[str]:
         """For runtimes that write resolv.conf themselves: the cluster's domain, then the host's domains."""

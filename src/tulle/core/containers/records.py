@@ -103,7 +103,7 @@ class ContainerRecords:
             effect = f"other hosts do not list the container {record.name if record else container_id}"
             failures.report(work, Code.LIMIT_REACHED, effect, error)
         else:
-            failures.cured(work)
+            failures.resolved(work)
         self._runner.pump_soon()
 
     def _id_of(self, endpoint: Endpoint) -> str:

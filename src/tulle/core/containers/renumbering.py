@@ -50,4 +50,4 @@ async def _renumber(containers: AttachmentReconciler, endpoint: Endpoint) -> Non
             )
             failures.report("renumber", Code.REPAIR_FAILED, effect, error, "restart it", of=endpoint.veth)
     else:
-        failures.cured("renumber", of=endpoint.veth)
+        failures.resolved("renumber", of=endpoint.veth)

@@ -96,4 +96,4 @@ def _report(container: str, errors: dict[Kind, UserError], veth: str) -> None:
                 kind.name, Code.SETTING_UNAPPLIED, effect.format(container), errors[kind], of=veth
             )
         else:
-            failures.cured(kind.name, of=veth)
+            failures.resolved(kind.name, of=veth)

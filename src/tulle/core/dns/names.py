@@ -107,7 +107,7 @@ class Names:
             )
         ]
         self.unnamed.pop(container, None)
-        failures.cured(_WORK, of=container)
+        failures.resolved(_WORK, of=container)
         if new:
             self._changed(container)
             self._runner.pump_soon()
@@ -208,7 +208,7 @@ class Names:
 
     def container_gone(self, container: str) -> None:
         self.unnamed.pop(container, None)
-        failures.cured(_WORK, of=container)
+        failures.resolved(_WORK, of=container)
         if self._runner.node.names is not None:
             remove_names(self.nameserver, container, None, None)
             self._runner.pump()

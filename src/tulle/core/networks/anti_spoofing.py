@@ -69,7 +69,7 @@ class AntiSpoofing:
             except OSError as error:
                 report_unprotected(endpoint, error, work="own addresses")
             else:
-                failures.cured("own addresses", of=endpoint.veth)
+                failures.resolved("own addresses", of=endpoint.veth)
 
     @staticmethod
     def _permit(path: KernelPath, endpoint: Endpoint, owners: tuple[Endpoint, ...]) -> None:
@@ -93,7 +93,7 @@ class AntiSpoofing:
         if isinstance(path, KernelPath):
             path.container_maps.guard.set_owned(blocks)
             path.container_maps.guard.keep_blocks(blocks.keys())
-            failures.cured("owned addresses")
+            failures.resolved("owned addresses")
 
     def set_owned(self, blocks: Mapping[int, AddressBlock]) -> None:
         """Write these blocks of owned addresses, and leave the others alone. Errors are only reported."""

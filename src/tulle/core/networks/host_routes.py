@@ -97,7 +97,7 @@ class HostRoutes:
             effect = "Docker may choose subnets that other hosts use"
             failures.report("reserved subnets", Code.REPAIR_FAILED, effect, error)
         else:
-            failures.cured("reserved subnets")
+            failures.resolved("reserved subnets")
 
     async def watch(self) -> None:
         """Follow the routes of this host forever.

@@ -100,7 +100,7 @@ class Check:
         try:
             await self._repeat()
         finally:
-            failures.cured(self)
+            failures.resolved(self)
 
     async def _repeat(self) -> None:
         last_error, backoff = "", RETRY_DELAY
@@ -114,7 +114,7 @@ class Check:
                 pause = await result if isinstance(result, Awaitable) else result
                 last_error, backoff, self.error = "", RETRY_DELAY, ""
                 self._failing_since = None
-                failures.cured(self)
+                failures.resolved(self)
             except Exception as error:
                 self.error = str(error) or repr(error)
                 if repr(error) != last_error:
@@ -164,7 +164,7 @@ class Check:
         now = asyncio.get_running_loop().time()
         if isinstance(error, self._expected):
             self._failing_since = None
-            failures.cured(self)
+            failures.resolved(self)
         elif self._failing_since is None:
             self._failing_since = now
         elif now - self._failing_since >= REPORT_DELAY:

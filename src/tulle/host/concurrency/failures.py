@@ -28,7 +28,7 @@ def report(work: Hashable, code: Code, effect: str, cause: object, remedy: str =
     _failures[of, work] = problem, str(cause)
 
 
-def cured(work: Hashable, *, of: str = "") -> None:
+def resolved(work: Hashable, *, of: str = "") -> None:
     """``work`` has succeeded, or is no longer needed."""
     _failures.pop((of, work), None)
 

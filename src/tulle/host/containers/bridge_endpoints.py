@@ -320,7 +320,7 @@ class Veths:
             effect = f"the container at {endpoint.veth} lacks the bridge's current settings"
             failures.report("rejoin", Code.REPAIR_FAILED, effect, error, "restart it", of=endpoint.veth)
             return error
-        failures.cured("rejoin", of=endpoint.veth)
+        failures.resolved("rejoin", of=endpoint.veth)
         return None
 
     async def in_containers(self) -> set[str]:

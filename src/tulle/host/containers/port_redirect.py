@@ -260,7 +260,7 @@ class _Container:
             has_ports = wanted.redirect is not None and link is self.links[0]
             self._check_qdisc(link, has_ports)
             if not has_ports:
-                failures.cured(_VISIBLE_ADDRESS, of=link.endpoint.veth)
+                failures.resolved(_VISIBLE_ADDRESS, of=link.endpoint.veth)
         sandbox = self._observe(wanted)
         for step in plan(sandbox, wanted):
             self._apply(step, wanted, ports)
@@ -339,7 +339,7 @@ class _Container:
                 exempt_replies(self._inside, ports)
             case Action.HIDE:
                 gwbridge.hide(self._inside)
-                failures.cured(_VISIBLE_ADDRESS, of=endpoint.veth)
+                failures.resolved(_VISIBLE_ADDRESS, of=endpoint.veth)
             case Reveal(cause, remedy):
                 gwbridge.reveal(self._inside)
                 own, second = endpoint.addresses[0].ip, gwbridge.address.ip
@@ -388,7 +388,7 @@ class _Container:
                 of=endpoint.veth,
             )
         else:
-            failures.cured("qdisc", of=endpoint.veth)
+            failures.resolved("qdisc", of=endpoint.veth)
 
     @cached_property
     def _gwbridge(self) -> GwbridgeLink | None:

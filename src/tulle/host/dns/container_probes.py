@@ -162,7 +162,7 @@ class ContainerProbes:
             effect = "new containers may not resolve names"
             failures.report(self, Code.KERNEL_UNREADABLE, effect, shortage(error) or error)
             return INTERVAL
-        failures.cured(self)
+        failures.resolved(self)
         if 0 < self._port_53_failures < TRIES or any(record.is_urgent for record in self._records.values()):
             return SHORT_INTERVAL
         return max(SHORT_INTERVAL, self._all_due - time.monotonic())
@@ -220,7 +220,7 @@ class ContainerProbes:
         else:
             self._port_53_failures = 0
         if self._port_53_failures < TRIES or self.has_full_table():
-            failures.cured((self, PORT))
+            failures.resolved((self, PORT))
             return
         failures.report(
             (self, PORT),

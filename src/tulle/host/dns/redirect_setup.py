@@ -137,7 +137,7 @@ def _send(changes: list[Message], scope: Scope | None, program: int) -> None:
         nft.send(changes)
     elif _try_send(changes, scope.passthrough, program):
         if scope.passthrough.needs_filter:
-            failures.cured(Code.DNS_PASSTHROUGH_OFF)
+            failures.resolved(Code.DNS_PASSTHROUGH_OFF)
     else:  # the kernel lacks xt_bpf; any other error is raised here
         nft.send([*changes, *redirect_rules.passthrough(PassTo.NONE, program)])
         _report_missing_match()

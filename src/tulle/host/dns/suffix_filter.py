@@ -100,7 +100,7 @@ class SuffixFilter:
             self._keys.remove(key)
         if is_complete and self._map.get(_COMPLETE) is None:
             self._map.set(_COMPLETE, 0)
-            failures.cured(_MAP.name)
+            failures.resolved(_MAP.name)
         return is_complete
 
     def confirm(self) -> None:

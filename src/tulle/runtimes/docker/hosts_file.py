@@ -47,7 +47,7 @@ def write_attached_hosts(found: Inspected, record: Attachment) -> None:
         is_read_only = error.errno == errno.EROFS
         _report(found, error, remedies.WRITABLE_DATA_ROOT if is_read_only else "restart the container")
     else:
-        failures.cured("hosts file", of=found.id)
+        failures.resolved("hosts file", of=found.id)
 
 
 def _report(found: Inspected, cause: object, remedy: str) -> None:

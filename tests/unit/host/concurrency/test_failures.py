@@ -1,4 +1,4 @@
-"""Failures stay in ``status`` until they are cured."""
+"""Failures stay in ``status`` until they are resolved."""
 
 import pytest
 
@@ -7,13 +7,13 @@ from tulle.host.concurrency import failures
 from tulle.problems import Code, Problem
 
 
-def test_a_failure_is_logged_once_and_listed_until_it_is_cured(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failure_is_logged_once_and_listed_until_it_is_resolved(caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(2):
         failures.report("routes", Code.REPAIR_FAILED, "no routes", OSError("no memory"), "add some")
     assert provoked_alone(Code.REPAIR_FAILED, failures.problems()) == "no routes: no memory; add some"
     assert len(caplog.records) == 1
     assert failures.problems([Problem(Code.STATE_UNWRITABLE, "the state has no memory")]) == []
-    failures.cured("routes")
+    failures.resolved("routes")
     assert failures.problems() == []
 
 

@@ -128,7 +128,7 @@ class Proxy:
                     code, effect = Code.LISTENER_CLOSED, "the Docker API proxy does not listen on TCP"
                 failures.report("proxy on TCP", code, effect, error, remedy)
             else:
-                failures.cured("proxy on TCP")
+                failures.resolved("proxy on TCP")
 
     async def _read_userns_remap(self) -> None:
         """Find out whether the engine has `--userns-remap` now."""
@@ -138,7 +138,7 @@ class Proxy:
             effect = "the Docker API proxy cannot see the options of the engine"
             failures.report("engine options", Code.DOCKER_SERVICE_FAILED, effect, error, _RESTART)
             return
-        failures.cured("engine options")
+        failures.resolved("engine options")
         self._handler = replace(self._handler, joining=replace(self._joining, own_users=own_users))
 
     def _open_to_users_of_engine(self) -> None:
@@ -153,7 +153,7 @@ class Proxy:
             effect = "only root may use the Docker API proxy"
             failures.report("proxy users", Code.DOCKER_SERVICE_FAILED, effect, error, _RESTART)
         else:
-            failures.cured("proxy users")
+            failures.resolved("proxy users")
 
     def _open(self, address: ListenAddress) -> int:
         """Listen on an address. Returns the inode of its socket file; 0 without one."""

@@ -66,7 +66,7 @@ class ServerTls:
         options = ProxyOptions(**copied) if has_tls else ProxyOptions()
         self._context, self._options, self._engine = server_context(options), options, (process, started)
         if options.tlscacert or not self._own.may_admit_anybody:
-            failures.cured(Code.PROXY_OPEN)
+            failures.resolved(Code.PROXY_OPEN)
         else:  # the user may rely on Docker's settings
             effect, cause = "every TCP client of the Docker API proxy is root", "it verifies no certificates"
             failures.report(Code.PROXY_OPEN, Code.PROXY_OPEN, effect, cause, GIVE_TLS)
@@ -80,7 +80,7 @@ class ServerTls:
         try:
             if (changed := [os.stat(path).st_ctime_ns for path in paths if path]) != self._loaded:
                 self._context, self._loaded = server_context(options), changed
-            failures.cured(_WORK)
+            failures.resolved(_WORK)
         except (OSError, UserError) as error:
             effect = "the Docker API proxy keeps its former certificate"
             failures.report(

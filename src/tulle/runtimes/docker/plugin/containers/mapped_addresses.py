@@ -87,7 +87,7 @@ def _overwrite(path: Path, old: bytes, new: bytes) -> bool:
             if offset >= 0:
                 file.seek(offset)
                 file.write(new)
-                failures.cured(_FAILURE)
+                failures.resolved(_FAILURE)
             return offset >= 0
     except FileNotFoundError:
         return False

@@ -39,7 +39,7 @@ _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 @contextmanager
 def delayed_containers(engine: Info) -> Iterator[None]:
     """In the block, Docker's creation of containers waits, for ``MAX_DELAY`` at most."""
-    failures.cured("file leases")
+    failures.resolved("file leases")
     with ExitStack() as leases:
         for path in _image_files(engine):
             try:

@@ -54,11 +54,11 @@ class SwarmNetworks(NetworkSync):
             if may_be_new:
                 raise UserError(f"{effect}: {error}", 503) from error
             return {"Options": {}}
-        failures.cured(request.network_id)
+        failures.resolved(request.network_id)
         return {"Options": {} if found.driver else {**options, SWARM: found.name}}  # no driver: it is new
 
     async def free(self, request: NetworkRemoval) -> dict[str, str]:
-        failures.cured(request.network_id)
+        failures.resolved(request.network_id)
         return {}
 
     async def admit(self, record: NetworkRecord) -> NetworkRecord:

@@ -94,7 +94,7 @@ class Lease:
             effect = f"Docker's requests may be refused, because {self._path} cannot be locked"
             failures.report("socket lock", Code.DOCKER_SERVICE_FAILED, effect, error)
         else:
-            failures.cured("socket lock")
+            failures.resolved("socket lock")
 
     def _disconnect(self) -> None:
         if self._is_watched:
