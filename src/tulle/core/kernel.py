@@ -126,7 +126,6 @@ class Kernel:
         self._plan = plan
         self.firewall, self.tables = firewall, firewall.tables
         self.resolver_port = ResolverPort(self.tables, firewall.set_resolver_ports, firewall.resolver_ports)
-        firewall.has_ipv6_containers = lambda: any(endpoint.ipv6 for endpoint in veths.endpoints)
         self.published = PublishedPortsTable(firewall, bridge.name, plan.published_addresses)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None  # kept for a recreated TAP device
@@ -192,6 +191,7 @@ class Kernel:
             sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
             undo.pop_all()
         veths = Veths(plan.veth, path.names.vxlan)
+        firewall.follow_ipv6_use(lambda: any(endpoint.ipv6 for endpoint in veths.endpoints))
         kernel = cls(plan, bridge, path, firewall, veths, exposure, sleeve, wireguard, wireguard_use)
         kernel.reannouncer.device = path.names.vxlan
         kernel.reannouncer.sources += [veths.announcements, exposure.announcements]

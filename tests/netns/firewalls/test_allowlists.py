@@ -47,7 +47,7 @@ def problems(host: Namespace, run: Run, boxes: Boxes) -> Problems:
 
     async def scenario(script: str, hosts: list[str], is_enforced: bool, is_exposed: bool) -> list[Problem]:
         firewall = Firewall(replace(CONFIG, enforces_allowlists=is_enforced))
-        firewall.needed_hosts = lambda: hosts
+        firewall.follow_needed_hosts(lambda: hosts)
         await firewall.start([Exposed(IPv4Interface("10.32.0.9/16"))] if is_exposed else [])
         await firewall.set_routed(ROUTED)
         await publish(firewall)

@@ -32,7 +32,7 @@ COMMIT
 
 async def problems() -> list[Problem]:
     firewall = Firewall(CONFIG)
-    firewall.needed_hosts = lambda: [PEER, PEER_6]
+    firewall.follow_needed_hosts(lambda: [PEER, PEER_6])
     await firewall.start()
     differences = await firewall.differences(complete=True)
     await firewall.stop()

@@ -72,11 +72,10 @@ class Firewall:
         self.config = config
         self.tables = OwnTables()
         self._lock = asyncio.Lock()
-        # The daemon replaces these three callbacks.
-        self.others: Callable[[], OtherHosts] = OtherHosts  # the hosts whose ports containers must not reach
-        self.needed_hosts: Callable[[], list[str]] = list
-        """Returns the addresses of other hosts that no rule should block, the most important first."""
-        self.has_ipv6_containers: Callable[[], bool] = lambda: True
+        # The firewall starts before the objects that know these: see the ``follow_*`` methods.
+        self._others: Callable[[], OtherHosts] = OtherHosts
+        self._needed_hosts: Callable[[], list[str]] = list
+        self._has_ipv6_containers: Callable[[], bool] = lambda: True
 
         # tulle's own table
         self._table = self.tables.own(tables.MAIN)
@@ -180,6 +179,20 @@ class Firewall:
                         await asyncio.to_thread(self.foreign.apply, plan, None)
                 await asyncio.to_thread(firewalld_api.remove, self.config.bridge)
                 await asyncio.to_thread(forget_other_bridges)
+
+    # The inputs that the comparisons poll
+
+    def follow_other_hosts(self, others: Callable[[], OtherHosts]) -> None:
+        """Block these hosts' ports for containers."""
+        self._others = others
+
+    def follow_needed_hosts(self, addresses: Callable[[], list[str]]) -> None:
+        """Report other firewalls' rules that block these hosts, of which the most important comes first."""
+        self._needed_hosts = addresses
+
+    def follow_ipv6_use(self, has_ipv6_containers: Callable[[], bool]) -> None:
+        """Report rules that drop IPv6 between containers only while a container has it."""
+        self._has_ipv6_containers = has_ipv6_containers
 
     # The inputs of tulle's table
 
@@ -348,8 +361,8 @@ class Firewall:
     async def _find_obstacles(self) -> None:
         obstacles, is_gateway = self.foreign.obstacles, bool(self.routed.networks)
         lists = self._allowlists
-        hosts = self.needed_hosts() if obstacles.has_drop_rules or (lists and lists.mesh_port) else []
-        has_ipv6 = obstacles.has_drop_rules and self.has_ipv6_containers()
+        hosts = self._needed_hosts() if obstacles.has_drop_rules or (lists and lists.mesh_port) else []
+        has_ipv6 = obstacles.has_drop_rules and self._has_ipv6_containers()
         if (state := (obstacles, lists, hosts, is_gateway, has_ipv6)) != self._obstacle_inputs:
             self._bridge_drops = await asyncio.to_thread(obstacles.between_containers, self.config, has_ipv6)
             self._blocked_traffic = await asyncio.to_thread(
@@ -383,7 +396,7 @@ class Firewall:
             if self._is_outdated:
                 return [Difference(_KIND, str(self._table), "lacked a change", self._reload, expected=True)]
             # No setter reports a change of the other hosts, or of the bridges to a LAN or to VMs.
-            hosts_changed = self.forwards and self.others() != self._wanted.others
+            hosts_changed = self.forwards and self._others() != self._wanted.others
             if hosts_changed or await self._machine_bridges(self.uplinks) != self._wanted.machine_bridges:
                 await self._load()
             elif self._last_clean and not (complete or self._routes_changed or legacy_iptables.in_use()):
@@ -516,7 +529,7 @@ class Firewall:
                 uplinks=uplinks,
                 machine_bridges=await self._machine_bridges(uplinks),
                 host_subnets=await asyncio.to_thread(self._host_subnets),
-                others=self.others(),
+                others=self._others(),
                 has_egress_list=bool(self._accepted().egress_lists),
                 drops_output=bool(await asyncio.to_thread(self.foreign.default_denies, "output")),
             )
