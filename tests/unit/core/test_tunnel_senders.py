@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -69,7 +70,15 @@ async def reconcile() -> None:
 async def open_kernel(monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Firewall]:
     firewall = Firewall()
     nothing: Any = None
-    fakes: Any = (nothing, Bridge(), Path(), firewall, nothing, nothing, nothing)
+    fakes: Any = (
+        SimpleNamespace(published_addresses=()),
+        Bridge(),
+        Path(),
+        firewall,
+        nothing,
+        nothing,
+        nothing,
+    )
     return Kernel(*fakes), firewall
 
 
