@@ -22,7 +22,7 @@ def test_search_finds_a_page_without_a_server(browser: Browser, site: Path) -> N
     assert browser.run("[...document.scripts].filter(script => script.src.startsWith('http')).length") == 0
     browser.run("document.querySelector('.md-search__input').focus()")
     browser.do("Input.insertText", text="keepalived")
-    browser.wait("document.querySelector('.md-search-result a[href*=\"floating-address.html\"]')")
+    browser.wait("document.querySelector('.md-search-result a[href*=\"#a-floating-address\"]')")
     assert browser.console == []
 
 

@@ -24,11 +24,11 @@ def test_defaults_are_noted_when_they_matter(lab: Lab) -> None:
     host.tulle("network", "create", "shop_default")
     assert "--network" not in host.try_tulle(*gateway).stderr
     host.attach(host.container("web"), "--network", "shop_default", "--hostname", "web")
-    for command in (port, gateway):
+    for command, note in ((port, "on the network shop_default"), (gateway, "--network shop_default")):
         done = host.try_tulle(*command, "--json")
         assert "modified" in json.loads(done.stdout)
-        assert "--network shop_default" in done.stderr
-        assert "--network" not in host.try_tulle(*command, "--network", "shop_default").stderr
+        assert note in done.stderr
+        assert "network" not in host.try_tulle(*command, "--network", "shop_default").stderr
 
 
 def test_the_advised_rule_for_a_udp_port_allows_it(lab: Lab) -> None:
