@@ -30,13 +30,18 @@ class _UnknownLabel(Exception):
     """The container's host has not sent this label."""
 
 
+def is_label(key: str) -> bool:
+    """Whether a key is ``LABEL``, or was probably meant to be."""
+    return bool(re.match(r"tulle.*constr", key, re.IGNORECASE))
+
+
 def constraints_of(
     labels: Mapping[str, str], command: Sequence[str], environment: Iterable[str]
 ) -> tuple[str, ...]:
     """The expressions of a container: from its label, or else from the flags or variables of Traefik's
     Docker provider. A misspelt label applies too, because the Traefik would otherwise serve everything.
     """
-    if own := [value for key, value in labels.items() if re.match(r"tulle.*constr", key, re.IGNORECASE)]:
+    if own := [value for key, value in labels.items() if is_label(key)]:
         return tuple(filter(None, map(str.strip, own)))
     names = [f"--providers.{provider}.constraints" for provider in _PROVIDERS]
     names += [f"traefik_providers_{provider}_constraints" for provider in _PROVIDERS]

@@ -158,3 +158,40 @@ def test_constraints_select_sites_and_only_root_reads_passwords(lab: Lab) -> Non
     wait_until(lambda: "$apr1$" in curl(host, url))
     assert "the labels contain passwords" in as_nobody()
     assert "it polls as an ordinary user" in host.view("status")
+
+
+@pytest.mark.gate
+def test_constraints_in_a_static_configuration_need_the_label(lab: Lab) -> None:
+    (engine,) = joined_engines(lab, 1)
+    host = engine.host
+    beside(
+        engine, "admin", "traefik.enable=true", "traefik.http.routers.admin.rule=Path(`/`)", "zone=internal"
+    )
+    setting = "constraints: Label(`zone`, `public`)"
+    traefiks = {
+        "limited": (setting, []),
+        "labelled": (setting, ["--label", "tulle.constraints="]),
+        "plain": (f"# {setting}", []),
+    }
+    for name, (line, options) in traefiks.items():
+        (file := lab.directory / f"{name}.yml").write_text(f"providers:\n  docker:\n    {line}\n")
+        mounts = f"-v{host.state}/traefik-{name}:/tulle:ro", f"-v{file}:/etc/traefik/traefik.yml:ro"
+        engine.run(name, options=["--network=tulle", "--restart=unless-stopped", *mounts, *options])
+
+    def served() -> set[str]:
+        return {
+            file.parent.name for file in host.state.glob("traefik-*/tulle.yml") if "admin" in file.read_text()
+        }
+
+    def is_reported() -> bool:
+        problem = "Traefik in limited gets no routes, because its /etc/traefik/traefik.yml has constraints"
+        return problem in " ".join(host.view("status").split())
+
+    wait_until(lambda: is_reported() and served() == {"traefik-labelled", "traefik-plain"})
+    # A new daemon has not seen the stopped ones run.
+    engine.docker("stop", "-t0", "limited", "plain")
+    host.stop()
+    host.relaunch()
+    beside(engine, "shop", "traefik.enable=true", "traefik.http.routers.shop.rule=Path(`/shop`)")
+    wait_until(lambda: "/shop" in (host.state / "traefik-plain/tulle.yml").read_text())
+    assert served() == {"traefik-labelled", "traefik-plain"}

@@ -25,6 +25,7 @@ from tulle.features.traefik.file_backends import addresses_of, desired_backend, 
 from tulle.features.traefik.files import Files, encode
 from tulle.features.traefik.schema import Addresses, Backend, Offer
 from tulle.features.traefik.servers import records_at, served_configuration
+from tulle.features.traefik.static_configuration import why_withheld
 from tulle.host.concurrency.checks import Check
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -33,7 +34,7 @@ from tulle.networks.network import SHARED
 from tulle.node.node_events import HostsChanged
 from tulle.resources.traefik import Labelled
 from tulle.resources.traefik_constraints import LABEL as CONSTRAINTS
-from tulle.resources.traefik_constraints import check, selects
+from tulle.resources.traefik_constraints import check, is_label, selects
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 REPAIR_INTERVAL = 60.0
@@ -65,6 +66,8 @@ class FileProvider:
         self._constraints: dict[Path, set[str]] = {}
         """The constraints of each directory's Traefiks. A backend must match all of them."""
         self._encoded: dict[Path, _Encoded] = {}
+        self._withheld: dict[str, str] = {}
+        """The last result of ``why_withheld`` for each Traefik without the label, by its ID."""
 
     async def load(self) -> None:
         self._exchange.offers = await asyncio.to_thread(self._files.read_offers)
@@ -136,11 +139,16 @@ class FileProvider:
             if CONSTRAINTS in container.labels.own:
                 reason = "has no effect, because it does not mount tulle's directory for Traefik"
                 yield Unapplied(label_of(CONSTRAINTS, container.shown), reason, "give the label to Traefik")
-        elif applied != set(container.constraints):
+        elif (why := self._withheld.get(container.id)) and container.id not in self._pre_upgrade:
+            remedy = f"copy the expression to the container's label {CONSTRAINTS}; an empty one selects all"
+            yield Unapplied(subject, f"gets no routes, because {why}", remedy)
+        elif why or applied != set(container.constraints):
             reason = (
                 "also serves the sites that its constraints exclude, because it is from before version 0.16"
             )
-            yield Unapplied(subject, reason, RECREATE)
+            yield Unapplied(
+                subject, reason, f"copy them to its label {CONSTRAINTS}, and {RECREATE}" if why else RECREATE
+            )
         elif any(self._constraints.get(directory, applied) != applied for directory in directories):
             reason = "is limited by the constraints of another Traefik with the same directory"
             yield Unapplied(subject, reason, f"let one of them mount {directories[0]}-NAME instead")
@@ -203,14 +211,46 @@ class FileProvider:
         names = self._node.names  # None if DNS is off
         if self._exchange.own is None:
             return None  # this host's containers are not known yet, so the previous daemon's files stay
+        withheld = await self._withheld_directories()
         if names is not None:
             self._forget_lost_hosts(names)
-            self._encoded = {directory: self._encode(directory, names) for directory in self._directories}
+            self._encoded = {
+                directory: self._encode(directory, names) for directory in self._directories.keys() - withheld
+            }
         configurations = {directory: encoded.data for directory, encoded in self._encoded.items()}
         await asyncio.to_thread(self._files.write, configurations, dict(self._exchange.offers))
-        if names is None or not configurations:
+        if names is None or not self._directories:
             return None
         return STARTUP_INTERVAL if names.is_learning else REPAIR_INTERVAL
+
+    async def _withheld_directories(self) -> set[Path]:
+        """The directories that get no file, because a Traefik may have constraints that tulle does not apply.
+
+        Only a running Traefik shows that. Until one does, an existing file is kept up to date, so that a
+        restart finds its routes, but none is created.
+        """
+        traefiks = [container for container in self._containers() if self._mounted(container)]
+        unlabelled = [
+            each for each in traefiks if not any(map(is_label, {**each.labels.own, **each.labels.inherited}))
+        ]
+        pids = {each.id: each.pid for each in unlabelled if each.runs and each.pid}
+        directories = list(self._directories)
+
+        def read() -> tuple[dict[str, str | None], set[Path]]:
+            existing = set(filter(self._files.has_configuration, directories))
+            return {ident: why_withheld(pid) for ident, pid in pids.items()}, existing
+
+        found, allowed = await asyncio.to_thread(read)
+        known = self._withheld | {ident: why for ident, why in found.items() if why is not None}
+        self._withheld = {each.id: known[each.id] for each in unlabelled if each.id in known}
+        refused = set[Path]()
+        for each in traefiks:
+            why = (
+                self._withheld.get(each.id) if each in unlabelled and each.id not in self._pre_upgrade else ""
+            )
+            if why is not None:
+                (refused if why else allowed).update(self._mounted(each))
+        return self._directories.keys() - (allowed - refused)
 
     def _forget_lost_hosts(self, names: Nameserver) -> None:
         """Drop the offers of disconnected hosts whose backends have no DNS names left. A host without a

@@ -44,6 +44,9 @@ class Files:
     def is_for_traefik(self, directory: Path) -> bool:
         return directory.parent == self._state_dir and bool(_DIRECTORY.fullmatch(directory.name))
 
+    def has_configuration(self, directory: Path) -> bool:
+        return (directory / CONFIGURATION).exists()
+
     def write(self, configurations: Mapping[Path, bytes], offers: Mapping[PeerName, Offer]) -> None:
         """Write the configuration of each directory, and delete all others.
 

@@ -1,0 +1,59 @@
+"""Finds ``constraints`` in the static configuration file of a running Traefik.
+
+They limit only Traefik's own providers, so it would serve the excluded sites from tulle's file. The file is
+read through the process, because it can come from a mount, a volume or the image. It is searched as text,
+which works for YAML and TOML: tulle does not apply the expression, but asks for the label.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from itertools import pairwise
+from pathlib import Path
+
+from tulle.host.dns.resolv_conf import read_text
+
+PROCESSES = Path("/proc")
+_CONSTRAINTS = re.compile(
+    r"""^[^#\n]*\bconstraints["']?[ \t]*[:=](?![ \t]*(""|'')[ \t]*(#|$))""", re.IGNORECASE | re.MULTILINE
+)
+
+
+def why_withheld(pid: int) -> str | None:
+    """Why this Traefik must not get all routes; "" if it may, and None if it has exited. Blocking."""
+    process = PROCESSES / str(pid)
+    try:
+        for name, path in _candidates(process):
+            try:
+                # A link in the container could point to any file of this host.
+                if _CONSTRAINTS.search(read_text(path, os.O_NOFOLLOW)):
+                    return f"its {name} has constraints"
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            except OSError as error:
+                return f"its {name} may have constraints, and cannot be read ({error.strerror})"
+        (process / "root").stat()  # if it has exited meanwhile, all files seemed to be missing
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    except OSError as error:
+        return f"its configuration may have constraints, and cannot be read ({error.strerror})"
+    return ""
+
+
+def _candidates(process: Path) -> Iterator[tuple[str, Path]]:
+    """The files that Traefik looks for (``loadConfigFiles`` in Traefik 3.5's pkg/cli), each with its path in
+    the container and on this host."""
+    words, variables = (
+        os.fsdecode((process / name).read_bytes()).split("\0") for name in ("cmdline", "environ")
+    )
+    environment = {name: value for name, _, value in (each.partition("=") for each in variables)}
+    names = []
+    for word, following in pairwise([*words, ""]):
+        flag, has_value, value = word.partition("=")
+        if flag.lower().lstrip("-") == "configfile":
+            names.append(value if has_value else following)
+    home, configurations = environment.get("HOME", "/root"), environment.get("XDG_CONFIG_HOME", "")
+    for directory in ("/etc/traefik", configurations, f"{home}/.config", "."):
+        names += (f"{directory}/traefik.{extension}" for extension in ("toml", "yaml", "yml"))
+    for name in filter(None, names):
+        yield name, process / ("root" if name.startswith("/") else "cwd") / name.lstrip("/")

@@ -1,0 +1,52 @@
+"""Which static configurations of Traefik have constraints."""
+
+from pathlib import Path
+
+import pytest
+
+from tulle.features.traefik import static_configuration
+from tulle.features.traefik.static_configuration import why_withheld
+
+pytestmark = pytest.mark.gate
+
+SET = 'constraints: "Label(`zone`, `public`)"'
+
+
+@pytest.fixture
+def process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(static_configuration, "PROCESSES", tmp_path)
+    (tmp_path / "7/root/etc/traefik").mkdir(parents=True)
+    (tmp_path / "7/cmdline").write_text("traefik\0--configFile\0/own.yml\0--configfile=own.toml\0")
+    (tmp_path / "7/environ").write_text("HOME=/home/t\0")
+    return tmp_path / "7"
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "is_withheld"),
+    [
+        ("root/etc/traefik/traefik.yml", f"providers:\n  docker:\n    {SET}\n", True),
+        ("root/etc/traefik/traefik.yaml", "providers: {docker: {Constraints: 'x'}}", True),
+        ("root/etc/traefik/traefik.yml", "    constraints: >-\r\n      Label(`a`, `b`)\r\n", True),
+        ("root/home/t/.config/traefik.toml", '[providers.docker]\nconstraints = "x"', True),
+        ("cwd/traefik.yml", SET, True),
+        ("root/own.yml", SET, True),
+        ("cwd/own.toml", SET, True),
+        ("root/etc/traefik/traefik.yml", f"providers:\n  # {SET}\n  docker: {{}}  # {SET}", False),
+        ("root/etc/traefik/traefik.yml", 'constraints: ""\nlog: {}', False),
+        ("root/etc/traefik/other.yml", SET, False),
+    ],
+)
+def test_constraints_are_found_where_traefik_reads_them(
+    process: Path, path: str, text: str, is_withheld: bool
+) -> None:
+    (process / path).parent.mkdir(parents=True, exist_ok=True)
+    (process / path).write_text(text)
+    why = why_withheld(7)
+    assert why is not None
+    assert why.endswith(f"{Path(path).name} has constraints") if is_withheld else why == ""
+
+
+def test_what_cannot_be_read_may_have_constraints(process: Path) -> None:
+    (process / "root/etc/traefik/traefik.yml").symlink_to("/elsewhere.yml")
+    assert "cannot be read" in str(why_withheld(7))
+    assert why_withheld(8) is None
