@@ -190,3 +190,20 @@ def test_nothing_arrives_at_a_first_container_that_the_daemon_has_not_heard_of(l
         assert engine.docker("logs", "db").stdout.split() == ["0", "0"]
     finally:
         flood.kill()
+
+
+@pytest.mark.gate
+def test_a_label_on_a_sidecar_alone_closes_the_container(shared: tuple[Engine, Host, Host]) -> None:
+    engine = shared[0]
+    for name in ("owner", "visitor"):
+        serve(engine, name)
+    engine.run("quiet", options=["--network=container:owner", "--stop-signal=KILL"])
+    wait_until(
+        lambda: reaches(engine, "visitor", "owner"), what="a sidecar without the label changes nothing"
+    )
+    engine.docker("create", "--name=app", "--network=container:owner", f"--label={LABEL}=web", IMAGE, *SERVER)
+    wait_until(lambda: "only its sidecar app has" in engine.host.view("status"))
+    assert not reaches(engine, "visitor", "owner")
+    engine.docker("rm", "app")
+    wait_until(lambda: reaches(engine, "visitor", "owner"), what="it is open again")
+    engine.docker("rm", "--force", "quiet", "owner", "visitor")

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from lab import Container, Host, Lab, Mode, wait_until
-from lab.podman import NewPodmanHost, PodmanHost, missing
+from lab import Container, Host, Lab, Mode, run, wait_until
+from lab.debian import REPOSITORY
+from lab.podman import IMAGE, NewPodmanHost, PodmanHost, missing
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
@@ -371,3 +372,49 @@ def test_a_setting_from_podman_network_update_is_reported(lab: Lab) -> None:
     wait_until(lambda: "--dns of the Podman network tulle is ignored" in one.view("status"))
     one.podman("network", "update", "--dns-drop", "192.0.2.53", "tulle")
     wait_until(lambda: "is ignored" not in one.view("status"))
+
+
+@pytest.mark.gate
+def test_rules_apply_to_a_port_through_a_podman_bridge(lab: Lab) -> None:
+    host, friend, other = lab.host(kind=NewPodmanHost), lab.host(), lab.host()
+    host.launch()
+    host.podman("network", "create", "--disable-dns", "own")
+    servers = " & ".join(f"nc -ll -p {port} -e echo answer" for port in (80, 81, 82))
+    rules = "--label", f"tulle.allow={friend.address}:80, outside:81"
+    ports = "-p", "8080:80", "-p", "8081:81", "-p", "127.0.0.1:8082:82"
+    networks = "--network", "tulle", "--network", "own"
+    host.podman(
+        "run", "-d", "--pull=never", "--name=db", *networks, *rules, *ports, IMAGE, "sh", "-c", servers
+    )
+    assert not port_answers(other, host.address, 8080)
+    for client, address, port in ((friend, host.address, 8080), (other, host.address, 8081)):
+        wait_until(lambda asked=(client, address, port): port_answers(*asked), what=f"{address} {port}")
+    # The same at the bridge's address, whichever network the host's ports forward to.
+    on_bridge = host.inspect("db")["NetworkSettings"]["Networks"]["own"]["IPAddress"]
+    assert [port_answers(host, on_bridge, port) for port in (80, 81, 82)] == [False, True, True]
+    assert not port_answers(other, host.address, 8080)
+
+
+@pytest.mark.gate
+def test_docker_compose_starts_nothing_if_podman_drops_the_default_deny(lab: Lab, tmp_path: Path) -> None:
+    host = lab.host(kind=NewPodmanHost)
+    host.launch()
+    socket, file = host.directory / "podman.sock", tmp_path / "compose.yaml"
+    host.start("podman", "system", "service", "--time=0", f"unix://{socket}", env=host.environment())
+    wait_until(socket.exists, what="Podman's API listens")
+    program = run([REPOSITORY / "scripts/docker-compose"], timeout=600).stdout.strip()
+
+    def compose(*words: str) -> str:
+        environment = host.environment() | {"DOCKER_HOST": f"unix://{socket}"}
+        done = host.run(program, "-p", "shop", "-f", file, *words, env=environment, timeout=120, check=False)
+        return done.stderr if done.returncode else ""
+
+    file.write_text(
+        f"services: {{db: {{image: localhost/{IMAGE}, command: sleep 1000}}}}\n"
+        "networks:\n  default:\n    driver: tulle\n    driver_opts: {tulle.closed: 'true'}\n"
+    )
+    assert "Podman has dropped the option tulle.closed" in compose("up", "-d")
+    assert compose("down") == ""
+    file.write_text(file.read_text() + "    labels: {tulle.closed: 'true'}\n")
+    assert compose("up", "-d") == ""
+    assert [row["Allow"] for row in host.report()["Containers"]] == [[]]

@@ -1,9 +1,11 @@
-"""Keeps the filter of Docker's ``ports`` (``host/containers/port_filter.py``) up to date in each container.
+"""Keeps the filter of ``ports`` on bridges (``host/containers/port_filter.py``) up to date in each container.
 
 For a container with allow rules, the clients of its ``ports`` are ``outside``, except at ports that are bound
 only to the loopback. A network's default deny does not apply there: the port itself is the user's request.
 
 A starting container that may have rules is *held*: its ports accept nothing until Docker has described it.
+Podman's rules are known before the start, but it may connect its bridge after tulle's network. The ports then
+accept nothing until the filter is written again, as for a privileged container.
 """
 
 import time
@@ -71,6 +73,17 @@ class PortFilters:
         if self._joined[veth] and endpoint.container.namespace:
             await self._write(endpoint.container)
 
+    async def protect(self, endpoint: Endpoint) -> None:
+        """Podman is starting a container, and waits. Raises UserError."""
+        if self.access_at(endpoint) is None:
+            return
+        try:
+            await self._write(endpoint.container)
+        except OSError as error:
+            raise UserError(
+                f"the allow rules cannot be applied to the published ports: {error}", 500
+            ) from None
+
     def endpoint_changed(self, change: Change) -> None:
         for endpoint in change.endpoints:
             self.refresh(endpoint)
@@ -80,7 +93,9 @@ class PortFilters:
     def refresh(self, endpoint: Endpoint) -> None:
         """The rules, the ports or the networks of an endpoint's container may have changed."""
         container = self._inventory.of(endpoint)
-        has_ports = self._joined.get(endpoint.veth) or (container is not None and container.has_port_bindings)
+        has_ports = self._joined.get(endpoint.veth) or (
+            container is not None and (container.has_port_bindings or container.public_ports)
+        )
         namespace = endpoint.container.namespace
         if namespace and (has_ports or namespace in self._written):
             self._rechecks.request(self._check, endpoint.container.reference, namespace)

@@ -1,8 +1,8 @@
-"""Applies a container's allow rules to the clients of Docker's ``ports``.
+"""Applies a container's allow rules to the clients of Docker's ``ports``, and of Podman's ``-p``.
 
-Docker forwards these clients to an interface on one of its own bridges, usually ``docker_gwbridge``, so they
-do not pass the checks at the tulle veth. An nftables table in the container checks them instead. It needs no
-daemon, is safe from the host's firewall tools, and ends with the container.
+The engine forwards these clients to an interface on one of its own bridges, such as ``docker_gwbridge``, so
+they do not pass the checks at the tulle veth. An nftables table in the container checks them instead. It
+needs no daemon, is safe from the host's firewall tools, and ends with the container.
 """
 
 from collections.abc import Iterator

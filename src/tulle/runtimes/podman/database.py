@@ -51,7 +51,12 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class PortMapping(msgspec.Struct, frozen=True):
+    """``range`` ports from ``container_port`` on. ``protocol`` is a list with commas."""
+
     container_port: int = 0
+    host_ip: str = ""
+    protocol: str = ""
+    range: int = 1
 
 
 class Process(msgspec.Struct, frozen=True):
@@ -117,6 +122,7 @@ class State(msgspec.Struct, frozen=True):
     """The run state of a container, with the fields of Podman's database that tulle reads."""
 
     state: int = 0
+    pid: int = 0
     run_directory: str = msgspec.field(name="runDir", default="")
     networks: dict[str, _NetworkStatus] | None = msgspec.field(name="networkStatus", default=None)
     started_at: str = msgspec.field(name="startedTime", default="")

@@ -14,6 +14,7 @@ import re
 import shutil
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,11 +29,12 @@ from tulle.host.containers.local_data import DataMount, volume_mount
 from tulle.names.short_names import truncated_id
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
+from tulle.networks.port_ranges import PortRanges, port_ranges
 from tulle.problems import Code, Problem
 from tulle.resources.labels import PROJECT, Labels, is_declaration
 from tulle.resources.traefik import labels_for_constraints
 from tulle.resources.traefik_constraints import constraints_of
-from tulle.runtimes.podman import readiness, storage
+from tulle.runtimes.podman import compose_files, readiness, storage
 from tulle.runtimes.podman.database import READ_ERRORS, Config, Database, Networks, State
 from tulle.runtimes.podman.failed_restarts import FailedRestarts, Stopped, awaiting_restart
 
@@ -267,7 +269,7 @@ class PodmanInventory:
                         has_older_data=read.has_older_data,
                         hostname=read.hostname,
                     )
-                container = structs.replace(container, has_run=state.has_run)
+                container = structs.replace(container, has_run=state.has_run, pid=state.pid)
                 if not container.namespace:  # a connected container may still be starting: keep its state
                     container = structs.replace(container, name=config.name, state=RunState.STOPPED)
                 if state.runs:
@@ -343,6 +345,7 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
         hostname=config.spec.hostname,
         bind_mounts=tuple(sorted(mount.source for mount in binds)),
         lowest_port=min(ports, default=0),
+        public_ports=_public_ports(config),
         all_labels=labels_for_constraints(config.labels or {}),
         constraints=constraints_of(
             config.labels or {}, config.spec.process.args or (), config.spec.process.env or ()
@@ -350,6 +353,7 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
     )
     if not container.labels.project:
         return container
+    container = structs.replace(container, dropped_default_deny=compose_files.dropped(config.labels or {}))
     writable = [
         DataMount(mount.source, target=mount.destination)
         for mount in binds
@@ -360,6 +364,17 @@ def _describe(database: Database, config: Config) -> ContainerInfo:
             mounted = DataMount(volume.mount_point, used.name, used.destination)
             writable += filter(None, [volume_mount(mounted, volume.driver, volume.options or {})])
     return with_data(container, writable, config.created)
+
+
+def _public_ports(config: Config) -> PortRanges:
+    """The container's side of the ports of ``-p`` that other machines can reach."""
+    return port_ranges(
+        (protocol, port)
+        for mapping in config.port_mappings or ()
+        if not (mapping.host_ip and ip_address(mapping.host_ip).is_loopback)
+        for protocol in (mapping.protocol or "tcp").split(",")
+        for port in range(mapping.container_port, mapping.container_port + max(mapping.range, 1))
+    )
 
 
 def read_labels(database: Database, config: Config) -> Labels:
