@@ -17,7 +17,7 @@ def process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(static_configuration, "PROCESSES", tmp_path)
     (tmp_path / "7/root/etc/traefik").mkdir(parents=True)
     (tmp_path / "7/cmdline").write_text("traefik\0--configFile\0/own.yml\0--configfile=own.toml\0")
-    (tmp_path / "7/environ").write_text("HOME=/home/t\0")
+    (tmp_path / "7/environ").write_text("HOME=/user\0")
     return tmp_path / "7"
 
 
@@ -27,7 +27,7 @@ def process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("root/etc/traefik/traefik.yml", f"providers:\n  docker:\n    {SET}\n", True),
         ("root/etc/traefik/traefik.yaml", "providers: {docker: {Constraints: 'x'}}", True),
         ("root/etc/traefik/traefik.yml", "    constraints: >-\r\n      Label(`a`, `b`)\r\n", True),
-        ("root/home/t/.config/traefik.toml", '[providers.docker]\nconstraints = "x"', True),
+        ("root/user/.config/traefik.toml", '[providers.docker]\nconstraints = "x"', True),
         ("cwd/traefik.yml", SET, True),
         ("root/own.yml", SET, True),
         ("cwd/own.toml", SET, True),
