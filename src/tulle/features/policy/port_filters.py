@@ -101,10 +101,14 @@ class PortFilters:
             self._rechecks.request(self._check, endpoint.container.reference, namespace)
 
     async def catch_up(self) -> None:
-        """Apply the rules of a command before it returns. Raises UserError and OSError."""
-        for endpoint in self._endpoints:
+        """Apply the rules of a command before it returns. They are saved already, so an error does not fail
+        the command: the container's check retries, and reports it in ``status``."""
+        for endpoint in list(self._endpoints):
             if endpoint.container.namespace in self._written:
-                await self._write(endpoint.container)
+                try:
+                    await self._write(endpoint.container)
+                except (UserError, OSError):
+                    self.refresh(endpoint)
 
     def access_at(self, endpoint: Endpoint) -> PortAccess | None:
         """Who may use the public ports of an endpoint's container; None: everybody, or it is not known."""

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from ipaddress import IPv4Interface, IPv4Network
 from itertools import count
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 from core.containers.containers_rig import BOX, Rig
@@ -16,6 +16,7 @@ from core.fakes import FakeVeths
 from tulle.core.containers.inventory import ContainerInfo, Runtime
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
+from tulle.features.policy import enforcer
 from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.features.policy.store import PolicyStore
 from tulle.host.containers import netns_lookup
@@ -205,3 +206,18 @@ def test_any_new_docker_endpoint_waits_until_docker_has_listed_its_containers(ri
     assert not rig.rules.awaits_docker()
     rig.hears_docker = False
     assert rig.rules.awaits_docker()
+
+
+def test_a_hold_counts_from_the_start_of_each_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, path = Mock(), Mock(spec=KernelPath, container_maps=Mock(guard=Mock(awaiting={7})))
+    monkeypatch.setattr(enforcer, "time", clock)
+    clock.monotonic.return_value = 0
+    endpoint, containers = Mock(veth="te1", index=7), MagicMock()
+    containers.inventory.id_of.return_value = ""
+    containers.endpoints.with_index.return_value = endpoint
+    rules = PolicyEnforcer(Mock(), containers, lambda: path, PolicyStore((), Mock()))
+    clock.monotonic.return_value = 100
+    rules.changed(Mock(before=None, after=endpoint))
+    assert rules.held(60) == []
+    clock.monotonic.return_value = 160
+    assert rules.held(60) == [endpoint]

@@ -18,5 +18,7 @@ def test_a_label_that_the_image_has_too_is_reported_if_the_container_is_open(
     labels = Labels.of({LABEL: "web"}, [(LABEL, "web")])
     container = ContainerInfo(id="1", runtime=Runtime.DOCKER, name="db", labels=labels)
     core = Mock(inventory=Mock(active=lambda: [container], endpoints_of=lambda _: [Mock()]))
-    status = PolicyStatus(core, Mock(problems={}, ruled=list, rules_at=lambda _: rules, held=list), Mock())
+    status = PolicyStatus(
+        core, Mock(problems={}, ruled=list, rules_at=lambda _: rules, held=lambda _: []), Mock()
+    )
     assert [item.subject for item in status.unapplied({})] == expected
