@@ -66,7 +66,15 @@ def check(expression: str) -> None:
 
 def selects(expressions: Iterable[str], container: Labelled) -> bool:
     """Whether a container matches all expressions; False if one is invalid, or needs an unknown label."""
+    return bool(_evaluate(expressions, container))
 
+
+def lacks_labels(expressions: Iterable[str], container: Labelled) -> bool:
+    """Whether the expressions need a label that the container's host has not sent, as with 0.15."""
+    return container.other_labels is None and _evaluate(expressions, container) is None
+
+
+def _evaluate(expressions: Iterable[str], container: Labelled) -> bool | None:
     def value_of(key: str) -> str:
         if key in container.labels:
             return container.labels[key]
@@ -76,8 +84,10 @@ def selects(expressions: Iterable[str], container: Labelled) -> bool:
 
     try:
         return all(_compiled(expression)(value_of) for expression in expressions)
-    except (UserError, _UnknownLabel):
+    except UserError:
         return False
+    except _UnknownLabel:
+        return None
 
 
 @lru_cache(maxsize=64)

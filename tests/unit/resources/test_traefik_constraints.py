@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from tulle.errors import UserError
 from tulle.resources.traefik import Labelled
-from tulle.resources.traefik_constraints import check, constraints_of, selects
+from tulle.resources.traefik_constraints import check, constraints_of, lacks_labels, selects
 
 pytestmark = pytest.mark.gate
 
@@ -61,6 +61,9 @@ def test_labels_that_an_older_host_has_not_sent_are_not_taken_for_missing() -> N
     old = Labelled("site", "10.0.0.2", {"traefik.zone": "public"})
     assert selects(["Label(`traefik.zone`, `public`) && !Label(`traefik.a`, `b`)"], old)
     assert not selects(["!Label(`zone`, `internal`)"], old)
+    assert lacks_labels(["!Label(`zone`, `internal`)"], old)
+    assert not lacks_labels(["Label(`traefik.zone`, `internal`)"], old)
+    assert not lacks_labels(["Label(`zone`, `internal`)"], SITE)
 
 
 def test_the_label_takes_precedence_over_the_docker_providers_settings() -> None:
