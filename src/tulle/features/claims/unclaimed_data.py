@@ -38,6 +38,7 @@ class _Candidate(NamedTuple):
 class UnclaimedData:
     def __init__(self, core: Core, ledger: Ledger) -> None:
         self._runner, self._channel, self._ledger = core.runner, core.runner.node.containers, ledger
+        self._inventory = core.inventory
         self._candidates: dict[Key, _Candidate] = {}
         self._notices: dict[Key, Claim] = {}  # the first is polled next
         self._poll = FIRST_POLL
@@ -45,6 +46,10 @@ class UnclaimedData:
         core.inventory.volume_listeners.append(self.volumes_listed)
 
     def start(self) -> None:
+        # A `join` drops the notices, and Docker does not describe a stopped container again.
+        for container in self._inventory:
+            if not self._inventory.endpoints_of(container):
+                self._consider(container, is_in_use=False)
         self._runner.spawn(self.check.run())
 
     def volumes_listed(self, volumes: Iterable[tuple[str, DataMount]]) -> None:
@@ -53,12 +58,16 @@ class UnclaimedData:
         self.check.request()
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
-        container = after or before
-        if container is None or not container.has_run or (subject := data_subject(container)) is None:
-            return
-        if (after is None or after.state is not RunState.UNKNOWN) and not self._ledger.claims(subject):
+        if after is None and before is not None:
+            self._consider(before, is_in_use=False)
+        elif after is not None and after.state is not RunState.UNKNOWN:
+            self._consider(after, is_in_use=after.runs)
+
+    def _consider(self, container: ContainerInfo, is_in_use: bool) -> None:
+        subject = data_subject(container)
+        if subject is not None and container.has_run and not self._ledger.claims(subject):
             for key, mount in mounts_by_key(container).items():
-                self._candidates[subject.project, key] = _Candidate(mount, after is not None and after.runs)
+                self._candidates[subject.project, key] = _Candidate(mount, is_in_use)
             self.check.request()
 
     def claims_changed(self) -> None:

@@ -5,8 +5,9 @@ from pathlib import Path
 from unittest.mock import MagicMock, Mock
 
 import pytest
-from core.containers.records_rig import ME, RecordsRig
+from core.containers.records_rig import ME, RecordsRig, service
 
+from tulle.core.containers.inventory import RunState
 from tulle.features.claims import unclaimed_data
 from tulle.features.claims.ledger import Ledger
 from tulle.features.claims.unclaimed_data import UnclaimedData
@@ -40,3 +41,21 @@ async def test_notices_are_limited_polled_in_turns_and_end_with_a_claim(
     assert sorted(notice.subject for notice in ledger.own_notices()) == noticed[1:]
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_the_directory_of_a_stored_container_is_noticed_at_the_start(tmp_path: Path) -> None:
+    (tmp_path / "rows").touch()
+    rig, tasks = RecordsRig(), list[asyncio.Task[None]]()
+    rig.node.hosts = MagicMock(me=ME)
+    rig.runner.spawn = lambda work: tasks.append(asyncio.create_task(work))
+    mounts = (DataMount(str(tmp_path), target="/data"),)
+    rig.inventory.put(service("db-1", data=mounts, has_run=True, state=RunState.UNKNOWN))
+    rig.inventory.put(service("refused-1", data=mounts, state=RunState.UNKNOWN))
+    ledger = Ledger(rig.node)
+    data = UnclaimedData(Mock(runner=rig.runner, inventory=rig.inventory), ledger)
+    data.start()
+    await asyncio.sleep(0)
+    assert await data.check.catch_up()
+    assert [notice.subject for notice in ledger.own_notices()] == ["db:/data"]
+    tasks[0].cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
