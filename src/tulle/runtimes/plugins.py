@@ -48,7 +48,9 @@ class Plugins(Feature):
         """``create`` creates a network on all hosts."""
         name = core.options.plugin_name
         self._core = core
-        self.connecting = connecting = Connecting(core.containers, core.exposures, core.features, name)
+        self.connecting = connecting = Connecting(
+            core.containers, core.exposures, core.features, name, self._update_needs
+        )
         self._files = installed_files(name, core.options.socket, core.options.cni, core.options.kubernetes)
         self._has_started = False  # stays False without ``_files``
         self.cni = Cni(connecting, name, core.options.kubernetes).call  # handles a call of the CNI plugin
@@ -113,7 +115,6 @@ class Plugins(Feature):
         self._has_started = True
         if self._core.runner.node.networks is not None:
             self._needs.local.advertise()
-            self.podman.update_needs = self._update_needs
         self._applied_mtimes = self._polled_mtimes = self._files.changes()
         self.update()
         spawn(
@@ -125,6 +126,8 @@ class Plugins(Feature):
         """Note the networks that Podman's containers use, so that no host prunes them. Returns whether any
         is an isolated tulle network.
         """
+        if not self._has_started or self._core.runner.node.networks is None:
+            return False
         self._needs.update(names, self._offered)
         return bool(self._needs.local.needed)
 

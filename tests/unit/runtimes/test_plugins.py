@@ -56,6 +56,7 @@ def test_an_outdated_list_of_containers_does_not_restore_the_network(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = Host(tmp_path, monkeypatch)
+    host.plugins._has_started = True
     assert host.plugins._update_needs({"shop"})
     host.remove_network()
     host.plugins.update()

@@ -59,15 +59,20 @@ class _Snapshot(NamedTuple):
 
 
 class PodmanInventory:
-    """``root`` is the directory below which Podman's files are."""
+    """``root`` is the directory below which Podman's files are. ``update_needs`` gets the network names of
+    all containers, running or not, and returns whether any is tulle's."""
 
-    def __init__(self, containers: Containers, root: Path = Path("/")) -> None:
+    def __init__(
+        self,
+        containers: Containers,
+        root: Path = Path("/"),
+        update_needs: Callable[[set[str]], bool] = lambda names: False,
+    ) -> None:
         self._containers, self._inventory, self._root = containers, containers.inventory, root
         self._databases: dict[str, Database] = {}
         """The database in which each connected container was found, by container id."""
         self._snapshots: dict[storage.Storage, _Snapshot] = {}  # read again only if the database has changed
-        self.update_needs: Callable[[set[str]], bool] = lambda names: False
-        """Gets the network names of all containers, running or not. Returns whether any is tulle's."""
+        self._update_needs = update_needs
         self.listeners: list[Callable[[], None]] = []
         """Called after a poll that has found a changed database."""
         self._notified_versions: list[Sequence[object]] = []  # of the databases, at the last such call
@@ -201,7 +206,7 @@ class PodmanInventory:
             for listener in self.listeners:
                 listener()
         names = {name for snapshot in self._snapshots.values() for name in snapshot.network_names}
-        uses_tulle_networks = self.update_needs(names)
+        uses_tulle_networks = self._update_needs(names)
         if uses_tulle_networks or self._databases:
             return POLL
         has_files = any(snapshot.version for snapshot in self._snapshots.values())

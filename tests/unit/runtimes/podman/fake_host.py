@@ -29,7 +29,7 @@ class FakeHost:
         self.endpoint = veths.add(NAMESPACE, ADDRESS, wiring=Wiring(engine=PODMAN, engine_network=attachment))
         self.containers.attachments.put(structs.replace(Attachment.of(self.endpoint), names=("web",)))
         self.names.put(NAMESPACE, "web", [self.endpoint.addresses[0].ip])
-        self.connecting = Connecting(self.containers, Mock(), [], "tulle")
+        self.connecting = Connecting(self.containers, Mock(), [], "tulle", lambda names: False)
         self.podman = self.connecting.podman
         self.podman._root = root
         self.database = root / "var/lib/containers/storage/db.sql"
