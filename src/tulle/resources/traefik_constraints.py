@@ -1,6 +1,6 @@
 """Selects the containers that one Traefik serves, as its Docker provider's ``constraints`` would.
 
-The syntax is that of Traefik 3.5's pkg/provider/constraints: ``Label(`key`, `value`)`` and
+The syntax follows Traefik 3.5's pkg/provider/constraints: ``Label(`key`, `value`)`` and
 ``LabelRegex(`key`, `pattern`)``, joined by ``!``, ``&&``, ``||`` and parentheses. A missing label is empty.
 """
 
