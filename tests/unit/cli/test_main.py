@@ -92,11 +92,12 @@ def test_a_reader_that_goes_away_is_no_error() -> None:
     assert (got.returncode, got.stderr) == (1, b"")
 
 
-def test_commands_import_few_modules() -> None:
+@pytest.mark.parametrize("command", ["status", "host ls"])
+def test_commands_import_few_modules(command: str) -> None:
     """No command imports what only a daemon needs; a test of time would fail on a busy machine instead."""
     code = (
         "import sys; from tulle.cli.command_line import run; from tulle.cli.program_name import TULLE\n"
-        "run(TULLE, ['--socket', '/nonexistent/x', 'status']); print(*sys.modules)"
+        f"run(TULLE, ['--socket', '/nonexistent/x', *{command.split()}]); print(*sys.modules)"
     )
     heavy = {
         "aiohttp",
