@@ -183,6 +183,10 @@ def test_a_new_daemon_ends_the_grace_period_and_removes_unused_ports(lab: Lab) -
     wait_until(lambda: "of 127.0.53.53" not in host.run("nft", "list table inet tulle").stdout)
     assert "of 169.254.53.53" in host.run("nft", "list table inet tulle").stdout
 
+    host.stop()
+    host.launch("--no-dns")
+    wait_until(lambda: "tulle-resolver" not in host.run("nft", "list tables").stdout)
+
 
 def test_queries_without_a_udp_checksum_are_answered(lab: Lab) -> None:
     (host,) = lab.cluster(1)

@@ -87,8 +87,8 @@ class ResolverPort:
         return can_rewrite
 
     async def finish_start(self) -> None:
-        """Replace the previous daemon's rules, unless ``forward`` has done so."""
-        if self._previous:
+        """Replace the previous daemon's rules, unless ``forward`` has done so. Without DNS, remove them."""
+        if not self._table.was_written:
             await self._write()
 
     async def leave(self) -> None:
