@@ -125,14 +125,17 @@ class Firewall:
                 # With None as the accepted traffic, the changes are all chains that have rules of tulle.
                 for chain in await asyncio.to_thread(self.foreign.changes, None):
                     self._written_accepts[str(chain)] = [rule for rule in chain.actual if rule.is_ours]
-                can_reject = await asyncio.to_thread(nft.can_reject)
-                can_clamp = await asyncio.to_thread(mss_clamping.is_supported)
-                can_rewrite = await asyncio.to_thread(nft.can_rewrite)
-                can_find_sockets = await asyncio.to_thread(nft.can_find_sockets)
+                # Concurrently, because each trial waits about 12 ms for an RCU grace period.
+                can_reject, can_clamp, can_rewrite, can_find_sockets, can_count = await asyncio.gather(
+                    asyncio.to_thread(nft.can_reject),
+                    asyncio.to_thread(mss_clamping.is_supported),
+                    asyncio.to_thread(nft.can_rewrite),
+                    asyncio.to_thread(nft.can_find_sockets),
+                    asyncio.to_thread(nft.can_count),
+                )
                 admitted = await asyncio.to_thread(_host_access_members, ADMITTED)
                 self.admitted = frozenset(str(ip_address(key_of(member))) for member in admitted)
                 comments = await asyncio.to_thread(self._table.comments) if self.config.resolver else ()
-                can_count = await asyncio.to_thread(nft.can_count)
             self._docker_ports = await asyncio.to_thread(tables.DOCKER_PORTS[4].exists)
             self._wanted = Wanted(
                 tuple(exposed),
