@@ -18,7 +18,7 @@ from tulle.host.containers.local_data import DataMount, has_data, is_deleted, lo
 from tulle.resources.containers.record import Claim, ClaimKind
 
 MAX_NOTICES = 256
-"""The limit for one host. Data beyond it is not protected, and new data is mostly that of CI jobs."""
+"""The limit for one host. Data beyond it is not protected, and new data mostly comes from CI jobs."""
 FIRST_POLL, LAST_POLL = 0.1, 2.0
 """Seconds between looks for deleted directories. `down --volumes` deletes them soon after the containers."""
 POLLED_AT_ONCE = 16

@@ -90,7 +90,7 @@ def _has_lost_ports(container: ContainerInfo, endpoints: Sequence[Endpoint]) -> 
     """
     if not container.runs or not container.has_port_bindings or container.bound_ports:
         return False
-    first = min(container.interfaces, key=lambda one: (-one.gw_priority, one.network_name), default=None)
+    first = min(container.interfaces, key=lambda each: (-each.gw_priority, each.network_name), default=None)
     routed = {endpoint.veth for endpoint in endpoints if endpoint.has_egress}
     return first is not None and first.veth in routed and len(container.interfaces) > len(endpoints)
 
