@@ -10,7 +10,7 @@ A statement's ``slot`` is what it is about, such as the admitted key. Only the l
 
 ``receive`` holds a statement in ``_early`` until its signer is admitted, checks its version, quota and
 signature (``_accept``), and stores it (``put``). That discards the cached results, which are recomputed when
-they are read. Gossip's ``Keys`` are places, not host keys.
+they are read. Gossip's ``Keys`` are statement IDs, not host keys.
 """
 
 import math
@@ -132,7 +132,7 @@ class StatementStore:
     # -- statements ------------------------------------------------------------------------------------------
 
     def receive(self, statements: Iterable[Statement]) -> Keys:
-        """Store received statements. Returns the places of the new ones, which must be forwarded."""
+        """Store received statements. Returns the IDs of the new ones, which must be forwarded."""
         fresh: set[StatementId] = set()
         waiting = [*self._early.values(), *statements]
         signers = {statement.signer for statement in waiting}
@@ -290,7 +290,7 @@ class StatementStore:
         return encode(known[statement_id] for statement_id in sorted(known.keys() & keys))
 
     def known(self, statements: Iterable[Statement]) -> Keys:
-        """The places of these statements in which this host stores a statement."""
+        """The IDs of these statements under which this host stores a statement."""
         return frozenset(self._statements.all.keys() & {statement.id for statement in statements})
 
     def _is_old_password(self, statement: Statement) -> bool:

@@ -1,7 +1,7 @@
 """Responds on a permanent host when ephemeral hosts ask to renew their host leases.
 
-Permanent hosts publish the lease as a statement. It includes the ephemeral
-host's description of itself, which each renewal repeats.
+Permanent hosts publish the lease as a statement. It includes the ephemeral host's description of itself,
+which each renewal repeats.
 """
 
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from tulle.node.leases.messages import GRANT_CONTEXT, NONCE_SIZE, Grant, Renewal
 
 
 class Grantor:
-    """Grants a lease only once it is on disk. ``is_saved``: whether the statement in a place is on disk."""
+    """Grants a lease only once it is on disk. ``is_saved``: whether the statement with an ID is on disk."""
 
     def __init__(
         self,
