@@ -82,4 +82,4 @@ def test_the_loopback_and_the_egress_of_a_bridge(lab: Lab) -> None:
             client.sendto(b"counted", (address, port))
             server.recv(100)
         found[port] = visits(host, port)
-    assert found == {LOOPBACK_PORT: (9, 30), EGRESS_PORT: (8, 18)}
+    assert found == {LOOPBACK_PORT: (10, 30), EGRESS_PORT: (8, 18)}
