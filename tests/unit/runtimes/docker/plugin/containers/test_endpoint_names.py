@@ -55,6 +55,8 @@ class FakeEngine(DockerClient):
         self.health = ""
 
     async def request(self, method: str, path: str, **_: Any) -> bytes:
+        if path == "/volumes":
+            return b'{"Volumes": []}'
         container = path.split("/")[2]
         self.asked.append(container)
         called = self.called[container]
