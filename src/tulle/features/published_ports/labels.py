@@ -8,7 +8,6 @@ on several networks must therefore choose the network that its replicas use (``P
 
 import logging
 from collections.abc import Sequence, Set
-from typing import NamedTuple
 
 from msgspec import structs
 
@@ -27,15 +26,6 @@ from tulle.resources.port_forms import LABEL
 from tulle.resources.unapplied import Unapplied, label_of
 
 log = logging.getLogger(__name__)
-
-
-class _Rank(NamedTuple):
-    """Orders the claims of one service on several networks; the lowest wins."""
-
-    place_in_queue: int
-    is_foreign: bool
-    """The network is not its Compose project's. That loses a tie, so replicas follow a moved claim."""
-    name: str
 
 
 class PublishLabels:
@@ -94,35 +84,46 @@ class PublishLabels:
         return desired_backend(container, endpoints, self._open_ports, container.id in self._pre_upgrade)
 
     def _backend(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
-        """The container's backend for its published ports, on the network where its replicas have theirs.
-
-        Without such a network, it uses the ``default`` endpoint. Only the label's first port decides.
-        """
-
-        def is_foreign(endpoint: Endpoint) -> bool:
-            return not (container.labels.project and belongs_to(endpoint.network, container.labels.project))
-
+        """The container's backend, on the network where its replicas have the label's first port, if any."""
         if container.runtime is not Runtime.DOCKER:  # only Docker tells which network came first
-            endpoints = sorted(endpoints, key=is_foreign)
-        default = self._desired(container, endpoints)
-        if default.endpoint is None or len(endpoints) == 1:
-            return default
-        holder_of = self._containers.name_holder
-        claims: dict[_Rank, Endpoint] = {}  # the networks on which its service has claimed the port already
+            endpoints = sorted(endpoints, key=lambda endpoint: _is_outside_project(container, endpoint))
+        preferred = self._desired(container, endpoints)
+        if preferred.endpoint is None or len(endpoints) == 1:
+            return preferred
+        claim = preferred.claims[0]
+        current = self._first_in_queue(container, claim, endpoints)
+        if current is None:
+            return preferred
+        if self._can_move_into_project(container, claim, current, preferred.endpoint):
+            return preferred._replace(moves_from=current)
+        return preferred._replace(endpoint=current)
+
+    def _first_in_queue(
+        self, container: ContainerInfo, claim: Claim, endpoints: Sequence[Endpoint]
+    ) -> Endpoint | None:
+        """The endpoint on the network where the container's service has the best place for the port.
+
+        On a tie, the project's own networks come first, so replicas follow a claim that has moved.
+        """
+        ranks: dict[tuple[int, bool, str], Endpoint] = {}
         for endpoint in endpoints:
-            claim = self._queued(container, default.claims[0], endpoint)
-            if self._holders(claim) and not endpoint.network.internal and holder_of(endpoint):
-                claims.setdefault(_Rank(claim.place, is_foreign(endpoint), claim.name), endpoint)
-        if not claims:
-            return default
-        # Join the claim that is first in the port's queue. But if it is on a foreign network, and no other
-        # replica has it, move it to the default, which must be on a network of the project.
-        claimed = claims[min(claims)]
-        if is_foreign(claimed) and not is_foreign(default.endpoint) and holder_of(default.endpoint):
-            holders = self._holders(self._queued(container, default.claims[0], claimed))
-            if all(holder.ip in claimed.ips for holder in holders):
-                return default._replace(moves_from=claimed)
-        return default._replace(endpoint=claimed)
+            there = self._queued(container, claim, endpoint)
+            can_serve = not endpoint.network.internal and self._containers.name_holder(endpoint)
+            if can_serve and self._records(there):
+                rank = there.place, _is_outside_project(container, endpoint), there.name
+                ranks.setdefault(rank, endpoint)
+        return ranks[min(ranks)] if ranks else None
+
+    def _can_move_into_project(
+        self, container: ContainerInfo, claim: Claim, old: Endpoint, new: Endpoint
+    ) -> bool:
+        """A claim moves to a network of the container's project, unless another replica shares it."""
+        return (
+            _is_outside_project(container, old)
+            and not _is_outside_project(container, new)
+            and bool(self._containers.name_holder(new))
+            and all(record.ip in old.ips for record in self._records(self._queued(container, claim, old)))
+        )
 
     def _queued(self, container: ContainerInfo, claim: Claim, endpoint: Endpoint) -> Claim:
         """One of the label's claims on an endpoint's network, with its place in the queue."""
@@ -131,8 +132,8 @@ class PublishLabels:
         settings = self._settings.of_kind(PublishedPort)
         return queued(claim._replace(name=name), nameserver.directory, nameserver.domain, settings, project)
 
-    def _holders(self, claim: Claim) -> list[Record]:
-        """The containers that have exactly this claim."""
+    def _records(self, claim: Claim) -> list[Record]:
+        """The DNS records of the containers that have exactly this claim."""
         return self._names.nameserver.catalog.named(f"{claim_name(claim)}.{self._names.domain}")
 
     def forget(self, container_id: str) -> None:
@@ -148,3 +149,7 @@ class PublishLabels:
                 reason = "publishes no port, because this host runs with --no-dns"
                 found.append(Unapplied(label_of(LABEL, container.shown), reason, "turn DNS on"))
         return found
+
+
+def _is_outside_project(container: ContainerInfo, endpoint: Endpoint) -> bool:
+    return not (container.labels.project and belongs_to(endpoint.network, container.labels.project))
