@@ -51,15 +51,25 @@ def reachable_over(version: int, targets: frozenset[Backend]) -> frozenset[Backe
     return targets if version == 4 else frozenset(target for target in targets if not target.ipv4_only)
 
 
+class _NamedClaim(NamedTuple):
+    claim: Claim
+    dns_name: str  # of its backends, without the domain: the claim's own name, or a setting's ``name``
+
+
+_ByProject = Mapping[str, Sequence[Record]]
+"""The DNS records of one name, by Compose project."""
+_Claimants = Sequence[tuple[Claim, _ByProject]]
+_NO_PROJECT = ""
+
+
 def _claims(
     domain: str, claim_names: Iterable[str], settings: Iterable[PublishedPort]
-) -> Iterator[tuple[Claim, str]]:
-    """Each claim, with the DNS name that its backends have: the claim's own name, or a setting's ``name``."""
+) -> Iterator[_NamedClaim]:
     for dns_name in sorted(set(map(when_ready, claim_names))):  # a name that is not ready keeps its place
         if (claim := claim_of_name(dns_name, domain)) is not None:
-            yield claim, dns_name.removesuffix(f".{domain}")
+            yield _NamedClaim(claim, dns_name.removesuffix(f".{domain}"))
     for claim in map(claim_of_setting, settings):
-        yield claim, claim.name
+        yield _NamedClaim(claim, claim.name)
 
 
 def services(
@@ -78,17 +88,17 @@ def services(
     connect to other hosts.
     """
     domain = domain.lower().rstrip(".")
-    claims: dict[Port, list[tuple[Claim, str]]] = {}
-    for claim, name in _claims(domain, claim_names, settings):
-        if claim.place != WAITING:
-            claims.setdefault(claim.port, []).append((claim, name))
+    queues: dict[Port, list[_NamedClaim]] = {}
+    for named in _claims(domain, claim_names, settings):
+        if named.claim.place != WAITING:
+            queues.setdefault(named.claim.port, []).append(named)
 
     catalog = Catalog(directory)
     project_of = cache(catalog.project_of)
 
     @cache
-    def replicas(name: str) -> dict[str, list[Record]]:
-        """The records of a name by project. Those that cannot serve still keep their project's place."""
+    def replicas(name: str) -> _ByProject:
+        """Containers that cannot serve still keep their project's place."""
         by_project: dict[str, list[Record]] = {}
         for record in catalog.named(f"{name}.{domain}."):
             usable = by_project.setdefault(project_of(record.origin, record.container, record.address), [])
@@ -96,31 +106,31 @@ def services(
                 usable.append(record)
         return by_project
 
-    def choose(queue: Sequence[tuple[Claim, str]]) -> Service:
-        """The first name in the queue gets the port. Of its Compose projects, only the first serves it."""
-        winner, *waiting = dict.fromkeys(claim.name for claim, _ in sorted(queue))
-        claimants = [(claim, replicas(name)) for claim, name in queue if claim.name == winner]
-        projects = _projects_in_order(claimants)
-        zone = _zone_in(winner, zones)
-        is_internal = zones.get(zone, False)
-        serving_projects = (_NO_PROJECT, *projects[:1])
-        target_ports = {} if is_internal else _target_ports(claimants, serving_projects)
-        serving = _serving_addresses(catalog, target_ports)
-        return Service(
-            name=winner,
-            targets=frozenset([_backend(address, port, zone) for address, port in serving[:MAX_BACKENDS]]),
-            others=tuple(waiting),
-            projects=projects if len(projects) > 1 else (),
-            left_out=max(0, len(serving) - MAX_BACKENDS),
-            place=min(claim.place for claim, _ in queue),
-        )
-
-    return {port: choose(queue) for port, queue in claims.items()}
+    return {port: _service(queue, replicas, catalog, zones) for port, queue in queues.items()}
 
 
-_Claimants = Sequence[tuple[Claim, Mapping[str, Sequence[Record]]]]
-"""Claims for one port, each with the records of its containers by Compose project."""
-_NO_PROJECT = ""
+def _service(
+    queue: Sequence[_NamedClaim],
+    replicas: Callable[[str], _ByProject],
+    catalog: Catalog,
+    zones: Mapping[str, bool],
+) -> Service:
+    """The first name in a port's queue gets the port. Of its Compose projects, only the first serves it."""
+    winner, *waiting = dict.fromkeys(claim.name for claim, _ in sorted(queue))
+    claimants = [(claim, replicas(dns_name)) for claim, dns_name in queue if claim.name == winner]
+    projects = _projects_in_order(claimants)
+    zone = _zone_in(winner, zones)
+    is_internal = zones.get(zone, False)
+    target_ports = {} if is_internal else _target_ports(claimants, (_NO_PROJECT, *projects[:1]))
+    serving = _serving_addresses(catalog, target_ports)
+    return Service(
+        name=winner,
+        targets=frozenset([_backend(address, port, zone) for address, port in serving[:MAX_BACKENDS]]),
+        others=tuple(waiting),
+        projects=projects if len(projects) > 1 else (),
+        left_out=max(0, len(serving) - MAX_BACKENDS),
+        place=min(claim.place for claim, _ in queue),
+    )
 
 
 def _projects_in_order(claimants: _Claimants) -> tuple[str, ...]:
