@@ -1,16 +1,8 @@
 """Tells what the bridges of this host are for. All functions block, and raise OSError.
 
-An *uplink* connects the host to the underlay; all other bridges are *local*. Independently of that, a
-*machine bridge* connects a LAN or VMs, and all other bridges have only this host's containers.
-
-Routes alone do not tell, because a gateway may be a VPN container. So a bridge's ports decide, unless its
-name shows who has created it:
-
-    Name of       It is an uplink with                 It is a machine bridge with
-    an engine     the default route                    other ports than veths, if it is an uplink
-    a hypervisor  the default route                    other ports than veths
-    neither       the default route, or any route to   other ports than veths
-                  a gateway if it is a machine bridge
+An *uplink* connects the host to the underlay; all other bridges are *local*. An uplink has the default route.
+Another route to a gateway is no proof, because the gateway may be a VPN container: the bridge must also have
+a port that is not a veth, and a name that no container engine or hypervisor generates.
 """
 
 import re
@@ -23,8 +15,8 @@ from tulle.host.netlink.links import bridge_ports, list_links
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.netlink.values import Route
 
-_OF_ENGINE = re.compile(r"docker_gwbridge|br-[0-9a-f]{12}|(docker|(cni-)?podman|cni)\d+")
-_OF_HYPERVISOR = re.compile(r"(vir|lx[cd]|incus)br\d+")
+_ENGINE_NAME = re.compile(r"docker_gwbridge|br-[0-9a-f]{12}|(docker|(cni-)?podman|cni)\d+")
+_HYPERVISOR_NAME = re.compile(r"(vir|lx[cd]|incus)br\d+")
 
 
 def uplinks_among(bridges: Mapping[int, str], routes: Iterable[Route], rtnl: Rtnl) -> set[int]:
@@ -36,7 +28,7 @@ def uplinks_among(bridges: Mapping[int, str], routes: Iterable[Route], rtnl: Rtn
         is_default = route.is_default and route.table == netlink.MAIN_TABLE
         (with_default if is_default else with_gateway).update(links)
     candidates = (link for link in with_gateway if not _has_generated_name(bridges[link]))
-    return with_default | {link for link in candidates if _has_other_ports(rtnl, link)}
+    return with_default | {link for link in candidates if _has_non_veth_port(rtnl, link)}
 
 
 def local_bridges() -> set[str | IPv4Network | IPv6Network]:
@@ -50,14 +42,17 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
 
 
 def machine_bridges(own: str, uplinks: Collection[str]) -> set[str]:
-    """The names of the machine bridges, except tulle's ``own``."""
+    """The bridges that connect a LAN or VMs: those with a port that is not a veth.
+
+    This omits tulle's ``own``, and a container engine's bridges that are not ``uplinks``.
+    """
     with Rtnl() as rtnl:
         return {
             name
             for index, name in bridge_names(rtnl).items()
             if name != own
-            and (name in uplinks or not _OF_ENGINE.fullmatch(name))
-            and _has_other_ports(rtnl, index)
+            and (name in uplinks or not _ENGINE_NAME.fullmatch(name))
+            and _has_non_veth_port(rtnl, index)
         }
 
 
@@ -80,9 +75,9 @@ def all_routes(rtnl: Rtnl, table: int | None = None) -> list[Route]:
 
 
 def _has_generated_name(bridge: str) -> bool:
-    return bool(_OF_ENGINE.fullmatch(bridge) or _OF_HYPERVISOR.fullmatch(bridge))
+    return bool(_ENGINE_NAME.fullmatch(bridge) or _HYPERVISOR_NAME.fullmatch(bridge))
 
 
-def _has_other_ports(rtnl: Rtnl, bridge: int) -> bool:
+def _has_non_veth_port(rtnl: Rtnl, bridge: int) -> bool:
     """Engines let users name a bridge, but call its ports veth*."""
     return not all(port.name.startswith("veth") for port in bridge_ports(rtnl, bridge))
