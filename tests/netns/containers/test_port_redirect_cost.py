@@ -4,7 +4,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from unittest.mock import Mock, patch
 
 from lab.namespace import Namespace
-from tulle.host.containers import port_redirect
+from tulle.host.containers import port_redirect_rules
 from tulle.host.containers.port_redirect_plan import Redirect
 from tulle.host.nftables import nft
 from tulle.host.nftables.nfnetlink import DELTABLE
@@ -18,7 +18,7 @@ def test_only_an_existing_table_is_deleted(host: Namespace) -> None:
     subnet, ports = IPv4Network("172.18.0.0/16"), port_ranges([("tcp", 80)])
     with patch.object(nft, "send", wraps=nft.send) as send:
         for _ in range(2):
-            host.inside(lambda: port_redirect._translate(redirect, subnet, endpoint, ports))
+            host.inside(lambda: port_redirect_rules.write(redirect, subnet, endpoint, ports))
     deletions = [sum(message.kind == DELTABLE for message in call.args[0]) for call in send.call_args_list]
     assert deletions == [0, 1]
     assert host.run("nft", "list", "ruleset").stdout.count("dnat") == 1

@@ -2,9 +2,9 @@
 
 Docker publishes ports only through a second interface on ``docker_gwbridge``, which gets the default route.
 Inside the container, the default route moves to the tulle interface. An eBPF program hands arriving packets
-to that interface, a DNAT rule gives them its address, and a second program hands the replies back
-(``port_replies``). Applications do not see the second interface's address (``hidden_address``), and
-cannot use it for anything else (``gwbridge_guard``).
+to that interface, a DNAT rule gives them its address (``port_redirect_rules``), and a second program hands
+the replies back (``port_replies``). Applications do not see the second interface's address
+(``hidden_address``), and cannot use it for anything else (``gwbridge_guard``).
 
 The moved route keeps Docker's gateway and has no metric. So a VPN client replaces it as on a bridge, which
 leaves no fallback, and Docker can still delete it when it connects the container to a bridge.
@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import cache, cached_property
 from importlib.resources import files
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from tulle.host.bpf import filters
@@ -29,7 +29,7 @@ from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.loader import BpfObject, MapShape, maps_of_programs
 from tulle.host.bpf.map import Layout, Map, fields, number
 from tulle.host.concurrency import failures
-from tulle.host.containers import gwbridge_guard, netns_lookup
+from tulle.host.containers import gwbridge_guard, netns_lookup, port_redirect_rules
 from tulle.host.containers.gwbridge_guard import Guard
 from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_link
 from tulle.host.containers.namespace import enter
@@ -57,8 +57,6 @@ from tulle.host.netlink.qdiscs import NO_QDISC
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.netlink.values import Link, Route
 from tulle.host.nftables import nft
-from tulle.host.nftables.expressions import DROP, field, match, meta, prefix
-from tulle.host.nftables.nfnetlink import FAMILIES, NftSocket, comment_of
 from tulle.host.sockets.readiness import ready_sockets
 from tulle.host.system.kernel_version import kernel_version
 from tulle.networks.endpoints import Endpoint
@@ -66,11 +64,6 @@ from tulle.networks.mac_address import mac_bytes
 from tulle.networks.port_ranges import PortRanges
 from tulle.problems import Code
 
-_PREROUTING = nft.Chain("prerouting", "prerouting", "nat", -90)
-"""After the container's own NAT rules, because a connection is translated only once."""
-_INPUT = nft.Chain("input", "input", "nat", 110)
-_FIRST_RULE = "other containers"
-"""The comment that ``_has_rules`` looks for."""
 _VISIBLE_ADDRESS = "visible address"  # a key for ``failures``
 _SETUP_TIMEOUT = 2.0
 """Seconds for which one call waits until Docker has set up the container."""
@@ -258,7 +251,7 @@ class _Container:
     def reconcile(self, wanted: Wanted, ports: PortRanges) -> Served:
         for link in self.links:
             has_ports = wanted.redirect is not None and link is self.links[0]
-            self._check_qdisc(link, has_ports)
+            _check_qdisc(self._inside, link, has_ports)
             if not has_ports:
                 failures.resolved(_VISIBLE_ADDRESS, of=link.endpoint.veth)
         sandbox = self._observe(wanted)
@@ -297,7 +290,7 @@ class _Container:
             gwbridge_mtu=gwbridge.link.mtu,
             gwbridge_routes=() if gwbridge.is_hidden else gwbridge.gateway_routes(self._inside),
             has_arp_programs=gwbridge.has_arp_programs(),
-            has_dnat=former is not None and _has_rules(),
+            has_dnat=former is not None and port_redirect_rules.exist(),
             can_disable_rp_filter=has_large_frames and sysctl.read("ipv4/conf/all/rp_filter") == _OFF,
         )
 
@@ -308,8 +301,7 @@ class _Container:
             case MarkAsSetUp(index):
                 next(link for link in self.links if link.ifindex == index).replies.attach(self.programs())
             case Action.REMOVE_DNAT:
-                if nft.exists(TABLE, "ip"):
-                    nft.apply_here(nft.removal(TABLE, "ip"))
+                port_redirect_rules.remove()
             case _:
                 self._apply_to_redirect(step, wanted, ports)
 
@@ -349,7 +341,7 @@ class _Container:
                     _VISIBLE_ADDRESS, Code.SETTING_IGNORED, effect, cause, remedy, of=endpoint.veth
                 )
             case Action.WRITE_DNAT:
-                _translate(redirect, gwbridge.address.network, endpoint, ports)
+                port_redirect_rules.write(redirect, gwbridge.address.network, endpoint, ports)
             case Action.FORGET_EARLY_CLIENTS:
                 forget_early_clients(endpoint, gwbridge.address.ip)
             case Action.VERIFY_REPLIES:
@@ -374,28 +366,29 @@ class _Container:
         with self._on_host():
             gwbridge_guard.reconcile(redirect.gwbridge_veth, guard, self.programs)
 
-    def _check_qdisc(self, link: _TulleLink, has_ports: bool) -> None:
-        """Report a rate limit that replies bypass, because their hook comes before it."""
-        endpoint, is_bypassed = link.endpoint, has_ports and not link.replies.is_on_host
-        if is_bypassed and (qdisc := self._inside.link(link.ifindex).qdisc) not in NO_QDISC:
-            failures.report(
-                "qdisc",
-                Code.SETTING_UNAPPLIED,
-                f"replies from the `ports` of the container at {endpoint.addresses[0].ip}"
-                f" bypass its qdisc {qdisc}",
-                f"tulle's eBPF program could not run first on {endpoint.veth}",
-                "restart the container; if this returns, use the label tulle.publish instead of `ports`",
-                of=endpoint.veth,
-            )
-        else:
-            failures.resolved("qdisc", of=endpoint.veth)
-
     @cached_property
     def _gwbridge(self) -> GwbridgeLink | None:
         return find_gwbridge_link(self._host, self._inside)
 
     def _routes(self) -> list[Route]:
         return self._inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
+
+
+def _check_qdisc(inside: Rtnl, link: _TulleLink, has_ports: bool) -> None:
+    """Report a rate limit that replies bypass, because their hook comes before it."""
+    endpoint, is_bypassed = link.endpoint, has_ports and not link.replies.is_on_host
+    if is_bypassed and (qdisc := inside.link(link.ifindex).qdisc) not in NO_QDISC:
+        failures.report(
+            "qdisc",
+            Code.SETTING_UNAPPLIED,
+            f"replies from the `ports` of the container at {endpoint.addresses[0].ip}"
+            f" bypass its qdisc {qdisc}",
+            f"tulle's eBPF program could not run first on {endpoint.veth}",
+            "restart the container; if this returns, use the label tulle.publish instead of `ports`",
+            of=endpoint.veth,
+        )
+    else:
+        failures.resolved("qdisc", of=endpoint.veth)
 
 
 def _is_set_up(links: Sequence[_TulleLink]) -> bool:
@@ -409,42 +402,3 @@ def _settings_of(program: int | None) -> Redirect | None:
         if found is None or found.shape != _SHAPE:
             return None
         return Map(found.fd, _SETTINGS).get(0)
-
-
-def _has_rules() -> bool:
-    """A flushed table still exists, and leaves all ports open."""
-    with NftSocket() as kernel:
-        return _FIRST_RULE in map(comment_of, kernel.rules(FAMILIES["ip"], TABLE))
-
-
-def _inbound_rules(
-    redirect: Redirect, subnet: IPv4Network, own: IPv4Address, ports: PortRanges
-) -> Iterator[nft.Rule]:
-    """No allow rule applies on docker_gwbridge, so only the host may connect there, and only to ``ports``.
-
-    Without Docker's ``enable_icc=false``, the containers of swarm overlays in that ``subnet`` could too.
-    """
-    to_published = match(field("ip", "daddr"), str(IPv4Address(redirect.address)))
-    source = field("ip", "saddr")
-    from_neighbour = [match(source, prefix(subnet)), match(source, str(IPv4Address(redirect.gateway)), "!=")]
-    yield _PREROUTING.name, _FIRST_RULE, [to_published, *from_neighbour, DROP]
-    dnat = {"dnat": {"family": "ip", "addr": str(own)}}
-    for protocol, first, last in ports:
-        to_port = [match(meta("l4proto"), protocol), match(field("th", "dport"), {"range": [first, last]})]
-        yield _PREROUTING.name, "Docker's ports", [to_published, *to_port, dnat]
-    yield _PREROUTING.name, "other ports", [to_published, DROP]
-    yield _PREROUTING.name, "other addresses and groups", [match(meta("iif"), redirect.gwbridge_if), DROP]
-
-
-def _translate(redirect: Redirect, subnet: IPv4Network, endpoint: Endpoint, ports: PortRanges) -> None:
-    """Let sockets see only the tulle address, and local clients as the network's gateway, as on a bridge."""
-    own = endpoint.addresses[0].ip
-    rules = list(_inbound_rules(redirect, subnet, own, ports))
-    if (host_address := endpoint.network.host_address) is not None:
-        from_host = match(field("ip", "saddr"), str(IPv4Address(redirect.gateway)))
-        snat = {"snat": {"family": "ip", "addr": str(host_address)}}
-        rules.append((_INPUT.name, "local clients", [from_host, snat]))
-    # After a deletion, the kernel waits for an RCU grace period, and with it the container's start.
-    removal = nft.removal(TABLE, "ip") if nft.exists(TABLE, "ip") else []
-    contents = nft.contents(TABLE, [_PREROUTING, _INPUT], rules, family="ip")
-    nft.apply_here([*removal, nft.table("add", TABLE, "ip"), *contents])
