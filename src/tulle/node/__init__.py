@@ -6,7 +6,7 @@ are:
 - Replicated state: ``shared_state`` (IPAM, DNS names, networks, settings), ``records``.
 - Tunnels: ``datapath``, ``transports``, ``transport_choice``, ``reach``, ``keys``, ``wireguard_keys``.
 - Hosts without a link: ``nat_traversal``, ``direct_paths``, ``wireguard_direct_paths``, ``kernel_relays``.
-- Forwarding tables: ``routing``, ``failure_watch``, ``mesh_view``, ``multicast``.
+- Forwarding tables: ``routing``, ``outage_tracker``, ``failure_watch``, ``mesh_view``, ``multicast``.
 - Failure detection: ``monitoring``, ``suspicions``, ``stale_routes``, ``outage_channel``, ``host_states``,
   ``missed_time``.
 - The cluster's hosts: ``hosts``, ``named_hosts``, ``departures``, ``expulsion``, ``leases``.

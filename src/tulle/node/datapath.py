@@ -196,7 +196,7 @@ class NodeDatapath:
                 case PathMtuIncreased():
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):  # a watched host's kernel replies to echoes
-                    self.routing.answered(short_id, self._may_reconnect, now)
+                    self.routing.outages.answered(short_id, self._may_reconnect, now)
                 case Unanswered(short_id):
                     self.routing.watch.unanswered(short_id)
                 case TransportChanged():

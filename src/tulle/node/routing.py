@@ -1,6 +1,6 @@
 """Maintains the forwarding tables: the next hop to each host, even if the host has no daemon.
 
-``datapath.forwarding`` computes them. This module decides when, and tells it which hosts to remember.
+``datapath.forwarding`` computes them. This module decides when.
 
 The tables follow the mesh's routes: ``routes.unicast`` has the hosts that frames reach, and
 ``routes.unicast_all`` those that gossip reaches.
@@ -11,24 +11,21 @@ effect soon. A change elsewhere (``topology_changed``) waits longer. After each 
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 
 from tulle.datapath.forwarding import Forwarding
-from tulle.datapath.outages import Outage
-from tulle.datapath.sleeve.commands import UdpAddress
-from tulle.datapath.tables import BY_ROUTE, Hop, ShortId, Tables, TransportKind
+from tulle.datapath.tables import Hop, ShortId, Tables, TransportKind
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.outages import NOTICE, Kept
-from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.node.direct_paths import DirectPaths
 from tulle.node.failure_watch import FailureWatch
 from tulle.node.mesh_view import view_of
 from tulle.node.multicast import Multicast
 from tulle.node.node_events import NodeEvent, UseGroups, UseTables
-from tulle.node.outage_channel import OutageChannel
+from tulle.node.outage_tracker import OutageTracker
 from tulle.node.parts import Parts
 from tulle.node.transports import Transports
 
@@ -45,7 +42,7 @@ where many links change together, there is a minimum interval: this many seconds
 
 
 class Routing:
-    """Appends to the node's ``events``, and keeps ``names`` resolvable while their host is reachable."""
+    """Appends the new tables to the node's ``events``."""
 
     def __init__(
         self,
@@ -56,25 +53,22 @@ class Routing:
         names: Nameserver,
         events: list[NodeEvent],
     ) -> None:
-        self._mesh, self._vxlan, self._members = parts.mesh, parts.vxlan, parts.members
+        self._mesh = parts.mesh
         self._forwarding = forwarding
         self._transports = transports
         self._direct_paths = direct_paths
-        self._names = names
         self._events = events
         self.multicast = Multicast(parts.mesh)
-        self.outage_channel = OutageChannel(forwarding.outages, parts.mesh.address_of, self._is_in_mesh)
         self.former_neighbours = Kept[Hop](NOTICE)
         """The hops of links that have just closed, perhaps only because a daemon has exited. They are kept
         for ``NOTICE`` seconds, in which the other neighbours notice the outage too."""
         self.watch = FailureWatch(parts, forwarding, transports, direct_paths, names, events)
+        self.outages = OutageTracker(parts, forwarding, direct_paths, names, self.watch, self._mark_dirty)
         # The last computation of the tables, and the next:
         self._installed_tables: Tables | None = None
         self._computed_at = self._due = -math.inf
         self.is_dirty = True  # a change on this host requires new tables
         direct_paths.adopt(forwarding.tables)
-
-    # -- the tables ----------------------------------------------------------------------------------------
 
     def topology_changed(self, now: Instant) -> None:
         """Something has changed elsewhere in the mesh. Failover waits for the tables, so the loss of a host
@@ -86,6 +80,9 @@ class Routing:
         # In a large mesh, one event arrives as several changes, so even the first change waits.
         since = self._computed_at if peers <= PEERS_WITHOUT_DELAY else now.mono
         self._due = min(self._due, since + interval)
+
+    def _mark_dirty(self) -> None:
+        self.is_dirty = True
 
     def expedite(self) -> None:
         """Compute the tables in the next ``update``, even during overload."""
@@ -146,7 +143,7 @@ class Routing:
         if direct := self._direct_paths.direct():  # a path that does not work yet needs a hop for its probes
             view = replace(view, direct={**direct, **view.direct})
         tables = self._forwarding.update(view, now)
-        if self._forget_keyless_outages():
+        if self.outages.forget_keyless():
             tables = self._forwarding.update(view, now)
         self.watch.tables_computed(now)
         without_daemon = {host.name for host in self._forwarding.without_daemon() if host.name is not None}
@@ -154,67 +151,3 @@ class Routing:
         if tables is not self._installed_tables:
             self._installed_tables = tables
             self._events.append(UseTables(tables))
-
-    # -- hosts without a daemon ----------------------------------------------------------------------------
-
-    def _forget_keyless_outages(self) -> bool:
-        """After a revocation, keep no tunnel to a host that has neither a daemon nor a key: it could be the
-        revoked host with another peer ID. Returns whether there was one."""
-        if self._members is None or not self._members.view.sets.revoked:
-            return False
-        has_forgotten = False
-        for host in self._forwarding.without_daemon():
-            if (name := self.watch.name_of(host)) is not None and self._members.view.key_of(name) is None:
-                address = None if host.direct is None else host.direct.remote_ip
-                has_forgotten |= self._forwarding.forget(name, address)
-        return has_forgotten
-
-    def _is_in_mesh(self, peer: PeerName) -> bool:
-        return peer == self._mesh.self_name or peer in self._mesh.routes.unicast_all
-
-    def answered(self, short_id: ShortId, expects: Callable[[str], bool], now: Instant) -> None:
-        """The kernel of a host without a link still transports frames, so its names are still resolved.
-
-        ``expects``: whether a link with the host at an address may come back.
-        """
-        host = self._forwarding.outages.answered(short_id, now.mono, expects)
-        self.watch.answered(short_id)
-        if host is None:
-            return
-        self.outage_channel.answered(host)
-        if (name := self.watch.name_of(host)) is not None:
-            self._names.host_alive(name, now)
-
-    def renew_direct_paths(self, now: Instant) -> None:
-        """A host with a working direct path is alive, whatever the mesh knows."""
-        for short_id in self._direct_paths.working():
-            self._forwarding.outages.answered(short_id, now.mono)
-
-    def learn_outages(self, now: Instant) -> int:
-        """Take what others report of hosts without a daemon, which we may not know after a restart.
-
-        Returns the number of reports.
-        """
-        reported = self.outage_channel.collect()
-        for host in reported:
-            if host.name is None or host.name in self.watch.former_members:
-                continue
-            if self._mesh.self_name in host.neighbours:
-                host.direct = self._former_hop(host, host.name, now)
-            self.is_dirty |= self._forwarding.learn(host)
-        return len(reported)
-
-    def forget_outage(self, peer: PeerName) -> None:
-        """Send nothing more to an unreachable host, and do not resolve its names."""
-        self._names.absent.forget(peer)
-        address = self._mesh.address_of(peer)
-        self.is_dirty |= self._forwarding.forget(peer, None if address is None else address[0])
-
-    def _former_hop(self, host: Outage, peer: PeerName, now: Instant) -> Hop | None:
-        """The hop to a neighbour of an earlier run, whose kernel expects our frames from this host."""
-        config, address = self._mesh.config, self._mesh.address_of(peer) or host.address
-        if address is None or "%" in address[0] or self._vxlan.name not in config.transports:
-            return None  # "%": a link-local IPv6 address with its interface
-        if config.password is None or config.trusts(address[0]):  # frames to it are not encrypted
-            return Hop(address[0], BY_ROUTE)  # the kernel's routing table chooses the local address
-        return self._direct_paths.rejoin(peer, host.short_id, UdpAddress(*address), now)

@@ -1,0 +1,97 @@
+"""Decides which hosts without a daemon (``Outage``) stay in the forwarding tables, and in DNS."""
+
+from collections.abc import Callable
+
+from tulle.datapath.forwarding import Forwarding
+from tulle.datapath.outages import Outage
+from tulle.datapath.sleeve.commands import UdpAddress
+from tulle.datapath.tables import BY_ROUTE, Hop, ShortId
+from tulle.instant import Instant
+from tulle.mesh.peername import PeerName
+from tulle.names.nameserver import Nameserver
+from tulle.node.direct_paths import DirectPaths
+from tulle.node.failure_watch import FailureWatch
+from tulle.node.outage_channel import OutageChannel
+from tulle.node.parts import Parts
+
+
+class OutageTracker:
+    """Calls ``changed`` when the tables must be computed again."""
+
+    def __init__(
+        self,
+        parts: Parts,
+        forwarding: Forwarding,
+        direct_paths: DirectPaths,
+        names: Nameserver,
+        watch: FailureWatch,
+        changed: Callable[[], None],
+    ) -> None:
+        self._mesh, self._vxlan, self._members = parts.mesh, parts.vxlan, parts.members
+        self._forwarding, self._direct_paths, self._names = forwarding, direct_paths, names
+        self._watch, self._changed = watch, changed
+        self.channel = OutageChannel(forwarding.outages, parts.mesh.address_of, self._is_in_mesh)
+
+    def forget_keyless(self) -> bool:
+        """After a revocation, keep no tunnel to a host that has neither a daemon nor a key: it could be the
+        revoked host with another peer ID. Returns whether there was one."""
+        if self._members is None or not self._members.view.sets.revoked:
+            return False
+        has_forgotten = False
+        for host in self._forwarding.without_daemon():
+            if (name := self._watch.name_of(host)) is not None and self._members.view.key_of(name) is None:
+                address = None if host.direct is None else host.direct.remote_ip
+                has_forgotten |= self._forwarding.forget(name, address)
+        return has_forgotten
+
+    def _is_in_mesh(self, peer: PeerName) -> bool:
+        return peer == self._mesh.self_name or peer in self._mesh.routes.unicast_all
+
+    def answered(self, short_id: ShortId, expects: Callable[[str], bool], now: Instant) -> None:
+        """The kernel of a host without a link still transports frames, so its names are still resolved.
+
+        ``expects``: whether a link with the host at an address may come back.
+        """
+        host = self._forwarding.outages.answered(short_id, now.mono, expects)
+        self._watch.answered(short_id)
+        if host is None:
+            return
+        self.channel.answered(host)
+        if (name := self._watch.name_of(host)) is not None:
+            self._names.host_alive(name, now)
+
+    def renew_direct_paths(self, now: Instant) -> None:
+        """A host with a working direct path is alive, whatever the mesh knows."""
+        for short_id in self._direct_paths.working():
+            self._forwarding.outages.answered(short_id, now.mono)
+
+    def learn(self, now: Instant) -> int:
+        """Take what others report of hosts without a daemon, which we may not know after a restart.
+
+        Returns the number of reports.
+        """
+        reported = self.channel.collect()
+        for host in reported:
+            if host.name is None or host.name in self._watch.former_members:
+                continue
+            if self._mesh.self_name in host.neighbours:
+                host.direct = self._former_hop(host, host.name, now)
+            if self._forwarding.learn(host):
+                self._changed()
+        return len(reported)
+
+    def forget(self, peer: PeerName) -> None:
+        """Send nothing more to an unreachable host, and do not resolve its names."""
+        self._names.absent.forget(peer)
+        address = self._mesh.address_of(peer)
+        if self._forwarding.forget(peer, None if address is None else address[0]):
+            self._changed()
+
+    def _former_hop(self, host: Outage, peer: PeerName, now: Instant) -> Hop | None:
+        """The hop to a neighbour of an earlier run, whose kernel expects our frames from this host."""
+        config, address = self._mesh.config, self._mesh.address_of(peer) or host.address
+        if address is None or "%" in address[0] or self._vxlan.name not in config.transports:
+            return None  # "%": a link-local IPv6 address with its interface
+        if config.password is None or config.trusts(address[0]):  # frames to it are not encrypted
+            return Hop(address[0], BY_ROUTE)  # the kernel's routing table chooses the local address
+        return self._direct_paths.rejoin(peer, host.short_id, UdpAddress(*address), now)
