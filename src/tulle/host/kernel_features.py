@@ -20,7 +20,7 @@ import msgspec
 from tulle.errors import UserError
 from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.bpf.loader import BpfObject
-from tulle.host.concurrency.threads import run_in_new_thread
+from tulle.host.concurrency.threads import close_in_background, run_in_new_thread
 from tulle.host.containers import namespace
 from tulle.host.fast_path import controller as fast_path
 from tulle.host.netlink import requests as netlink
@@ -182,7 +182,7 @@ def _tun() -> None:
     try:
         fcntl.ioctl(descriptor, _TUNSETIFF, struct.pack("=16sH22x", b"probe-tap", _TAP_NO_HEADER))
     finally:
-        os.close(descriptor)
+        close_in_background(descriptor)
 
 
 def _nft() -> None:

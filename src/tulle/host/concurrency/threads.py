@@ -122,6 +122,17 @@ def run_in_new_thread(work: Callable[[], Result]) -> "asyncio.Future[Result]":
     return _PendingResult(work, lambda call: _start(call.run)).future
 
 
+def close_in_background(descriptor: int) -> None:
+    """Close a packet socket or a TUN device without waiting for the kernel's RCU grace period, which takes
+    10 to 30 ms (``packet_release`` in Linux's net/packet/af_packet.c)."""
+    if descriptor < 0:  # of a socket that is closed already
+        return
+    try:
+        _start(lambda: os.close(descriptor))
+    except OSError:  # no thread is available
+        os.close(descriptor)
+
+
 class _PendingResult(Generic[Result]):
     """Waits in the event loop for the outcome of a call."""
 

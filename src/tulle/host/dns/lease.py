@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 
 from tulle.datapath.checksum import checksum
 from tulle.host.bpf.layout import FROM_DAEMON
+from tulle.host.concurrency.threads import close_in_background
 from tulle.host.dns.redirect_rules import ENDED, RENEWED
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.own_interfaces import is_container_veth
@@ -39,7 +40,7 @@ class Lease:
         self._send(self._end)
 
     def close(self) -> None:
-        self._socket.close()
+        close_in_background(self._socket.detach())
 
     def _send(self, frame: bytes) -> None:
         for _, name in socket.if_nameindex():

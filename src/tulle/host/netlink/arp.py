@@ -17,6 +17,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.datapath.checksum import checksum
+from tulle.host.concurrency.threads import close_in_background
 from tulle.host.netlink.requests import Rtnl, correct_neighbour
 from tulle.networks.mac_address import mac_bytes
 
@@ -100,7 +101,7 @@ class Announcer:
         """Send what is queued, and nothing more. Blocking."""
         with self._lock:
             self._empty_queue()
-        self._socket.close()
+        close_in_background(self._socket.detach())
 
     def _run(self, *work: Callable[[], None]) -> None:
         self._queue.extend(work)

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import socket
 import time
 from collections.abc import Callable
 from unittest.mock import AsyncMock, Mock
@@ -121,3 +122,17 @@ def test_the_loop_of_the_daemon_uses_these_threads_for_all_blocking_calls() -> N
 
     with asyncio.Runner(loop_factory=DirectLoop) as runner:
         runner.run(run())
+
+
+@pytest.mark.parametrize("has_threads", [True, False])
+def test_a_descriptor_is_closed_even_without_threads(
+    monkeypatch: pytest.MonkeyPatch, has_threads: bool
+) -> None:
+    if not has_threads:
+        monkeypatch.setattr(threads, "start_new_thread", Mock(side_effect=RuntimeError))
+    ours, theirs = socket.socketpair()
+    with theirs:
+        theirs.settimeout(60)
+        for _ in range(2):  # the second time, the socket is closed already
+            threads.close_in_background(ours.detach())
+        assert theirs.recv(1) == b""
