@@ -4,7 +4,6 @@ Debian's kernels have it, so this also runs in a guest of scripts/test-kernels.
 """
 
 import asyncio
-import shlex
 from ipaddress import IPv4Network
 from pathlib import Path
 
@@ -57,7 +56,8 @@ def test_only_dnat_connects_its_containers(
         lines = (units / "multi-user.target.wants/rules.service").read_text().splitlines()
         unit = dict(line.split("=", 1) for line in lines if "=" in line)
         assert not {"%", "\\"} & set(unit["StandardInputText"]), "systemd would replace these"
-        host.run("sh", "-c", f"echo {shlex.quote(unit['StandardInputText'])} | {unit['ExecStart']}")
+        (tmp_path / "input").write_text(unit["StandardInputText"])  # systemd passes a file, not a pipe
+        host.run("sh", "-c", f"{unit['ExecStart']} <{tmp_path}/input")
 
     assert not pings(task, "172.16.212.3", 1)
     assert pings(task, "192.0.2.1")

@@ -13,12 +13,12 @@ from tulle.host.nftables import nft
 from tulle.host.state.atomic_files import replace_file
 
 _UNIT = """\
-# Written by tulle, which removes it together with {subject}. Delete it only after {subject}.
+# Written by tulle. Keep it as long as {subject} exists.
 [Unit]
 Description=Firewall rules for {subject}
 # That service flushes all rules.
 After=nftables.service
-Before=docker.service
+Before=docker.service tulle.service
 ConditionFileIsExecutable={nft}
 
 [Service]
