@@ -15,7 +15,7 @@ DOCKER, TULLE = "127.0.0.11", "169.254.53.53"
 
 
 def resolve(box: Namespace, *options: str, name: str = EXTERNAL_NAME, server: str = DOCKER) -> str:
-    found = box.run("dig", "+short", "+tries=1", "+time=3", *options, f"@{server}", name, check=False)
+    found = box.run("dig", "+short", "+tries=1", "+time=9", *options, f"@{server}", name, check=False)
     return "" if found.returncode else found.stdout.strip()
 
 

@@ -7,7 +7,7 @@ daemon, which asks its own host's servers. If that fails, the container gets SER
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from tulle.core.core import Core
 from tulle.core.node.rpc import MAX_SECONDS, Subject
 from tulle.errors import UserError
 from tulle.features.gateways.egress import EgressGateways
+from tulle.host.concurrency.waiting import wait_until
 from tulle.host.containers import netns_lookup
 from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER, Servers
 from tulle.host.dns.redirects import Redirects
@@ -27,6 +28,7 @@ from tulle.host.probes.uplinks import mac_towards
 from tulle.mesh.peername import PeerName
 from tulle.names.question import HEADER, Refused, answer_to, bare_error, is_single_label, question_name
 from tulle.networks.endpoints import DOCKER, Container, Endpoint
+from tulle.node.hosts import Host
 from tulle.node.rpc_channel import DNS_SUBJECT
 from tulle.resources.egress import INTERNET
 
@@ -34,6 +36,9 @@ log = logging.getLogger(__name__)
 
 MAX_PENDING = 256
 """Queries of other hosts that a gateway forwards concurrently. Each needs a socket."""
+RESTART_TIMEOUT, _PAUSE = 4.0, 0.1
+"""Seconds for which a query waits while no gateway has a daemon, and between two checks. That outlasts a
+restart, and ends before glibc repeats the query."""
 _RESOLVED_SERVERS = Path("/run/systemd/resolve/resolv.conf")
 """The servers behind systemd-resolved, which engines copy into containers in place of its stub."""
 
@@ -95,29 +100,41 @@ class GatewayDns:
         elif server is not None and not self._is_hosts_server(server):
             return None  # the user chose it, and the container's routes apply
         try:
-            host = await self._gateway_of(client.container)
-            # A host with the previous release cannot answer, and names must resolve during an upgrade.
-            if host is None or host == self._hosts.me or not self._hosts[host].is_current:
+            if not (hosts := await self._gateway_hosts(client.container)):
                 return None
-            reply = await self._core.rpc.call(host, SUBJECT, Query(query, tcp))
+            reply = await self._ask(hosts, Query(query, tcp))
         except (UserError, OSError) as error:
             log.debug("the internet gateway has not resolved a name: %s", error)
             reply = b""
+        if reply is None:
+            return None
         return answer_to(query, reply) if len(reply) >= HEADER else bare_error(query, dns.rcode.SERVFAIL)
 
-    async def _gateway_of(self, container: Container) -> PeerName | None:
-        """The host to ask; None if the container's route to the internet uses no gateway. Raises UserError
-        if no daemon of its gateway is reachable, and OSError."""
+    async def _gateway_hosts(self, container: Container) -> Sequence[PeerName]:
+        """The hosts of the gateway on the container's route to the internet, if any. Raises UserError and
+        OSError."""
         mac = await netns_lookup.run_inside(container, lambda: mac_towards(INTERNET))
         for endpoint in self._endpoints.beside(container):
             hosts = self._gateways.to_internet.get(endpoint.network.name)
             if hosts is not None and mac in ("", endpoint.mac):  # "": it has no route
-                for host in hosts:
-                    if host == self._hosts.me or (
-                        self._hosts.is_connected(host) and self._hosts[host].version
-                    ):
-                        return host
-                raise UserError("none of its hosts is reachable", 503)
+                return hosts
+        return ()
+
+    async def _ask(self, hosts: Sequence[PeerName], query: Query) -> bytes | None:
+        """The reply of the first host with a daemon; None if this host's servers are to be asked. Raises
+        UserError."""
+        host = await wait_until(lambda: self._with_daemon(hosts), RESTART_TIMEOUT, _PAUSE)
+        if host is None:
+            raise UserError("none of its hosts has a reachable daemon", 503)
+        # A host with the previous release cannot answer, and names must resolve during an upgrade.
+        if host.id == self._hosts.me or not host.is_current:
+            return None
+        return await self._core.rpc.call(host.id, SUBJECT, query)
+
+    def _with_daemon(self, hosts: Sequence[PeerName]) -> Host | None:
+        for host in map(self._hosts.__getitem__, hosts):
+            if host.id == self._hosts.me or (self._hosts.is_connected(host.id) and host.version):
+                return host
         return None
 
     def _is_hosts_server(self, server: IPv4Address | IPv6Address) -> bool:
