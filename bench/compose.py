@@ -16,7 +16,7 @@ Compose starts containers one after another, so every wait for the daemon adds u
   Docker's list takes seconds, so a few starts wait for the limit of 5 s, and get a new address.
 - An idle host: the kernel reports neither a new resolv.conf nor a TCX program, so the daemon polls them every
   10 s and 4 s. Unprivileged containers share a fixed budget of DNS probes and of checks of their ``ports``.
-- A daemon's restart: imports and the eBPF verifier are the fixed cost. DNS queries then wait until all veths
+- A daemon's restart: docs/dev/performance.md lists the fixed costs. DNS queries then wait until all veths
   are known, and the DNS rules are installed again in about 4 ms per container.
 """
 
