@@ -88,11 +88,10 @@ class Finisher:
 
     def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         self.finish_container(after)
-        if (
-            after is not None
-            and len(after.interfaces) > 1
-            and (before and before.interfaces) != after.interfaces
-        ):
+        if after is None or (before and before.interfaces) == after.interfaces:
+            return
+        has_other_driver = any(self._veths.endpoints.at(each.veth) is None for each in after.interfaces)
+        if len(after.interfaces) > 1 and has_other_driver:
             for endpoint in self._containers.inventory.endpoints_of(after):
                 self._rechecks.request(self._leave_multicast_to_lan, endpoint.veth)
 
