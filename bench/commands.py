@@ -21,7 +21,7 @@ from bench.restart import restart_seconds
 from bench.rivals import docker_version, use_newest_docker
 from browser.browser import Browser, program
 from browser.map_page import SUMMARY
-from lab import Host, Lab, Mode
+from lab import Host, Lab, Mode, wait_until
 from lab.engines import Engine, engines, matching_client
 from lab.host import tulle_program
 
@@ -90,6 +90,7 @@ def _time_commands(engine: Engine, remote: Host) -> dict[str, Any]:
 
     commands = {name: command(*tulle_program(), *name.split()) for name in ("status", *LISTINGS)}
     commands["trace"] = command(*tulle_program(), "trace", *ends)
+    wait_until(commands["trace"], 40, "the containers reach each other")
     routes = {path: route(path) for path in ("/status?all=true", *LISTINGS.values())}
     routes["/trace"] = route("/trace?from={}&to={}".format(*ends))
     return {
@@ -122,7 +123,7 @@ def _time_restarts(engine: Engine, remote: Host, hosts: int, containers: int) ->
         for _ in range(RESTARTS):
             pictures.append(_map_seconds(host, browser, hosts * containers))
             restarts.append(restart_seconds(engine, name_of(host, 1), name_of(remote, 1)))
-            population.wait_complete(host, hosts, containers)
+            population.settle(host, hosts, containers)
     return {
         "map_s": round(statistics.median(pictures), 2),
         "restart_s": round(statistics.median(restarts), 2),

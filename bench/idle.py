@@ -8,9 +8,9 @@ MAX_CORES = 0.15
 _SECONDS, _ATTEMPTS = 3, 10
 
 
-def is_idle() -> bool:
+def is_idle(max_cores: float = MAX_CORES) -> bool:
     """It tries again, because the kernel takes some seconds to remove the namespaces of a lab."""
-    return any(_busy_cores() <= MAX_CORES for _ in range(_ATTEMPTS))
+    return any(_busy_cores() <= max_cores for _ in range(_ATTEMPTS))
 
 
 def _busy_cores() -> float:

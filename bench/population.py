@@ -4,20 +4,20 @@ These hosts have real daemons, but no engine: their containers are network names
 """
 
 import json
-import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any
 
-from bench.effort import effort
+from bench.effort import SMOKE, effort
+from bench.idle import is_idle
 from lab import Host, Lab, wait_until
 
 HOSTS = effort((2, 20), (3,))
-CONTAINERS = effort((5, 50), (2, 5))
+CONTAINERS = effort((3, 30), (2, 5))
 """On each host: as many as a small Compose project has, and ten times as many."""
-SETTLE_SECONDS = effort(5, 2)
-"""Gossip and rules follow a change by some seconds."""
+_CALM_CORES = 0.5
+"""The CPU load below which the daemons have finished the gossip and the rules that follow a change."""
 _CONCURRENT_HOSTS = 6
 
 
@@ -27,8 +27,8 @@ def name_of(host: Host, number: int) -> str:
 
 
 def rules_of(host: Host, number: int) -> list[str]:
-    """Every fifth container is a database, which admits only the container before it."""
-    return [name_of(host, number - 1)] if number % 5 == 4 else []
+    """Every third container is a database, which admits only the container before it."""
+    return [name_of(host, number - 1)] if number % 3 == 2 else []
 
 
 def request(host: Host, method: str, path: str, body: object = None) -> Any:
@@ -78,5 +78,9 @@ def wait_complete(observer: Host, hosts: int, containers: int) -> None:
 
 
 def settle(observer: Host, hosts: int, containers: int) -> None:
+    """Like ``wait_complete``, and then wait for calm. Daemons that stay busy are part of the result."""
     wait_complete(observer, hosts, containers)
-    time.sleep(SETTLE_SECONDS)
+    if not SMOKE and not is_idle(_CALM_CORES):
+        print(
+            f"bench: the daemons stay busy among {hosts} hosts with {containers} containers each", flush=True
+        )
