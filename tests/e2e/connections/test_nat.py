@@ -4,6 +4,7 @@ Each was launched with the address of that one host and nothing else.
 """
 
 import itertools
+import re
 import socket
 import threading
 from collections.abc import Generator
@@ -17,6 +18,7 @@ import pytest
 
 from lab import Container, Host, Lab, PingStream, wait_until
 from lab.nat import Kind, Nat, move
+from lab.tcp_timeout import lift_tcp_timeout
 
 pytestmark = pytest.mark.wireguard
 
@@ -204,8 +206,13 @@ def test_a_router_that_loses_all_mappings(sites: Sites) -> None:
 
 
 def test_a_connection_that_a_router_drops_silently_is_replaced_before_it_times_out(sites: Sites) -> None:
-    """The router keeps its address and ports, so only TCP shows its restart."""
+    """The router keeps its address and ports, so only TCP shows its restart.
+
+    An overloaded daemon waits longer before it dials again, but TCP's timeout is fixed. So the test lifts
+    that timeout. The daemon's own timeout remains, which leaves room for the worst overload.
+    """
     router, host, hub = sites.routers["cone"], sites.hosts["cone"], sites.hosts["hub"]
+    wait_until(lambda: lift_tcp_timeout(host, hub), TIMEOUT, "a connection to the hub")
     router.run("sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_loose=0")
     router.nft(
         "table ip strict { chain invalid {"
@@ -220,7 +227,8 @@ def test_a_connection_that_a_router_drops_silently_is_replaced_before_it_times_o
     }
     assert hub.http("POST", "/dns/add", record)[0] < 300
     wait_until(lambda: "late" in host.view("dns"), TIMEOUT, "the new name arrives")
-    assert "connection timed out" not in host.log.read_text()[logged:]
+    log = host.log.read_text()[logged:]
+    assert not re.search(r", hub\): .*(connection timed out|no data arrived)", log), log
     router.nft("delete table ip strict")
 
 
