@@ -17,8 +17,9 @@ from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.balancing import SHARES, hash_buckets, share_count
 from tulle.resources.channel import PublishedPort
-from tulle.resources.port_claims import claim_name, claim_of_name, claims_for, queued, setting_for
+from tulle.resources.port_claims import claim_name, claim_of_name, claims_for, setting_for
 from tulle.resources.port_forms import Port, parse_ports, parts_outside
+from tulle.resources.port_queue import queued
 from tulle.resources.published_ports import MAX_BACKENDS, Backend, Service, overridden, services
 
 HTTPS, DNS = Port("tcp", 443), Port("udp", 53)

@@ -21,8 +21,9 @@ from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort, SettingsChannel
 from tulle.resources.containers.dns_records import project_label, relative_name
 from tulle.resources.containers.record import BackendPort, ContainerRecord
-from tulle.resources.port_claims import Claim, claim_name, queued
+from tulle.resources.port_claims import Claim, claim_name
 from tulle.resources.port_forms import LABEL
+from tulle.resources.port_queue import queued
 from tulle.resources.unapplied import Unapplied, label_of
 
 log = logging.getLogger(__name__)

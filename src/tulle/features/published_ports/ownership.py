@@ -26,8 +26,9 @@ from tulle.resources.containers.claims import FIRST, MAX_TENURE, seconds_until_n
 from tulle.resources.containers.dns_records import project_label
 from tulle.resources.containers.port_owners import PortOwners, new_claim, port_in
 from tulle.resources.containers.record import BackendPort, Claim, ClaimKind, ContainerRecord
-from tulle.resources.port_claims import WAITING, InQueue, first_project, queue_of
+from tulle.resources.port_claims import WAITING
 from tulle.resources.port_forms import LABEL, Port, parse_ports, ports_in_label
+from tulle.resources.port_queue import InQueue, first_project, queue_of
 
 KEPT_SECONDS = 600.0
 """Longer than a `compose down`, a pull or build, and an `up`."""
