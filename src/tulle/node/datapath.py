@@ -170,7 +170,7 @@ class NodeDatapath:
     def handle_events(self, now: Instant) -> int:
         """Handle the transports' events. Returns their number, without the probes that were only sent."""
         events = self.transports.collect(now)
-        other_events = len(events)
+        other_events, has_unanswered = len(events), False
         for name, event in events:
             match event:
                 case SendFrame(data):
@@ -199,6 +199,7 @@ class NodeDatapath:
                     self.routing.outages.answered(short_id, self._may_reconnect, now)
                 case Unanswered(short_id):
                     self.routing.watch.unanswered(short_id)
+                    has_unanswered = True
                 case TransportChanged():
                     self._transport_changed(event, now)
                 case DirectPathUp() | DirectPathDown():
@@ -212,7 +213,8 @@ class NodeDatapath:
                     self._endpoint_found(event, now)
                 case _:
                     self._events.append(RunSleeveCommand(event))
-        self.routing.watch.update_states()
+        if has_unanswered:  # once for all of them
+            self.routing.watch.update_states()
         return other_events
 
     def traffic_seen(self, report: TrafficReport, now: Instant) -> bool:

@@ -40,7 +40,6 @@ class FailureWatch:
         self.hosts = HostStates(parts.mesh.label, names.directory.failed)
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
         self._unanswered: set[ShortId] = set()  # the watched hosts that reply to no echoes
-        self._states_are_dirty = False  # ``hosts`` has not seen the latest ``_unanswered``
         self._saved_peers = _by_address(parts)
         """Peer IDs of the hosts in the tables of an earlier daemon, by IP address."""
 
@@ -60,16 +59,10 @@ class FailureWatch:
     def unanswered(self, short_id: ShortId) -> None:
         """The kernel of a host without a route has stopped replying. ``update_states`` must follow."""
         self._unanswered.add(short_id)
-        self._states_are_dirty = True
 
     def answered(self, short_id: ShortId) -> None:
         self._unanswered.discard(short_id)
-        self._update_states()
-
-    def update_states(self) -> None:
-        """Call this once after a series of ``unanswered``: each update reads the state of all hosts."""
-        if self._states_are_dirty:
-            self._update_states()
+        self.update_states()
 
     def forwards_to(self, short_id: ShortId) -> bool:
         """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
@@ -93,41 +86,47 @@ class FailureWatch:
             suspects = set()
         self._vxlan.watch(watched, now, suspects, has_routes=bool(self.routed or self._direct_paths.hops()))
         self._unanswered &= watched.keys()
-        self._update_states()
+        self.update_states()
 
-    def _update_states(self) -> None:
-        """Pass the current ``Evidence`` to ``hosts``, which derives each remote host's state from it."""
-        self._states_are_dirty = False
-        mesh, outages = self._mesh, self._forwarding.without_daemon()
-        peers = {host.short_id: self.name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
-        peers |= self._stale_routes.to_probe
-        probed = {short_id: name for short_id, name in peers.items() if name and name != mesh.self_name}
-        answering = {host.short_id for host in outages if host.answers}
+    def update_states(self) -> None:
+        """Pass the current ``Evidence`` to ``hosts``. This reads the state of all hosts."""
+        mesh, probed = self._mesh, self._probed()
         routed = self.routed.union(mesh.routes.unicast)  # a lost route counts until the echoes begin
-        # A probed host has failed unless it replies, has a route that is not stale, or the sleeve reaches it.
-        maybe_alive = {name for short_id, name in probed.items() if short_id not in self._unanswered}
-        maybe_alive |= routed.difference(self._stale_routes.to_probe.values())
-        maybe_alive |= self._reached_by_sleeve()
         described = mesh.peers().keys() - mesh.placeholders  # a placeholder is only mentioned by others
+        answering = {host.short_id for host in self._forwarding.without_daemon() if host.answers}
         evidence = Evidence(
-            known={*described, *probed.values(), *routed} - {mesh.self_name},
+            known={*described, *probed, *routed} - {mesh.self_name},
             removed=self.former_members,
             connected=set(mesh.routes.unicast_all),
             routed=routed,
-            probed=set(probed.values()),
-            answered={name for short_id, name in probed.items() if short_id in answering},
-            silent=set(probed.values()) - maybe_alive,
+            probed=set(probed),
+            answered={host for host, ids in probed.items() if ids & answering},
+            silent={host for host, ids in probed.items() if ids <= self._unanswered}
+            - self._with_path(routed),
             hung=mesh.connector.table.hung_daemons(),
         )
         self._events += self.hosts.update(evidence)
         self._hide_names_of_failed_hosts()
 
-    def _reached_by_sleeve(self) -> set[PeerName]:
-        """These neighbours reply to probes. After an interruption, their routes still wait for TCP to
-        retransmit the gossip, and echoes over the sleeve need a route."""
-        transports = self._transports
-        links = (link for link in transports.choices if transports.kind(link) is TransportKind.SLEEVE)
-        return {transports.choices[link].neighbour.peer for link in links}
+    def _probed(self) -> dict[PeerName, set[ShortId]]:
+        """The hosts that get echoes, each with the short IDs to which these are sent."""
+        mesh, outages = self._mesh, self._forwarding.without_daemon()
+        names = {host.short_id: self.name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
+        probed: dict[PeerName, set[ShortId]] = {}
+        for short_id, name in (names | self._stale_routes.to_probe).items():
+            if name and name != mesh.self_name:
+                probed.setdefault(name, set()).add(short_id)
+        return probed
+
+    def _with_path(self, routed: frozenset[PeerName]) -> frozenset[PeerName]:
+        """The hosts that are alive even without echoes: their route is not stale, or the sleeve reaches them.
+
+        After an interruption, routes wait for TCP to retransmit the gossip, and echoes over the sleeve need a
+        route.
+        """
+        choices, kind = self._transports.choices, self._transports.kind
+        by_sleeve = {choices[link].neighbour.peer for link in choices if kind(link) is TransportKind.SLEEVE}
+        return routed.difference(self._stale_routes.to_probe.values()) | by_sleeve
 
     def _hide_names_of_failed_hosts(self) -> None:
         """DNS names can outlast evidence about their host. A failed host stays failed until they expire."""
