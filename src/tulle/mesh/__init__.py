@@ -6,7 +6,8 @@ The mesh need not be complete: peers relay messages for each other.
 ``mesh.Mesh`` is the entry point, with ``config``, ``mesh_events`` and ``views``. Its parts are:
 
 - ``dialing`` decides where to connect, and ``wire_protocol`` encodes messages; ``inbound`` dispatches them.
-- ``links`` has the state of connections, which ``link_lifecycle`` drives with ``hellos`` and ``eviction``.
+- ``links`` has the state of connections; ``handshakes``, ``link_lifecycle`` and ``liveness`` drive it.
+  ``eviction`` chooses a link to close at the limit.
 - ``topology`` has the graph and the routes, which ``topology_updates`` keeps current.
 - ``gossip`` replicates the state of each ``channel``.
 - Identities and addresses: ``peername``, ``short_ids``, ``peer_summary``, ``peer_addresses``.

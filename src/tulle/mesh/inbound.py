@@ -5,22 +5,22 @@ A second connection from another process with the same peer ID, such as a restar
 conflict. Its messages are deferred until it replaces the link.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from enum import Enum, auto
 
 from tulle.errors import BadMessage, Incompatible
 from tulle.instant import Instant
 from tulle.mesh.gossip.router import GossipRouter
-from tulle.mesh.link_lifecycle import LinkLifecycle
+from tulle.mesh.handshakes import Handshakes
+from tulle.mesh.link_lifecycle import LinkLifecycle, LinkParts
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.handshake import Unacceptable, shown
 from tulle.mesh.links.inbound_budget import InboundBudget
-from tulle.mesh.links.problems import ProblemKind, Problems
-from tulle.mesh.links.table import LinkTable
-from tulle.mesh.mesh_events import MeshEvent, TransportControl
+from tulle.mesh.links.problems import ProblemKind
+from tulle.mesh.liveness import Liveness
+from tulle.mesh.mesh_events import CloseLink, Planned, TransportControl
 from tulle.mesh.topology import digests, encoding
 from tulle.mesh.topology.dissemination import CHANNEL
-from tulle.mesh.topology_updates import TopologyUpdates
 from tulle.mesh.views import DialFailure, LinkState
 from tulle.mesh.wire_protocol import (
     BroadcastMessage,
@@ -52,31 +52,32 @@ class Inbound:
 
     def __init__(
         self,
-        links: LinkTable,
+        parts: LinkParts,
+        handshakes: Handshakes,
         lifecycle: LinkLifecycle,
-        topology_updates: TopologyUpdates,
+        liveness: Liveness,
         gossip: GossipRouter,
-        problems: Problems,
-        emit: Callable[[MeshEvent], None],
-        wake: Callable[[Link], None],
     ) -> None:
-        """``wake`` reports that a connection has data to send."""
-        self._links = links
-        self._lifecycle = lifecycle
+        self._links, self._problems = parts.links, parts.problems
+        self._emit, self._wake = parts.emit, parts.wake
+        self._handshakes, self._lifecycle, self._liveness = handshakes, lifecycle, liveness
+        self._topology_updates, self._gossip = parts.topology_updates, gossip
         self._budget = InboundBudget()
-        self._topology_updates = topology_updates
-        self._gossip = gossip
-        self._problems = problems
-        self._emit = emit
-        self._wake = wake
 
     def received(self, link: Link, data: bytes, now: Instant) -> Content:
         try:
             arrived = link.receive(data, now)
         except BadMessage as error:
-            self._lifecycle.unreadable(link, str(error), now)
+            if link.hello is None:
+                self._handshakes.unreadable(link, str(error), now)
+            else:
+                self._lifecycle.close(link, str(error), now, DialFailure.REJECTED)
             return Content.OTHER
-        self._lifecycle.peer_is_alive(link, now)
+        if link.peer is not None and link.is_up:
+            self._liveness.heard(link, now)
+            for duplicate in self._links.duplicates(link.peer):
+                if duplicate.name_conflict:
+                    self._handshakes.refuse_same_name(link, duplicate, now)
         self._topology_updates.link_heard(link)
         self._process(link, arrived, now)
         channels = [item.channel for item in arrived if isinstance(item, GossipMessage | BroadcastMessage)]
@@ -103,7 +104,7 @@ class Inbound:
                 self._problems.note(ProblemKind.TERMS, str(error), now.mono)
             self._lifecycle.close(link, str(error), now, DialFailure.REJECTED)
         except Unacceptable as refusal:
-            self._lifecycle.refuse(link, refusal, now)
+            self._handshakes.refuse(link, refusal, now)
         else:
             if link.queue:
                 self._wake(link)
@@ -116,7 +117,7 @@ class Inbound:
             self._budget.spend(link.source, len(item.payload), now.mono)
         match item:
             case Features():
-                self._lifecycle.receive_hello(link, item, now)
+                self._handshakes.receive(link, item, now)
             # The topology has three channels: one in Weave Net's format, one in tulle's, and one for digests.
             case GossipMessage(channel) | BroadcastMessage(channel) if channel == CHANNEL:
                 self._topology_updates.receive(link, item.payload, native_format=False, now=now)
@@ -139,7 +140,14 @@ class Inbound:
             case KeyExchange(payload) if link.key_renewal is not None:
                 link.key_renewal.receive(payload, now.mono)
             case CloseReason(reason):
-                self._lifecycle.closed_by_peer(link, shown(reason, MAX_REASON), now)
+                self._handle_close(link, shown(reason, MAX_REASON), now)
+
+    def _handle_close(self, link: Link, reason: str, now: Instant) -> None:
+        self._emit(CloseLink(link.id, reason))
+        if reason == Planned.IDLE:
+            self._lifecycle.remove(link, Planned.IDLE, now, DialFailure.SILENT)
+        else:
+            self._lifecycle.remove(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
 
     def _handle_control(self, link: Link, message: Control) -> None:
         if message.transport >= len(link.transports):

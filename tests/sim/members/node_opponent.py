@@ -112,11 +112,11 @@ class NodeDuel:
     def _start_opponent(self) -> None:
         self._start(OPPONENT)
         mesh, members = node(self.opponent).mesh, node(self.opponent).members
-        dialled, register = mesh.dialled, mesh._lifecycle._register
+        dialled, register = mesh.dialled, mesh._lifecycle.add
 
         def open_any(link: LinkId, target: Address, local: Address, now: Instant) -> None:
             if self._holds_spares:
-                mesh._lifecycle.open(link, target, local, True, now)
+                mesh._handshakes.open(link, target, local, True, now)
             else:
                 dialled(link, target, local, now)
 
@@ -127,7 +127,7 @@ class NodeDuel:
             else:
                 register(link, peer, now)
 
-        mesh.dialled, mesh._lifecycle._register = open_any, keep_spare
+        mesh.dialled, mesh._lifecycle.add = open_any, keep_spare
         if members is not None:
             describe, merge = members.description.current, members.merge
             members.description.current = lambda: msgspec.structs.replace(describe(), **self._lies)

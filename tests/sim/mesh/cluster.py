@@ -5,7 +5,7 @@ from random import Random
 from typing import TypeVar
 
 from tulle.mesh.channel import Channel
-from tulle.mesh.link_lifecycle import SessionFactory
+from tulle.mesh.handshakes import SessionFactory
 from tulle.mesh.mesh import Mesh, MeshConfig
 from tulle.mesh.mesh_events import (
     CloseLink,

@@ -52,7 +52,7 @@ BUGS = {
     ),
     "dropped-connection-is-not-replaced": Bug(
         (Promise.NAMES, Promise.UNINTERRUPTED_TRAFFIC),
-        "mesh/link_lifecycle.py",
+        "mesh/liveness.py",
         "if link.silent and link.may_be_dropped:",
         "if False:",
         "restart router",

@@ -21,7 +21,7 @@ Liveness is separate from these states. A link is ``silent`` if a ``probe`` gets
     silent and may_hang         the link also ``hangs``: routes avoid it
     silent and may_be_dropped   its own address is dialled again too
 
-``LinkLifecycle`` sets the two ``may_`` flags when it probes, and clears all three flags when data arrives.
+``Liveness`` sets the two ``may_`` flags when it probes, and clears all three flags when data arrives.
 """
 
 import math

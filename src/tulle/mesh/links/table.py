@@ -3,6 +3,7 @@
 The class ``Link`` stands for any connection. The kept one is *up*.
 """
 
+import math
 from collections.abc import Mapping, Set
 from enum import Enum, auto
 from types import MappingProxyType
@@ -52,6 +53,7 @@ class LinkTable:
         self._stale: set[PeerName] = set()
         self._duplicates: dict[LinkId, Link] = {}
         self._promoted: list[Link] = []
+        self.next_deadline = math.inf  # of any connection; too early if data has extended it since
 
     @property
     def all(self) -> Mapping[LinkId, Link]:
@@ -81,6 +83,14 @@ class LinkTable:
 
     def add(self, link: Link) -> None:
         self._all[link.id] = link
+        self.schedule(link)
+
+    def schedule(self, link: Link) -> None:
+        """The deadline of this connection may have become earlier."""
+        self.next_deadline = min(self.next_deadline, link.next_deadline)
+
+    def reschedule(self) -> None:
+        self.next_deadline = min((link.next_deadline for link in self._all.values()), default=math.inf)
 
     def remove(self, link: Link) -> bool:
         """Remove a connection; True if it was the link to its peer."""

@@ -1,0 +1,185 @@
+"""Runs the handshake of each new connection, and passes it to ``link_lifecycle`` or refuses it.
+
+Each end sends a *hello* with its features. ``links.handshake`` has the format, and the checks that need no
+state. A hello has a random ``conn_id``; the XOR of the two, ``conn_uid``, identifies the connection at both
+ends.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+
+from tulle.instant import Instant
+from tulle.mesh.link_lifecycle import LinkLifecycle, LinkParts
+from tulle.mesh.links.connection import Link
+from tulle.mesh.links.handshake import (
+    CHANNELS,
+    FROM,
+    PREFERENCE,
+    QUERY,
+    SEEKS,
+    SEES,
+    PeerHello,
+    Unacceptable,
+    check_family,
+    check_identity,
+    check_version,
+    common_transports,
+    features,
+    read_features,
+)
+from tulle.mesh.links.problems import RENAME, ProblemKind
+from tulle.mesh.links.required_settings import RequiredSetting, as_features, check_settings
+from tulle.mesh.mesh_events import Address, CloseLink, LinkId, Log
+from tulle.mesh.peer_addresses import without_zone
+from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.views import DialFailure
+from tulle.mesh.wire_protocol import Features, Session
+
+SessionFactory = Callable[[bool, Mapping[str, str], bytes | None, bytes], Session]
+"""Creates a session from (outbound, our features, password, private key of 32 bytes)."""
+
+
+class Handshakes:
+    def __init__(self, parts: LinkParts, lifecycle: LinkLifecycle, session_factory: SessionFactory) -> None:
+        self._config, self._rng, self._topology = parts.config, parts.rng, parts.topology
+        self._links, self._connector, self._problems = parts.links, parts.connector, parts.problems
+        self._emit, self._wake = parts.emit, parts.wake
+        self._lifecycle, self._session_factory = lifecycle, session_factory
+        # What the handshake announces, set later: settings that both ends must share, and gossip channels.
+        self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
+        self.channel_names: list[str] = []
+
+    def open(self, link_id: LinkId, remote: Address, local: Address, outbound: bool, now: Instant) -> Link:
+        conn_id = self._rng.getrandbits(64)
+        preference = self._connector.table.preference(remote) if outbound else 0
+        ours = features(self._config, self._topology.me.short_id, conn_id, remote[0])
+        ours |= as_features(self.required_settings()) | {
+            FROM: without_zone(local[0]),
+            SEES: without_zone(remote[0]),  # the other end compares both addresses to detect NAT
+            PREFERENCE: str(preference),
+            CHANNELS: " ".join(self.channel_names),
+        }
+        expected = self._connector.table.expected_peer(remote) if outbound else None
+        if expected is not None:
+            ours[SEEKS] = format_name(expected)
+        private_key = self._rng.randbytes(32)
+        session = self._session_factory(outbound, ours, self._config.password, private_key)
+        link = Link(link_id, remote, local, outbound, session, now, preference, conn_id)
+        self._links.add(link)
+        self._wake(link)
+        return link
+
+    def receive(self, link: Link, received: Features, now: Instant) -> None:
+        """Process the other end's hello. Raises BadMessage and Unacceptable."""
+        if QUERY in received.values and not link.outbound:  # the other end only reads our features
+            self._abort(link, "it has read the options of the cluster", now, DialFailure.SILENT)
+        else:
+            self._lifecycle.add(link, self._accept(link, received, now).name, now)
+
+    def unreadable(self, link: Link, reason: str, now: Instant) -> None:
+        """Invalid data has arrived instead of a hello, which usually means different passwords."""
+        if (dial_target := self._connector.target_of(link)) is not None:
+            dial_target.handshake_error = reason
+        if not link.outbound:
+            self._problems.note(ProblemKind.UNAUTHENTICATED, f"{link.remote[0]}: {reason}", now.mono)
+        self._abort(link, reason, now, DialFailure.REJECTED)
+
+    def refuse(self, link: Link, refusal: Unacceptable, now: Instant) -> None:
+        """Close a connection that cannot become a link. A permanent refusal also ends the retries."""
+        for end in (link, *self._other_end_if_to_self(link)):
+            dial_target = self._connector.target_of(end)
+            self._lifecycle.close(end, str(refusal), now, DialFailure.REJECTED)
+            if refusal.for_ever and dial_target is not None:
+                dial_target.give_up(str(refusal), refusal.failure)
+
+    def refuse_same_name(self, old: Link, duplicate: Link, now: Instant) -> None:
+        """Both processes are alive, so two hosts have the same peer ID. The first host keeps its link."""
+        assert duplicate.peer is not None
+        text = _same_name_text(_host_of(old), _host_of(duplicate), duplicate.peer)
+        if self._problems.note(
+            ProblemKind.NAMES, text, now.mono, _host_of(old), _host_of(duplicate), shared_id=duplicate.peer
+        ):
+            self._emit(Log("warning", text))
+        dial_target = self._connector.target_of(duplicate)
+        self.refuse(duplicate, Unacceptable(text), now)
+        if dial_target is not None:
+            dial_target.peer = None
+
+    def _other_end_if_to_self(self, link: Link) -> list[Link]:
+        """The other end of a connection to ourselves, found by the connection id that we gave it."""
+        hello = link.hello
+        if hello is None or (hello.name, hello.uid) != (self._config.name, self._config.uid):
+            return []
+        return [end for end in self._links.all.values() if end.conn_id == hello.conn_id and end is not link]
+
+    def _abort(self, link: Link, reason: str, now: Instant, failure: DialFailure) -> None:
+        """Close after sending our hello. The other end could read nothing else, and finds out by itself."""
+        self._emit(CloseLink(link.id, reason, link.queue.take_raw()))
+        self._lifecycle.remove(link, reason, now, failure)
+
+    def _accept(self, link: Link, received: Features, now: Instant) -> PeerHello:
+        """Check the peer's features, and note them in ``link``. Raises BadMessage and Unacceptable."""
+        dial_target = self._connector.target_of(link)
+        if dial_target is not None:
+            dial_target.handshake_error = None
+        theirs = read_features(received.values)
+        link.set_hello(theirs, link.conn_id ^ theirs.conn_id)
+        if theirs.name == self._config.name and theirs.uid != self._config.uid:  # another host has our ID
+            text = _same_name_text("this host", _host_of(link), theirs.name)
+            self._problems.note(ProblemKind.NAMES, text, now.mono, _host_of(link), shared_id=theirs.name)
+        if dial_target is not None and dial_target.link is link:
+            dial_target.peer = theirs.name
+        check_identity(self._config, theirs)
+        check_family(theirs, link.remote[0])
+        try:
+            self._check_known(link, theirs)  # first, so that an unrelated cluster's settings are not reported
+            self._check_compatible(link, theirs, received, now)
+        except Unacceptable as refusal:
+            if dial_target is not None:
+                dial_target.handshake_error = str(refusal)
+            raise
+        link.feature_names = frozenset(received.values)
+        link.transports = common_transports(self._config, theirs)
+        link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
+        self._check_expected(link, theirs)
+        self._problems.accepted(_host_of(link), theirs.name)
+        return theirs
+
+    def _check_compatible(self, link: Link, theirs: PeerHello, received: Features, now: Instant) -> None:
+        try:
+            check_version(theirs)
+            check_settings(self.required_settings(), received.values, theirs.name)
+        except Unacceptable as refusal:
+            self._problems.note(ProblemKind.TERMS, f"{_host_of(link)}: {refusal}", now.mono, _host_of(link))
+            raise
+
+    def _check_known(self, link: Link, theirs: PeerHello) -> None:
+        """Refuse an unknown peer if the dialling end was looking for another host at this address.
+
+        A lost host's address may have passed to another cluster, which the search for it must not join.
+        """
+        if self._connector.is_known(theirs.name):
+            return
+        if link.outbound and not self._connector.table.is_configured(link.remote):
+            raise Unacceptable(f"{format_name(theirs.name)} at this discovered address is not a known peer")
+        if not link.outbound and theirs.seeks not in (None, self._config.name):
+            raise Unacceptable(f"{format_name(self._config.name)} is there, not the peer that was looked for")
+
+    def _check_expected(self, link: Link, theirs: PeerHello) -> None:
+        """Refuse a connection that has reached another peer than intended, if that peer has a link already.
+
+        A private address from gossip can belong to one host at another site and to a different host here.
+        """
+        expected = self._connector.table.expected_peer(link.remote) if link.outbound else theirs.seeks
+        reached = theirs.name if link.outbound else self._config.name
+        if expected not in (None, reached) and theirs.name in self._links.not_stale:
+            raise Unacceptable(f"{format_name(reached)} is there, not the peer that was looked for")
+
+
+def _same_name_text(first: str, second: str, name: PeerName) -> str:
+    """The message for two hosts with the same peer ID; both get the same text."""
+    return f"{first} and {second} have the same name, {format_name(name)}: {RENAME}"
+
+
+def _host_of(link: Link) -> str:
+    """``host-a (192.0.2.7)``: the same for each connection of a host."""
+    return f"{link.hello.nickname} ({link.remote[0]})" if link.hello else link.remote[0]

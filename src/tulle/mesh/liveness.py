@@ -1,0 +1,104 @@
+"""Probes links, sends heartbeats, and closes connections that time out.
+
+A link is *silent* while the reply to a probe is overdue; ``links.connection`` lists what follows from that.
+"""
+
+import math
+
+from tulle.instant import Instant
+from tulle.mesh.link_lifecycle import LinkLifecycle, LinkParts
+from tulle.mesh.links.connection import Link
+from tulle.mesh.views import DialFailure, LinkState
+
+_LATE_SECONDS = 1.0
+"""If ``tick`` is this late, the host is overloaded, and data from peers may be waiting unread."""
+
+_CUT_OFF_SECONDS = 20.0
+"""Additional time if all neighbours in a partial mesh are silent. Closing links would open no other route,
+and would make this host forget the state of the whole cluster, and fetch it again."""
+
+
+class Liveness:
+    def __init__(self, parts: LinkParts, lifecycle: LinkLifecycle) -> None:
+        self._links, self._load, self._connector = parts.links, parts.load, parts.connector
+        self._wake, self._topology_updates, self._lifecycle = parts.wake, parts.topology_updates, lifecycle
+
+    def heard(self, link: Link, now: Instant) -> None:
+        """Data has arrived on a link, which ends all probes."""
+        link.may_hang = link.may_be_dropped = False
+        if link.silent:
+            link.silent = False
+            self._links.update_stale()
+            self._topology_updates.link_changed(link, now)
+
+    def probe(self, link: Link, now: Instant) -> None:
+        """Ask whether the peer is still there. Only tulle peers reply."""
+        if link.is_native:
+            assert link.peer is not None
+            extra = self._load.extra_exchange_timeout
+            # If the daemon ``may_hang``, silence makes routes avoid the link, so allow for this host's load.
+            extra_silence = extra if link.may_hang else 0.0
+            link.probe(now, self._lifecycle.peer_timeouts.seconds(link.peer) + extra, extra_silence)
+            self._links.schedule(link)
+            self._wake(link)
+
+    def check_dropped(self, link: Link, now: Instant) -> bool:
+        """Probe a link whose TCP connection a router may have forgotten silently, although frames pass.
+
+        Unless the peer replies, it is dialled again. The link stays meanwhile, as its tunnels carry traffic.
+
+        Returns whether this starts a check.
+        """
+        if link.may_be_dropped or link.state is not LinkState.ESTABLISHED or not link.is_native:
+            return False
+        link.may_be_dropped = True
+        link.probe(now, seconds=math.inf, extra_silence=self._load.extra_exchange_timeout)
+        self._links.schedule(link)
+        self._wake(link)
+        self._redial_if_dropped(link, now)
+        return True
+
+    def _redial_if_dropped(self, link: Link, now: Instant) -> None:
+        if link.silent and link.may_be_dropped:
+            self._connector.redial(link, now)
+
+    def tick(self, now: Instant) -> None:
+        """Send heartbeats, and close connections that have timed out."""
+        if now.mono < self._links.next_deadline:
+            return
+        late = now.mono - self._links.next_deadline > _LATE_SECONDS
+        for link in list(self._links.all.values()):
+            if now.mono < link.next_deadline or link.id not in self._links.all:
+                continue  # not due, or closed earlier in this loop
+            if not link.timed_out(now):
+                self._tick_link(link, now)
+            elif not self._extend_timeout(link, late, now):
+                self._expire(link, now)
+        self._links.reschedule()
+
+    def _tick_link(self, link: Link, now: Instant) -> None:
+        was_silent = link.silent
+        link.tick(now)
+        self._wake(link)
+        if link.silent and not was_silent:
+            self._links.update_stale()
+            self._connector.refresh_soon(now)
+            self._redial_if_dropped(link, now)
+            self._topology_updates.link_changed(link, now)
+
+    def _extend_timeout(self, link: Link, is_late: bool, now: Instant) -> bool:
+        """Give a silent peer more time if the cause is probably on this host. Returns whether it gets any."""
+        if link.is_up and self._connector.plan.is_partial and not self._links.not_stale:  # all are stale
+            return link.extend(now, _CUT_OFF_SECONDS)
+        return (is_late or self._load.is_overloaded) and link.extend(now)
+
+    def _expire(self, link: Link, now: Instant) -> None:
+        if link.state is LinkState.HANDSHAKE:
+            failure = DialFailure.HUNG if link.last_heard == link.opened else DialFailure.SILENT
+            self._lifecycle.close(link, "the handshake took too long", now, failure)
+        elif link.state is LinkState.DUPLICATE:
+            self._lifecycle.duplicate_expired(link, now)
+        else:
+            if link.peer is not None and link.hello is not None:
+                self._lifecycle.peer_timeouts.gave_up(link.peer, link.hello.uid)
+            self._lifecycle.close(link, f"no data arrived for {now.mono - link.last_heard:.0f} s", now)
