@@ -163,7 +163,7 @@ class Host:
             (link,) = (view.link for view in self.mesh.links() if view.peer == H3)
             self.mesh.closed(link, "connection reset by peer", self.now)
         elif text.startswith("DELETE /peer/h3"):
-            self.ipam.takeover(4, H3, self.now, force=True)
+            self.ipam.takeovers.start(4, H3, force=True, now=self.now)
         else:
             raise AssertionError(f"the recording did something new: {text}")
 

@@ -15,12 +15,13 @@ class BlockRequests:
         self, owned: OwnedRanges, space_requests: SpaceRequests, reserve: IPv4Network | None, rng: Random
     ) -> None:
         self._owned, self._space_requests, self._reserve, self._rng = owned, space_requests, reserve, rng
+        self._peers = space_requests.peers
 
     def request(self, within: IPv4Network, size: int, now: Instant) -> bool:
         """Ask a reachable peer for an aligned block of this size. False if none has one to spare."""
         double = 2 * size  # the other peer gives half of what is asked for
         blocks = []
-        for span in self._owned.ring.free_spans(network_range(within), self._space_requests.reachable):
+        for span in self._owned.ring.free_spans(network_range(within), self._peers.reachable):
             end = span.range.end // double * double
             if span.free >= double and end - double >= span.range.start:
                 blocks.append(Range(end - double, end))
@@ -28,8 +29,8 @@ class BlockRequests:
 
     def ranges_of_lenders(self) -> list[Range]:
         """The ranges of the permanent hosts that are reachable."""
-        ring, requests = self._owned.ring, self._space_requests
-        lenders = sorted((ring.owners & requests.reachable) - requests.ephemeral)
+        ring = self._owned.ring
+        lenders = sorted((ring.owners & self._peers.reachable) - self._peers.ephemeral.known)
         return [owned for peer in lenders for owned in ring.owned_ranges(peer)]
 
     def lendable(self, wanted: Range) -> Range:

@@ -1,8 +1,9 @@
-"""What IPAM knows about the other peers: their host names, for messages, and whether they are reachable."""
+"""What IPAM knows about the other peers: their host names, their kinds, and whether they are reachable."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Set
 
 from tulle.ipam.absences import Absences
+from tulle.ipam.ephemeral_blocks import EphemeralPeers
 from tulle.ipam.weave import MAX_NICKNAMES, clean_nickname
 from tulle.mesh.peername import PeerName, format_name
 
@@ -16,27 +17,43 @@ class Directory:
     """
 
     def __init__(self, me: PeerName) -> None:
-        self._me = me
+        self.me = me
         self._mesh_names: dict[PeerName, str] = {}  # what the mesh reports now
         self._learned: dict[PeerName, str] = {}  # from IPAM messages, the disk, or the mesh earlier
         self._stored: dict[PeerName, str] = {}  # as last saved
         self._changed = True  # since the last ``names_to_store``
         self._stored_owners: frozenset[PeerName] = frozenset()  # the argument of that call
         self.reachable: frozenset[PeerName] = frozenset()
+        self.natives: frozenset[PeerName] = frozenset()  # the peers that run tulle, not Weave Net
+        self.ephemeral = EphemeralPeers()
         self.absences = Absences()
+        self.neighbours_with: Callable[[str], Set[PeerName]] = lambda _: frozenset()
+        """The neighbours that have announced a handshake feature."""
+
+    def set_lookups(
+        self, host_responds: Callable[[PeerName], bool], neighbours_with: Callable[[str], Set[PeerName]]
+    ) -> None:
+        """Read these facts from the mesh whenever they are needed."""
+        self.absences.host_responds, self.neighbours_with = host_responds, neighbours_with
 
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Host names to send: of the owners, and our own."""
-        return {peer: text for peer in sorted({*owners, self._me}) if (text := self.nickname(peer))}
+        return {peer: text for peer in sorted({*owners, self.me}) if (text := self.nickname(peer))}
 
     def nicknames_of_absent(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Host names that the mesh does not send by itself: of owners that are gone, and our own."""
         return self.nicknames(owners - self.reachable)
 
-    def update(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str], mono: float) -> None:
+    def update(
+        self,
+        reachable: frozenset[PeerName],
+        nicknames: Mapping[PeerName, str],
+        mono: float,
+        natives: frozenset[PeerName] = frozenset(),
+    ) -> None:
         """Set what the mesh knows now."""
         self.absences.reachable_changed(self.reachable, reachable, mono)
-        self.reachable = reachable
+        self.reachable, self.natives = reachable, natives
         self._learned |= self._mesh_names
         if nicknames == self._mesh_names:
             return
@@ -49,7 +66,7 @@ class Directory:
         A peer that is neither an owner nor in the mesh is forgotten, because no message mentions it.
         """
         known = owners.union(self._mesh_names)
-        self.absences.track_owners(owners - self.reachable - {self._me}, known, mono)
+        self.absences.track_owners(owners - self.reachable - {self.me}, known, mono)
         for peer in self._learned.keys() - known:
             del self._learned[peer]
 
@@ -80,7 +97,7 @@ class Directory:
 
     def known(self, peer: PeerName) -> bool:
         """Whether the peer is this host or is reachable."""
-        return peer == self._me or peer in self.reachable
+        return peer == self.me or peer in self.reachable
 
     def nickname(self, peer: PeerName) -> str:
         """The peer's host name; "" if unknown."""

@@ -116,7 +116,7 @@ class Handover:
         return self._owned.me in self._owned.ring.owners and not self._owned.is_ephemeral
 
     def _hand_over(self, now: Instant) -> None:
-        excluded = self._departed | self._owned.ephemeral_peers.known
+        excluded = self._departed | self._directory.ephemeral.known
         self._recipient = choose_recipient(self._owned.ring, self._directory.reachable - excluded)
         if self._recipient is None:
             self._finish(confirmed=False)

@@ -25,6 +25,7 @@ class Journal:
         """Messages whose records were collected, but are not on disk yet."""
         self._unwritten_kinds: set[str] = set()
         """The kinds of the records that were collected, but are not on disk yet."""
+        self._deferred: Outgoing | None = None
 
     @property
     def dirty(self) -> bool:
@@ -52,6 +53,12 @@ class Journal:
         """Send a message after everything saved so far is on disk."""
         self._uncollected.append(message)
 
+    def defer(self, gossip: Outgoing) -> bool:
+        """If the state is ``dirty``, send this gossip once it no longer is. Returns whether it is."""
+        if is_dirty := self.dirty:
+            self._deferred = gossip
+        return is_dirty
+
     def collect(self) -> list[Event]:
         """Records to save, then log lines and responses, which depend on them."""
         events: list[Event] = [Save(kind, key, value) for (kind, key), value in self._records.items()]
@@ -66,3 +73,6 @@ class Journal:
         self.outbox += self._waiting
         self._waiting.clear()
         self._unwritten_kinds.clear()
+        if self._deferred is not None and not self.dirty:
+            self.outbox.append(self._deferred)
+            self._deferred = None

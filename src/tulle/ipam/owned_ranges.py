@@ -5,15 +5,14 @@ away, a repaired conflict). They become conflicts: never allocated twice here, s
 requested from the new owner.
 """
 
-import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import chain
 
 from tulle.ipam.allocations import Allocations
-from tulle.ipam.config import network_range
-from tulle.ipam.ephemeral_blocks import EphemeralPeers, first_block
+from tulle.ipam.config import host_range, network_range
+from tulle.ipam.ephemeral_blocks import first_block
 from tulle.ipam.journal import Journal
 from tulle.ipam.merge import repairing_merge
 from tulle.ipam.released import ReleasedAddresses
@@ -41,13 +40,14 @@ class OwnedRanges:
         released: Mapping[int, int] = {},
         is_ephemeral: bool = False,
     ) -> None:
-        self.me, self._journal = me, journal
+        self.me, self._network, self._journal = me, allocation_range, journal
         # What this peer owns:
         self.allocation_range = network_range(allocation_range)
         self.ring = Ring(*self.allocation_range)
         self.startup_grace = StartupGrace()  # delays allocation until a peer has confirmed the stored ring
         self.free_counts_changed = False  # the free counts in our ring entries may be outdated
-        self.isolated: list[Range] = []  # the subnets of isolated networks that lie in the range, ascending
+        self._isolated: list[Range] = []  # the subnets of isolated networks that lie in the range, ascending
+        self.has_isolated_networks = False  # even outside the range
         # What it uses:
         self.allocations = allocations  # the addresses of each holder
         self.conflicts: set[int] = set()  # addresses in use here that another peer owns
@@ -57,9 +57,6 @@ class OwnedRanges:
         self._untouched = Space()  # the same, but the ``released`` addresses count as used
         # Ephemeral hosts:
         self.is_ephemeral = is_ephemeral
-        self.ephemeral_peers = EphemeralPeers()
-        self.valid_until = -math.inf if is_ephemeral else math.inf
-        """The end of this peer's lease on the monotonic clock. Afterwards it allocates nothing."""
         self.borrowed_pieces: set[Range] = set()
         """On an ephemeral host: the ranges that each give it one address on every isolated network."""
         for address in allocations:
@@ -88,9 +85,22 @@ class OwnedRanges:
         )
         return next(chain(untouched, released), None)
 
+    def has_free(self, subnet: IPv4Network) -> bool:
+        """Whether an address of the subnet can be allocated without another peer."""
+        return self.first_free(host_range(subnet)) is not None
+
+    def set_isolated(self, subnets: Collection[IPv4Network]) -> None:
+        """Allocate addresses in these subnets only for requests that specify the subnet."""
+        self.has_isolated_networks, whole = bool(subnets), self._network
+        # `in` is several times faster than `subnet_of`, and there may be thousands of subnets.
+        inside = (subnet for subnet in subnets if subnet.network_address in whole and subnet.subnet_of(whole))
+        self._isolated = sorted(map(network_range, inside))
+
     def _without_isolated(self, within: Range) -> list[Range]:
         """``within`` without the isolated networks, except for a network that contains all of it."""
-        return subtract([within], [isolated for isolated in self.isolated if isolated.clip(within) != within])
+        return subtract(
+            [within], [isolated for isolated in self._isolated if isolated.clip(within) != within]
+        )
 
     def adopt(self, ring: Ring, save: bool = True) -> list[Range]:
         """Replace the ring. Returns the ranges that this peer lost."""

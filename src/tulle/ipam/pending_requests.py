@@ -8,6 +8,7 @@ idempotent: a holder that already has an address in the subnet gets that address
 ring. ``wanted`` is the range of addresses that would satisfy a request.
 """
 
+import math
 from ipaddress import IPv4Interface, IPv4Network
 
 from tulle.errors import Kind, UserError
@@ -49,6 +50,13 @@ class PendingRequests:
         self._arrived_at: dict[int, float] = {}
         self._explained: dict[int, str] = {}  # the advice that was logged for each waiting request
         self._closed: UserError | None = None
+        self._lease_end = -math.inf if owned.is_ephemeral else math.inf
+
+    def set_lease(self, until: float, now: Instant) -> None:
+        """This ephemeral host may allocate addresses until this time of the monotonic clock."""
+        if until != self._lease_end:
+            self._lease_end = until
+            self.retry(now)
 
     def add(self, ticket: int, request: Request, now: Instant) -> None:
         """Complete the request, or queue it until it can be completed."""
@@ -108,7 +116,7 @@ class PendingRequests:
     def _ready(self, now: Instant) -> bool:
         """Whether there is a ring that is known to be current, and on an ephemeral host a valid lease."""
         owned = self._owned
-        return owned.has_ring and owned.startup_grace.is_over(now) and now.mono < owned.valid_until
+        return owned.has_ring and owned.startup_grace.is_over(now) and now.mono < self._lease_end
 
     def _explain(self, ticket: int, request: Allocate | Claim, now: Instant) -> None:
         """Log why a request waits, if it needs a peer that cannot be reached, and later what to do."""
@@ -161,7 +169,7 @@ class PendingRequests:
     def _claim_elsewhere(self, ticket: int, request: Claim, now: Instant) -> bool:
         """Handle a claim of an address that another peer owns."""
         owner = self._owned.ring.owner(int(request.interface))
-        if request.in_use and (self._owned.is_ephemeral or owner in self._owned.ephemeral_peers.known):
+        if request.in_use and (self._owned.is_ephemeral or owner in self._directory.ephemeral.known):
             # The container uses the address even after a refusal. Once assigned, it is a known conflict, and
             # is then requested from its owner or replaced.
             return self._assign(ticket, request, request.interface)
@@ -171,7 +179,7 @@ class PendingRequests:
             problem = f"it is in use, and owned by other peer {label}"
             self._journal.refuse(ticket, UserError(f"{what}: {problem}", 409))
             return True
-        if owner is None or owner in self._space_requests.reachable:
+        if owner is None or owner in self._directory.reachable:
             return False  # wait for the owner's response
         if request.inherited:  # another container here has had it until now, so it is free
             return self._assign(ticket, request, request.interface)

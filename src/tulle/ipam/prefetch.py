@@ -66,6 +66,7 @@ class Prefetch:
         avoided: Range | None = None,
     ) -> None:
         self._owned, self._space_requests, self.subnet, self._rng = owned, space_requests, subnet, rng
+        self._peers = space_requests.peers
         self._is_reserve = is_reserve
         self._preferred = subnet if avoided is None else Range(subnet.start, avoided.start)
         self._awaits_first_container = is_reserve and not self._has_containers
@@ -122,7 +123,7 @@ class Prefetch:
         Requests for small spans would halve them, until no host has a block large enough for a small network.
         """
         requests, twice_the_share = self._space_requests, 2 * self.share
-        spans = self._owned.ring.free_spans(self.subnet, requests.reachable - requests.ephemeral)
+        spans = self._owned.ring.free_spans(self.subnet, self._peers.reachable - self._peers.ephemeral.known)
         free_by_peer: Counter[PeerName] = Counter()
         for span in spans:
             free_by_peer[span.peer] += span.free
@@ -139,7 +140,7 @@ class Prefetch:
     @property
     def max_delay(self) -> float:
         """See ``DELAY_FACTOR``."""
-        return DELAY_FACTOR * len(self._space_requests.reachable) ** 3
+        return DELAY_FACTOR * len(self._peers.reachable) ** 3
 
     @property
     def _lacks_space(self) -> bool:
@@ -151,7 +152,7 @@ class Prefetch:
 
     @property
     def fair_share(self) -> int:
-        return self.subnet.size // (len(self._space_requests.reachable) + 1)
+        return self.subnet.size // (len(self._peers.reachable) + 1)
 
     @property
     def share(self) -> int:
@@ -168,7 +169,7 @@ class Prefetch:
     @property
     def _owned_by_unreachable(self) -> int:
         """How many addresses of the subnet unreachable hosts own."""
-        present = {self._owned.me, *self._space_requests.reachable}
+        present = {self._owned.me, *self._peers.reachable}
         return sum(
             max(piece.clip(self.subnet).size, 0)
             for arc in self._owned.ring.arcs()
@@ -179,7 +180,7 @@ class Prefetch:
     def _candidates(self, within: Range) -> list[Range]:
         """A part of each span with plenty of free space: its end, which is used last."""
         candidates = []
-        for _, span, free in self._owned.ring.free_spans(within, self._space_requests.reachable):
+        for _, span, free in self._owned.ring.free_spans(within, self._peers.reachable):
             if free >= MIN_SPARE:
                 # The largest power of two within a quarter of the free addresses.
                 size = 1 << min(MAX_REQUEST, free // 4).bit_length() - 1

@@ -42,6 +42,7 @@ class Rebalancer:
         self, owned: OwnedRanges, space_requests: SpaceRequests, reserve: Prefetch, rng: Random
     ) -> None:
         self._owned, self._space_requests, self._reserve, self._rng = owned, space_requests, reserve, rng
+        self._peers = space_requests.peers
         self._ring, self._reachable = owned.ring, frozenset[PeerName]()
         self._check_at = self._request_at = math.inf
         self._retry_delay = CHECK_DELAY
@@ -54,11 +55,11 @@ class Rebalancer:
 
     @property
     def _request_delay(self) -> float:
-        hosts = len(self._space_requests.reachable) + 1
+        hosts = len(self._peers.reachable) + 1
         return REQUEST_DELAY * max(1.0, hosts / SMALL_CLUSTER) ** 2
 
     def update(self, now: Instant) -> None:
-        ring, reachable = self._owned.ring, self._space_requests.reachable
+        ring, reachable = self._owned.ring, self._peers.reachable
         if ring is not self._ring or reachable is not self._reachable:
             self._ring, self._reachable = ring, reachable
             self._check_at = min(self._check_at, now.mono + CHECK_DELAY)

@@ -45,7 +45,7 @@ class MessageHandler:
         self._directory, self._journal = directory, journal
         self._encoded = b""  # the last result of ``encode``
         self._encoded_for: tuple[int, weave.State] | None = None  # its time in seconds, and its state
-        self.space_requests = SpaceRequests(owned.me, rng, self.request_space)
+        self.space_requests = SpaceRequests(directory, rng, self.request_space, owned.is_ephemeral)
 
     def encode_all(self, now: Instant) -> bytes:
         """Our state, with the host names of all owners."""
@@ -96,7 +96,7 @@ class MessageHandler:
             return
         if not self.is_about_ring(wanted) and not self._owned.startup_grace.is_over(now):
             return
-        is_permanent = to not in self._owned.ephemeral_peers.known
+        is_permanent = to not in self._directory.ephemeral.known
         self.respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
 
     def handle_block_request(self, wanted: Range, usable: Range, to: PeerName, now: Instant) -> None:
@@ -107,7 +107,7 @@ class MessageHandler:
     def may_lend(self, to: PeerName, now: Instant) -> bool:
         """Whether the lease of this ephemeral host is known here, and our ring is current."""
         owned = self._owned
-        return owned.has_ring and to in owned.ephemeral_peers.active and owned.startup_grace.is_over(now)
+        return owned.has_ring and to in self._directory.ephemeral.active and owned.startup_grace.is_over(now)
 
     def respond(self, wanted: Range, given: Range | None, to: PeerName, now: Instant) -> None:
         """Tell a peer what it was ``given`` (None: nothing). The ring itself carries the transfer."""
@@ -135,7 +135,7 @@ class MessageHandler:
 
     def send_in_use(self, to: PeerName, addresses: Iterable[int], now: Instant) -> None:
         """Tell a tulle peer which addresses we use without owning them, as it may be taking them over."""
-        if to in self.space_requests.natives and (batch := tuple(sorted(addresses)[: weave.MAX_IN_USE])):
+        if to in self._directory.natives and (batch := tuple(sorted(addresses)[: weave.MAX_IN_USE])):
             self.send(to, weave.InUse(batch), now)
 
     def exchange_rings(self, peer: PeerName, now: Instant) -> None:
@@ -191,7 +191,7 @@ class MessageHandler:
     @property
     def _electorate(self) -> Set[PeerName]:
         """The reachable peers that may propose or vote. Ephemeral hosts never do."""
-        return self._directory.reachable - self._owned.ephemeral_peers.known
+        return self._directory.reachable - self._directory.ephemeral.known
 
     def _carry_out_step(self, step: Step) -> None:
         if step.chosen is not None:

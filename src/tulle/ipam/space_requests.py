@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from tulle.instant import Instant
+from tulle.ipam.directory import Directory
 from tulle.ipam.ring import Range, Ring
 from tulle.mesh.peername import PeerName
 
@@ -20,7 +21,8 @@ TULLE_TIMEOUT = 1.0
 """The same for peers that run tulle, which respond immediately."""
 
 FIRST_CHOICE_ATTEMPTS = 3
-"""Requests without a response after which ``first_choice`` is asked last, since its disk may be full."""
+"""Requests without a response after which an ephemeral host asks its coordinator last, not first: its disk
+may be full."""
 
 _FORGET = 60.0
 """Seconds after its last attempt at which a request is dropped."""
@@ -41,25 +43,24 @@ class _Query:
 class SpaceRequests:
     """``send`` is called with the peer to ask and the range."""
 
-    def __init__(self, me: PeerName, rng: Random, send: Callable[[PeerName, Range, Instant], None]) -> None:
-        self.reachable: frozenset[PeerName] = frozenset()
-        self.natives: frozenset[PeerName] = frozenset()
-        """The peers that run tulle, not Weave Net."""
-        self.ephemeral: frozenset[PeerName] = frozenset()
-        """Owners that never give space away."""
-        self.first_choice: PeerName | None = None
-        """The peer to ask before all others: on an ephemeral host, the peer that will reclaim its space."""
-        self._me, self._rng, self.send = me, rng, send
+    def __init__(
+        self,
+        peers: Directory,
+        rng: Random,
+        send: Callable[[PeerName, Range, Instant], None],
+        is_ephemeral: bool = False,
+    ) -> None:
+        self.peers, self._rng, self.send, self._is_ephemeral = peers, rng, send, is_ephemeral
         self._queries: dict[Range, _Query] = {}
 
     def request(self, wanted: Range, ring: Ring, now: Instant) -> bool:
         """Ask a peer if it is time to. False if the request failed: every owner of a part denied it."""
         free = self.donors(wanted, ring)
         query = self._queries.setdefault(wanted, _Query())
-        if query.asked in free and query.asked in self.reachable and now.mono < self._retry_at(query):
+        if query.asked in free and query.asked in self.peers.reachable and now.mono < self._retry_at(query):
             return True  # its response may still come
         candidates = {
-            peer: free[peer] for peer in free if peer in self.reachable and peer not in query.denied
+            peer: free[peer] for peer in free if peer in self.peers.reachable and peer not in query.denied
         }
         if candidates:
             query.asked, query.asked_at = self._choose(candidates, query.attempts), now.mono
@@ -67,7 +68,7 @@ class SpaceRequests:
             self.send(query.asked, wanted, now)
             return True
         query.asked = None
-        if all(peer in query.denied and peer in self.reachable for peer in free):
+        if all(peer in query.denied and peer in self.peers.reachable for peer in free):
             del self._queries[wanted]
             return False
         return True  # an unreachable owner may have space
@@ -75,12 +76,13 @@ class SpaceRequests:
     def donors(self, wanted: Range, ring: Ring) -> dict[PeerName, int]:
         """The other permanent owners of a part of the range, with their free counts."""
         owners = ring.free_by_owner(wanted).items()
-        return {peer: free for peer, free in owners if peer != self._me and peer not in self.ephemeral}
+        me, ephemeral = self.peers.me, self.peers.ephemeral.known
+        return {peer: free for peer, free in owners if peer != me and peer not in ephemeral}
 
     def is_out_of_reach(self, wanted: Range, ring: Ring) -> bool:
         """Whether only unreachable peers can have free addresses in the range."""
         free = self.donors(wanted, ring)
-        reachable = free.keys() & self.reachable
+        reachable = free.keys() & self.peers.reachable
         return free.keys() != reachable and not any(free[peer] for peer in reachable)
 
     def denial_received(self, peer: PeerName, wanted: Range) -> None:
@@ -119,17 +121,18 @@ class SpaceRequests:
                 del self._queries[wanted]
 
     def unreachable_owners(self, wanted: Range, ring: Ring) -> list[PeerName]:
-        return sorted(self.donors(wanted, ring).keys() - self.reachable)
+        return sorted(self.donors(wanted, ring).keys() - self.peers.reachable)
 
     def _retry_at(self, query: _Query) -> float:
-        return query.asked_at + (TULLE_TIMEOUT if query.asked in self.natives else TIMEOUT)
+        return query.asked_at + (TULLE_TIMEOUT if query.asked in self.peers.natives else TIMEOUT)
 
     def _choose(self, free: dict[PeerName, int], attempts: int) -> PeerName:
         """Choose at random, weighted by free counts; peers that report none are asked last."""
-        if self.first_choice is not None and self.first_choice in free:
+        coordinator = self.peers.ephemeral.coordinator
+        if self._is_ephemeral and coordinator is not None and coordinator in free:
             if attempts < FIRST_CHOICE_ATTEMPTS or len(free) == 1:
-                return self.first_choice
-            free = {peer: count for peer, count in free.items() if peer != self.first_choice}
+                return coordinator
+            free = {peer: count for peer, count in free.items() if peer != coordinator}
         weights = {peer: (free[peer] + 0.001) * self._rng.random() for peer in sorted(free)}
         return max(weights, key=weights.__getitem__)
 

@@ -6,7 +6,9 @@ from ipaddress import IPv4Address
 import msgspec
 
 from tulle.ipam.directory import Directory
+from tulle.ipam.election import Election
 from tulle.ipam.owned_ranges import OwnedRanges
+from tulle.ipam.pending_requests import PendingRequests
 from tulle.ipam.reclaim import Reclaimer
 from tulle.ipam.requests import Allocate, Claim
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
@@ -56,6 +58,27 @@ class IpamStatus(msgspec.Struct, frozen=True):
     conflicts: tuple[ConflictStatus, ...]
     leaving: bool
     """Whether this host hands over, or has handed over, its ranges; it allocates no addresses."""
+
+
+def ipam_status(
+    owned: OwnedRanges,
+    peers: Directory,
+    election: Election,
+    pending: PendingRequests,
+    reclaimer: Reclaimer,
+    leaving: bool,
+) -> IpamStatus:
+    paxos, waiting = None, pending.waiting.values()
+    if election.started and not owned.has_ring:
+        paxos = PaxosStatus(election.can_vote, election.elector.quorum, election.elector.present)
+    return IpamStatus(
+        entries=tuple(entries(owned, peers)),
+        paxos=paxos,
+        pending_allocates=tuple(request for request in waiting if isinstance(request, Allocate)),
+        pending_claims=tuple(request for request in waiting if isinstance(request, Claim)),
+        conflicts=tuple(conflicts(owned, peers, reclaimer)),
+        leaving=leaving,
+    )
 
 
 def entries(owned: OwnedRanges, directory: Directory) -> Iterator[EntryStatus]:

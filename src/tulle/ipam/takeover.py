@@ -26,6 +26,7 @@ import msgspec
 
 from tulle.errors import UserError
 from tulle.instant import Instant
+from tulle.ipam.directory import Directory
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.ring import Range
@@ -71,21 +72,17 @@ class Takeovers:
     def __init__(
         self,
         owned: OwnedRanges,
+        peers: Directory,
         journal: Journal,
         ask: Callable[[PeerName, Instant], None],
         ownership_changed: Callable[[Instant], None],
-        label: Callable[[PeerName], str],
         in_use: Callable[[], Iterable[int]],
     ) -> None:
-        """``ask`` requests a peer's ring, ``ownership_changed`` is called after ranges changed owners,
-        ``label`` names peers.
-
+        """``ask`` requests a peer's ring, ``ownership_changed`` is called after ranges changed owners, and
         ``in_use`` returns the addresses that are in use here but owned by others.
         """
-        self._owned, self._journal = owned, journal
-        self._ask, self._ownership_changed, self._label = ask, ownership_changed, label
-        self._in_use = in_use
-        self._reachable: frozenset[PeerName] = frozenset()
+        self._owned, self._peers, self._journal = owned, peers, journal
+        self._ask, self._ownership_changed, self._in_use = ask, ownership_changed, in_use
         self._pending: list[_PendingTakeover] = []
         self._closed: UserError | None = None  # set when this peer leaves: the error for all takeovers
 
@@ -101,7 +98,7 @@ class Takeovers:
         takeover = _PendingTakeover(ticket, peer, force, now.mono + OTHERS_TIMEOUT, now.mono + OWNERS_TIMEOUT)
         if self._refuse_without_force(takeover):
             return
-        takeover.unanswered = set(self._reachable) - {peer}
+        takeover.unanswered = set(self._peers.reachable) - {peer}
         for other in sorted(takeover.unanswered):
             self._ask(other, now)
         self._pending.append(takeover)
@@ -111,8 +108,8 @@ class Takeovers:
         """The risks of taking over the ranges of this peer, and what to do; "" if it owns nothing."""
         if peer not in self._owned.ring.owners:
             return ""
-        who = self._label(peer)
-        if peer in self._reachable:
+        who = self._peers.label(peer)
+        if peer in self._peers.reachable:
             how = f"run `tulle cluster leave` there (Kubernetes: {DELETE_NODE})"
             return (
                 f"{who} is reachable now, so its addresses are in use: {how}, or,"
@@ -122,7 +119,7 @@ class Takeovers:
             f"{who} cannot be reached, but its containers may run, and then their addresses would be"
             " allocated a second time"
         )
-        if names := ", ".join(map(self._label, self._unreachable_owners(peer))):
+        if names := ", ".join(map(self._peers.label, self._unreachable_owners(peer))):
             text += (
                 f". {names} may own some of its addresses and cannot be reached either: bring them back first"
             )
@@ -138,10 +135,9 @@ class Takeovers:
         for takeover in self._pending:
             takeover.in_use[peer] = addresses
 
-    def reachable_changed(self, reachable: frozenset[PeerName], now: Instant) -> None:
-        self._reachable = reachable
+    def reachable_changed(self, now: Instant) -> None:
         for takeover in self._pending:
-            takeover.unanswered &= reachable
+            takeover.unanswered &= self._peers.reachable
         self.tick(now)
 
     def cancel(self, ticket: int) -> None:
@@ -161,7 +157,7 @@ class Takeovers:
 
     def _recipient(self, takeover: _PendingTakeover, unasked: Iterable[PeerName]) -> PeerName:
         """The peer that gets the ranges. Peers that remove the same host should choose alike."""
-        ephemeral = self._owned.ephemeral_peers
+        ephemeral = self._peers.ephemeral
         if takeover.peer in ephemeral.known and ephemeral.coordinator is not None:
             return ephemeral.coordinator  # it may be reclaiming them at this moment
         owners = self._owned.ring.owners.difference(unasked, {takeover.peer}, ephemeral.known)
@@ -169,8 +165,8 @@ class Takeovers:
         return min(owners, key=lambda owner: owner ^ takeover.peer, default=self._owned.me)
 
     def _unreachable_owners(self, peer: PeerName) -> list[PeerName]:
-        permanent = self._owned.ring.owners - self._owned.ephemeral_peers.known
-        return sorted(permanent - self._reachable - {peer, self._owned.me})
+        permanent = self._owned.ring.owners - self._peers.ephemeral.known
+        return sorted(permanent - self._peers.reachable - {peer, self._owned.me})
 
     def _refuse_without_force(self, takeover: _PendingTakeover) -> bool:
         """Refuse the takeover of an owner without ``force``, and list the risks."""

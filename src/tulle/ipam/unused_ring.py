@@ -15,9 +15,10 @@ one of them allocates at that moment, the rings are ranked again, or that host r
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Mapping
 from enum import StrEnum
 
+from tulle.ipam.directory import Directory
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.required_settings import BOOTSTRAP_FEATURE, required_settings, seed_digest
 from tulle.ipam.ring import Ring
@@ -47,11 +48,8 @@ class Use(StrEnum):
 class UnusedRing:
     """Decides which ring yields, in the handshake and for gossip."""
 
-    def __init__(self, owned: OwnedRanges) -> None:
-        self._owned = owned
-        self.neighbours_with: Callable[[str], Set[PeerName]] = lambda _: frozenset()
-        """The neighbours that have announced a handshake feature."""
-        self.has_isolated_networks = False
+    def __init__(self, owned: OwnedRanges, peers: Directory) -> None:
+        self._owned, self._peers = owned, peers
         self._accepted_digests: deque[str] = deque(maxlen=MAX_MERGES)
         """The seed digests of the rings to which this host has agreed to yield, in step 1."""
         self._yielding_digests: deque[str] = deque(maxlen=MAX_MERGES)
@@ -140,5 +138,8 @@ class UnusedRing:
             return Use.NO_RING
         if self._is_used():
             return Use.USED
-        all_can_follow = self._owned.ring.owners <= {self._owned.me, *self.neighbours_with(USE_FEATURE)}
-        return Use.UNUSED if all_can_follow and not self.has_isolated_networks else Use.UNKNOWN
+        all_can_follow = self._owned.ring.owners <= {
+            self._owned.me,
+            *self._peers.neighbours_with(USE_FEATURE),
+        }
+        return Use.UNUSED if all_can_follow and not self._owned.has_isolated_networks else Use.UNKNOWN

@@ -227,7 +227,7 @@ class Machine:
         daemon = self.daemon
         if daemon is not None:
             ticket = self._new_request("rmpeer", str(int(peer)), "")
-            self.call(lambda: daemon.ipam.takeover(ticket, peer, daemon.now, force))
+            self.call(lambda: daemon.ipam.takeovers.start(ticket, peer, force, daemon.now))
 
     def reset(self, force: bool) -> None:
         """``tulle cluster leave`` on this host: leave the cluster, and remove everything."""

@@ -135,7 +135,7 @@ class Cluster:
         nicknames = {name: f"h{name}" for name in self.hosts}
         for name, host in self.hosts.items():
             if host.up:
-                before = host.ipam._space_requests.reachable
+                before = host.ipam.peers.reachable
                 reachable = frozenset(other for other in self.hosts if self.connected(name, other)) - {name}
                 seen = {peer: nicknames[peer] for peer in reachable | {name}}
                 host.ipam.peers_changed(reachable, seen, self.now, natives=reachable)
@@ -255,7 +255,7 @@ class Cluster:
 
     def takeover(self, name: int, peer: int, force: bool = False) -> int:
         ticket = next(self.tickets)
-        self[name].ipam.takeover(ticket, PeerName(peer), self.now, force=force)
+        self[name].ipam.takeovers.start(ticket, PeerName(peer), force, self.now)
         self.settle(name)
         return ticket
 

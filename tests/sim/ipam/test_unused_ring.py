@@ -23,7 +23,7 @@ class Pairs(Cluster):
         for name, host in self.hosts.items():
             host.config = replace(host.config, may_yield=name != old)
             self.start(name)
-            host.ipam.set_feature_lookup(lambda _, name=name: self._capable_neighbours(name))
+            host.ipam.peers.neighbours_with = lambda _, name=name: self._capable_neighbours(name)
         self.run(5)
 
     def _capable_neighbours(self, name: PeerName) -> set[PeerName]:
@@ -83,7 +83,7 @@ def test_a_ring_that_may_be_in_use_stays(obstacle: str) -> None:
         case "unreachable owner":
             cluster.stop(4)
         case "isolated network":
-            cluster[3].ipam.set_isolated([IPv4Network("172.18.0.0/16")])
+            cluster[3].ipam.owned.set_isolated([IPv4Network("172.18.0.0/16")])
     cluster.deliver_all()
     assert not cluster.dial(3, 1)
 
@@ -102,7 +102,7 @@ def test_an_owner_that_lost_its_ring_takes_no_host_to_another_group() -> None:
     cluster = Pairs()
     cluster.allocate(1, "web")
     ipam, config = cluster[3].ipam, cluster[4].config
-    ipam.set_isolated([IPv4Network("172.18.0.0/16")])
+    ipam.owned.set_isolated([IPv4Network("172.18.0.0/16")])
     cluster.stop(4)
     cluster.links.remove(frozenset(PAIRS[1]))
     cluster[4].config = replace(config, bootstrap=Observer())

@@ -410,7 +410,7 @@ def borrow(fleet: Fleet, number: int, piece: IPv4Network) -> bool:
         lambda: ipam.pieces.request([network_range(piece)], fleet.world.clock.now)
     )
     fleet.run(1)
-    return network_range(piece) in ipam.borrowed_pieces
+    return network_range(piece) in ipam.owned.borrowed_pieces
 
 
 @pytest.mark.slow
@@ -432,7 +432,7 @@ def test_a_piece_is_lent_to_one_host_and_only_if_its_shares_are_unused() -> None
     Heal().apply(fleet.world)
     fleet.run(70)
     assert not fleet.is_fenced(3)
-    assert not node(fleet, 3).ipam.borrowed_pieces, "they end with the removal"
+    assert not node(fleet, 3).ipam.owned.borrowed_pieces, "they end with the removal"
 
 
 @pytest.mark.slow

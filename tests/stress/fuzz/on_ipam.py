@@ -183,7 +183,7 @@ class Life:
         self.ticket += 1
         with suppress(UserError):
             peer, force = self.source.pick(PEERS), bool(self.source.number() % 2)
-            self.allocator.takeover(self.ticket, peer, self.now, force)
+            self.allocator.takeovers.start(self.ticket, peer, force, self.now)
 
     def meet(self) -> None:
         reachable = frozenset((ME, *self.source.some(PEERS, 4)))

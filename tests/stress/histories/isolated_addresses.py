@@ -46,7 +46,7 @@ class _Project:
         machine, window = self._world.machines[host], self._window.ring
         assert machine.daemon is not None
         ipam, subnet = machine.daemon.ipam, window
-        if not ipam.has_free(window) and (share := self._own_share(ipam)) is not None:
+        if not ipam.owned.has_free(window) and (share := self._own_share(ipam)) is not None:
             self._share_of[host], subnet = share
         machine.launch(self._ident(host), "", subnet=subnet)
         self._world.clock.call_after(_PAUSE, self._follow, host)
@@ -59,7 +59,7 @@ class _Project:
             self._check_unique()
             return
         if host not in self._share_of and daemon.ipam.is_out_of_reach(self._window.ring):
-            if not daemon.ipam.has_free(self._window.ring) and self._own_share(daemon.ipam) is not None:
+            if not daemon.ipam.owned.has_free(self._window.ring) and self._own_share(daemon.ipam) is not None:
                 machine.cancel_request(ident)
                 self.start(host)
                 return
@@ -69,7 +69,7 @@ class _Project:
 
     def _own_share(self, ipam: Allocator) -> tuple[IPv4Address, IPv4Network] | None:
         own = self._shares.of_owner(ipam.ring.owned_ranges(ipam.config.peer))
-        return next(((address, piece) for address, piece in own if ipam.has_free(piece)), None)
+        return next(((address, piece) for address, piece in own if ipam.owned.has_free(piece)), None)
 
     def _check_unique(self) -> None:
         holders = Counter(

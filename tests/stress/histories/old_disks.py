@@ -98,7 +98,7 @@ class _Past:
         self._hosts_changed()
         if fate == "leaves":
             return
-        operator.ipam.takeover(next(self._tickets), oldest.name, self.now, force=True)
+        operator.ipam.takeovers.start(next(self._tickets), oldest.name, force=True, now=self.now)
         if operator.members is not None and oldest.members is not None:
             if fate == "revoked":
                 operator.members.commands.revoke(

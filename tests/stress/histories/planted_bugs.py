@@ -116,7 +116,7 @@ BUGS = {
         (Promise.CONTAINERS_START,),
         "ipam/pending_requests.py",
         "        address = self._owned.first_free(request.wanted)\n",
-        "        if not self._space_requests.reachable - {self._owned.me}:\n"
+        "        if not self._directory.reachable - {self._owned.me}:\n"
         "            self._journal.refuse(ticket, self._exhausted(request))\n"
         "            return True\n"
         "        address = self._owned.first_free(request.wanted)\n",
@@ -126,7 +126,7 @@ BUGS = {
         (Promise.CONTAINERS_START,),
         "ipam/pending_requests.py",
         "        address = self._owned.first_free(request.wanted)\n",
-        "        if set(self._owned.ring.owners) - self._space_requests.reachable - {self._owned.me}:\n"
+        "        if set(self._owned.ring.owners) - self._directory.reachable - {self._owned.me}:\n"
         "            return False\n"
         "        address = self._owned.first_free(request.wanted)\n",
         "cut off site",

@@ -78,7 +78,7 @@ def test_only_the_latest_releases_are_remembered(monkeypatch: pytest.MonkeyPatch
         desk.ipam.release("a", None, NOW)
     assert given == [1, 2, 3, 1, 2, 3, 1]
     candidates = [IPv4Address(f"10.32.0.{last}") for last in (1, 2, 3)]
-    assert [address.packed[-1] for address in desk.ipam.released_last(candidates)] == [2, 3, 1]
+    assert [address.packed[-1] for address in desk.ipam.owned.released.last(candidates)] == [2, 3, 1]
 
 
 def test_a_slash_29_has_six_addresses() -> None:

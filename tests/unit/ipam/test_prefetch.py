@@ -7,6 +7,7 @@ from random import Random
 from ipam.builders import NOW, A, B, C, ring
 from tulle.instant import Instant
 from tulle.ipam.allocations import Allocations
+from tulle.ipam.directory import Directory
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.prefetch import (
@@ -33,8 +34,8 @@ class Host:
             A, IPv4Network((0, 32 - (known.end - 1).bit_length())), Allocations(), Journal()
         )
         self.land.adopt(known)
-        self.space_requests = SpaceRequests(A, Random(1), self.ask)
-        self.space_requests.reachable = frozenset(reachable)
+        self.space_requests = SpaceRequests(Directory(A), Random(1), self.ask)
+        self.space_requests.peers.reachable = frozenset(reachable)
         self.provision = Prefetch(
             self.land, self.space_requests, Range(known.start + 1, known.end - 1), Random(1)
         )
@@ -67,7 +68,7 @@ def test_the_delay_grows_with_the_number_of_peers() -> None:
     """A cluster that starts, in which all are told of few others."""
     host = Host(owned((0, B, 192), (192, C, 63)), B, C)
     few = host.provision.due - NOW.mono
-    host.space_requests.reachable = frozenset(map(PeerName, range(2, 202)))
+    host.space_requests.peers.reachable = frozenset(map(PeerName, range(2, 202)))
     host.provision.update(NOW.later(few / 2))
     assert math.isclose(host.provision.due - NOW.mono, few * 100**3)
     host.provision.tick(NOW.later(few * 100**3 + 1))

@@ -6,6 +6,7 @@ from random import Random
 from tulle.instant import Instant
 from tulle.ipam import weave
 from tulle.ipam.allocations import Allocations
+from tulle.ipam.directory import Directory
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.prefetch import Prefetch
@@ -29,8 +30,8 @@ def seconds_until_request(ring: Ring, host: int) -> float:
     me, rng, asked_at = PeerName(host), Random(host), list[float]()
     owned = OwnedRanges(me, RESERVE, Allocations(), Journal())
     owned.adopt(ring, save=False)
-    requests = SpaceRequests(me, rng, lambda _peer, _wanted, now: asked_at.append(now.mono))
-    requests.reachable = ring.owners - {me}
+    requests = SpaceRequests(Directory(me), rng, lambda _peer, _wanted, now: asked_at.append(now.mono))
+    requests.peers.reachable = ring.owners - {me}
     rebalancer = Rebalancer(owned, requests, Prefetch(owned, requests, ring.range, rng, is_reserve=True), rng)
     rebalancer.update(Instant(0, 0))
     for _ in ("check", "request"):

@@ -29,8 +29,8 @@ class Lost:
             interface = IPv4Interface((START + offset, 24))
             self.land.assign(f"c{offset}", interface)
             self.land.conflicts.add(START + offset)
-        self.space_requests = SpaceRequests(A, Random(1), self.note)
-        self.space_requests.reachable = frozenset({B})
+        self.space_requests = SpaceRequests(Directory(A), Random(1), self.note)
+        self.space_requests.peers.reachable = frozenset({B})
         self.directory = Directory(A)
         self.reclaimer = Reclaimer(self.land, self.space_requests, self.journal, self.directory)
 

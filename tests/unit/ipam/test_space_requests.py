@@ -2,6 +2,7 @@ from random import Random
 
 from ipam.builders import NOW, A, B, C, ring
 from tulle.instant import Instant
+from tulle.ipam.directory import Directory
 from tulle.ipam.ring import Range
 from tulle.ipam.space_requests import TIMEOUT, TULLE_TIMEOUT, SpaceRequests
 from tulle.mesh.peername import PeerName
@@ -13,8 +14,8 @@ RING = ring((0, B, 0, 8), (8, C, 0, 8))
 class Asker:
     def __init__(self, *reachable: PeerName, seed: int = 1) -> None:
         self.asked: list[PeerName] = []
-        self.space_requests = SpaceRequests(A, Random(seed), self.note)
-        self.space_requests.reachable = frozenset(reachable)
+        self.space_requests = SpaceRequests(Directory(A), Random(seed), self.note)
+        self.space_requests.peers.reachable = frozenset(reachable)
 
     def note(self, peer: PeerName, wanted: Range, now: Instant) -> None:
         assert wanted == WANTED
@@ -35,7 +36,7 @@ def test_one_owner_is_asked_at_a_time_and_again_when_it_does_not_answer() -> Non
 
 def test_tulle_peers_have_a_shorter_timeout() -> None:
     asker = Asker(B)
-    asker.space_requests.natives = frozenset({B})
+    asker.space_requests.peers.natives = frozenset({B})
     asker.request()
     asker.request(TULLE_TIMEOUT)
     assert asker.asked == [B, B]

@@ -7,11 +7,12 @@ from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.ipam.allocations import Allocations
 from tulle.ipam.allocator_events import Done, Failed
+from tulle.ipam.directory import Directory
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.ring import Range
 from tulle.ipam.takeover import OTHERS_TIMEOUT, OWNERS_TIMEOUT, TakenOver, Takeovers
-from tulle.mesh.peername import PeerName
+from tulle.mesh.peername import PeerName, format_name
 
 DEAD, NOBODY = PeerName(0xDEAD), PeerName(0x77)
 TICKET = 1
@@ -27,10 +28,11 @@ class Office:
         self.asked: list[PeerName] = []
         self.told = 0
         self.used: set[int] = set()
+        self.peers = Directory(A)
+        self.peers.update(frozenset(reachable), {}, NOW.mono)
         self.takeovers = Takeovers(
-            self.land, self.journal, self.ask, self.took, lambda peer: f"<{peer:x}>", lambda: self.used
+            self.land, self.peers, self.journal, self.ask, self.took, lambda: self.used
         )
-        self.takeovers.reachable_changed(frozenset(reachable), NOW)
 
     def ask(self, peer: PeerName, now: Instant) -> None:
         self.asked.append(peer)
@@ -100,7 +102,8 @@ def test_an_owner_that_disconnects_during_a_takeover_is_reported_and_gets_nothin
     office.start()
     office.answer(B)
     before = office.land.ring.owned_ranges(C)
-    office.takeovers.reachable_changed(frozenset({B}), NOW)
+    office.peers.update(frozenset({B}), {}, NOW.mono)
+    office.takeovers.reachable_changed(NOW)
     result = office.result()
     assert isinstance(result, TakenOver)
     assert result.unasked == (C,)
@@ -111,8 +114,11 @@ def test_an_owner_that_disconnects_during_a_takeover_is_reported_and_gets_nothin
     ("reachable", "texts"),
     [
         ((B, C, DEAD), ["reachable now", "tulle cluster leave", "--force"]),
-        ((B, C), [f"<{DEAD:x}> cannot be reached", "containers may run", "a second time", "--force"]),
-        ((B,), [f"<{C:x}> may own some of its addresses", "--force"]),
+        (
+            (B, C),
+            [f"{format_name(DEAD)} cannot be reached", "containers may run", "a second time", "--force"],
+        ),
+        ((B,), [f"{format_name(C)} may own some of its addresses", "--force"]),
     ],
 )
 def test_a_peer_with_ranges_is_only_removed_by_force(

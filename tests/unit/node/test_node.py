@@ -176,7 +176,7 @@ def test_a_peer_that_was_removed_elsewhere_is_sent_nothing_either() -> None:
     world.join(again, one)
     there = Hop("10.0.0.3", "10.0.0.2")
     assert there in again.tables.routes.values()
-    one.ipam.takeover(1, PeerName(3), world.now, force=True)
+    one.ipam.takeovers.start(1, PeerName(3), force=True, now=world.now)
     world.pass_time(2)
     assert PeerName(3) not in again.ipam.ring.owners
     assert there not in again.tables.routes.values()
@@ -331,7 +331,7 @@ def test_ipam_knows_whether_a_peer_behind_a_relay_runs_tulle(version: str, nativ
     world.join(far, relay)
     world.pass_time(3)
     assert near.node.mesh.neighbours == {2}
-    assert near.ipam._space_requests.natives == natives
+    assert near.ipam.peers.natives == natives
 
 
 def test_hosts_that_fail_together_cause_one_update_of_the_states() -> None:

@@ -90,6 +90,6 @@ def _unreachable_for(node: Node) -> dict[PeerName, float]:
     members = node.members.view.keys if node.members is not None else {}
     since = {peer: at for peer, at in node.datapath.missed_time.last_reached().items() if peer in members}
     if node.ipam is not None:
-        since |= node.ipam.unreachable_owners()
+        since |= node.ipam.peers.absences.unreachable_owners
     mono = now().mono
     return {peer: mono - at for peer, at in since.items()}

@@ -202,7 +202,7 @@ class Pods:
             return self._policies.failure or "the network policies are not in force"
         allocator = self._core.addresses.allocator
         subnet = allocator.config.default_subnet
-        if not allocator.has_free(subnet) and allocator.is_out_of_reach(subnet):
+        if not allocator.owned.has_free(subnet) and allocator.is_out_of_reach(subnet):
             return "this node has no free address, and reaches no node that has one"
         return ""
 
@@ -252,7 +252,9 @@ class Pods:
         allocator, subnet = self._core.addresses.allocator, self._pool()
         is_avoided = partial(self._is_avoided, pod)
         while True:
-            found = next_address(allocator.first_free, host_range(subnet), self._last_address, is_avoided)
+            found = next_address(
+                allocator.owned.first_free, host_range(subnet), self._last_address, is_avoided
+            )
             if found is not None:
                 self._last_address, self._withheld = int(found), []
                 self._core.runner.node.keep(stored.record(stored.LAST_ADDRESS, self._last_address))

@@ -112,7 +112,7 @@ class Leases(OnlyUnicasts):
     def _observe(self, view: View, now: Instant) -> None:
         self._observed_view, self._advanced_ring = view, None
         active = frozenset(name for name, host in view.ephemeral.items() if host.is_active)
-        self._ipam.set_ephemeral_peers(EphemeralPeers(frozenset(view.ephemeral), active, view.coordinator))
+        self._ipam.peers.ephemeral = EphemeralPeers(frozenset(view.ephemeral), active, view.coordinator)
         self._forget_removed(view)
         self._forget_names(active, view)
         if self.holder is None:

@@ -121,7 +121,7 @@ class Holder:
                 self._send_renewal(signed, host, reachable, now)
         if self._closed_until is not None and now.mono >= self._closed_until:
             self._closed_until = None
-        self._ipam.set_lease(self.expires_at, now)
+        self._ipam.pending.set_lease(self.expires_at, now)
         return self._fence_events(description.gone)
 
     def next_deadline(self) -> float:

@@ -29,7 +29,7 @@ async def test_only_silent_machines_are_removed(monkeypatch: pytest.MonkeyPatch)
     places = {peer: ("192.0.2.1", peer) for peer in states}
     node.hosts = MagicMock(others=list)
     node.hosts.__getitem__.side_effect = lambda peer: host_row(peer, "", address=places.get(peer))
-    node.ipam.unreachable_owners.return_value = dict.fromkeys((*states, 4), now().mono - 100)
+    node.ipam.peers.absences.unreachable_owners = dict.fromkeys((*states, 4), now().mono - 100)
     addresses = AsyncMock(tokens_of=lambda _: (), containers_of=lambda _: ())
     result = await remove_lost_hosts(node, addresses, 10, force=True)
     addresses.takeover.assert_awaited_once_with(format_name(PeerName(1)), force=True)
@@ -52,7 +52,7 @@ async def test_a_silent_port_alone_frees_no_addresses(monkeypatch: pytest.Monkey
     node.mesh.connector.table.host_responds.return_value = reason == "still responds"
     role = Role.EPHEMERAL if reason == "is ephemeral" else Role.KEYLESS
     node.hosts.__getitem__.return_value = host_row(peer, "", address=("192.0.2.1", 1), role=role)
-    node.ipam.unreachable_owners.return_value = unreachable
+    node.ipam.peers.absences.unreachable_owners = unreachable
     addresses = AsyncMock(tokens_of=lambda _: (), containers_of=lambda _: ())
     (kept,) = (await remove_lost_hosts(node, addresses, 10, force=True)).kept
     assert reason in kept.reason

@@ -32,7 +32,7 @@ class Stage:
         self.tickets = Tickets(lambda ticket: None)
         self.role = Role.KEYLESS
         hosts = SimpleNamespace(me=PeerName(1), others=list, find_to_remove=self._find)
-        ipam = SimpleNamespace(takeover_risks=lambda peer: self.risks, takeover=self._takeover)
+        ipam = SimpleNamespace(takeovers=SimpleNamespace(risks=lambda peer: self.risks, start=self._takeover))
         self.node = node = SimpleNamespace(
             hosts=hosts, ipam=ipam, remove_host=lambda peer: None, members=None
         )
@@ -49,7 +49,7 @@ class Stage:
     def _find(self, text: str) -> Host:
         return host_row(LOST, "h3", role=self.role, connected=LOST in self.reachable, address=self.place)
 
-    def _takeover(self, ticket: int, peer: PeerName, now: object, force: bool) -> None:
+    def _takeover(self, ticket: int, peer: PeerName, force: bool, now: object) -> None:
         self.taken.append(force)
         self.tickets.done(ticket, TakenOver(peer, (), ()))
 

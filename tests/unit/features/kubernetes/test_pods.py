@@ -40,7 +40,7 @@ class Node:
         self._policies.set_peers(PeerAddresses())
         core = Mock(records=[])
         core.addresses.allocator.config.default_subnet = subnet = IPv4Network("10.32.0.0/24")
-        core.addresses.allocator.first_free = lambda within: within.start
+        core.addresses.allocator.owned.first_free = lambda within: within.start
         self._pods = Pods(core, self._policies, lambda: True, lambda: False, self._list_again, lambda: subnet)
         self._pods.node_has_address = True
         parts = (*self._policies.watches, self._policies.check)
