@@ -12,6 +12,6 @@ endpoints in the kernel. Work inside a container's network namespace runs in a n
 - Inside a container: ``interface_setup``, ``interface_requests``, ``reply_routing``, ``ipv6_addresses``,
   ``mac_change``, ``multicast_route``, ``link_local_addresses``, ``etc_hosts``.
 - Docker's interfaces: ``interface_names``, ``borrowed_names``, ``docker_routes``.
-- Docker's ``ports``: ``port_redirect``, ``port_redirect_plan``, ``port_redirect_rules``, ``port_replies``,
-  ``hidden_address``, ``gwbridge_guard``.
+- Docker's ``ports``: ``port_redirect``, ``port_redirect_observe``, ``port_redirect_plan``,
+  ``port_redirect_rules``, ``port_replies``, ``hidden_address``, ``gwbridge_guard``.
 """

@@ -1,0 +1,204 @@
+"""Enters a container, and reads the state that its redirect depends on (``port_redirect``)."""
+
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import cache
+from importlib.resources import files
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+from tulle.host.bpf import filters
+from tulle.host.bpf.filters import Direction
+from tulle.host.bpf.loader import BpfObject, MapShape, maps_of_programs
+from tulle.host.bpf.map import Layout, Map, fields, number
+from tulle.host.containers import netns_lookup, port_redirect_rules
+from tulle.host.containers.hidden_address import GwbridgeLink, find_gwbridge_link
+from tulle.host.containers.namespace import enter
+from tulle.host.containers.port_redirect_plan import ANY_LENGTH, Redirect, Sandbox, TulleInterface, Wanted
+from tulle.host.containers.port_replies import ReplyHook
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink import sysctl
+from tulle.host.netlink.links import find_link
+from tulle.host.netlink.notifications import ROUTES, ROUTING
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.values import Link, Route
+from tulle.host.sockets.readiness import ready_sockets
+from tulle.host.system.kernel_version import kernel_version
+from tulle.networks.endpoints import Endpoint
+from tulle.networks.mac_address import mac_bytes
+
+_SETUP_TIMEOUT = 2.0
+"""Seconds for which one call waits until Docker has set up the container."""
+_ETHERNET_HEADER = 14
+SETTINGS = Layout("port_redirect", number("I", int), fields("II4s4sI6s2xI", Redirect))
+_ARRAY = 2
+_SHAPE = MapShape(_ARRAY, SETTINGS.key.size, SETTINGS.value.size, max_entries=1, flags=0)
+
+
+class Access(NamedTuple):
+    """For a thread that is in the container of ``endpoints``."""
+
+    endpoints: Sequence[Endpoint]
+    host: Rtnl
+    inside: Rtnl
+    on_host: Callable[[], AbstractContextManager[None]]  # moves the thread to the host's network namespace
+    programs: Callable[[], BpfObject]  # the container's own eBPF programs and maps, loaded at first use
+
+
+class TulleLink(NamedTuple):
+    """An interface in the container."""
+
+    ifindex: int
+    endpoint: Endpoint
+    replies: ReplyHook
+
+
+class Container(NamedTuple):
+    """The interfaces of a container. The first of its tulle ``links`` has the ports."""
+
+    links: list[TulleLink]
+    gwbridge: GwbridgeLink | None
+
+    @property
+    def has_reply_program(self) -> bool:
+        return any(link.replies.program for link in self.links)
+
+
+@contextmanager
+def entered(endpoints: Sequence[Endpoint]) -> Iterator[Access]:
+    with (
+        open("/proc/thread-self/ns/net", "rb") as host_netns,
+        Rtnl() as host,
+        netns_lookup.inside(endpoints[0].container) as container_netns,
+        Rtnl() as inside,
+        ExitStack() as stack,
+    ):
+
+        @contextmanager
+        def on_host() -> Iterator[None]:
+            enter(host_netns.fileno())
+            try:
+                yield
+            finally:
+                enter(container_netns)
+
+        @cache
+        def programs() -> BpfObject:
+            compiled = (files("tulle.host.bpf") / "docker_ports.bpf.o").read_bytes()
+            loaded = stack.enter_context(BpfObject(compiled))
+            loaded.load({})
+            return loaded
+
+        yield Access(endpoints, host, inside, on_host, programs)
+
+
+def read_container(access: Access) -> Container:
+    links = [
+        TulleLink(veth.peer, endpoint, ReplyHook(veth, access.host, access.on_host))
+        for veth, endpoint in _veths(access)
+    ]
+    return Container(links, find_gwbridge_link(access.host, access.inside))
+
+
+def _veths(access: Access) -> list[tuple[Link, Endpoint]]:
+    """The host-side veths whose other end is in the container."""
+    veths = ((find_link(access.host, endpoint.veth), endpoint) for endpoint in access.endpoints)
+    return [(veth, endpoint) for veth, endpoint in veths if veth and veth.peer_namespace is not None]
+
+
+def wait_for_docker(access: Access, resolver: IPv4Address) -> bool:
+    """Wait until all interfaces have routes, and there is a default route. False after a timeout.
+
+    A container that was set up before may have deleted its default route.
+    """
+    deadline = time.monotonic() + _SETUP_TIMEOUT
+    was_set_up = cache(
+        lambda: _was_set_up(read_container(access))
+    )  # its requests compete with Docker's for a lock
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
+        changes.bind((0, 1 << ROUTES - 1))
+        while True:
+            routes, moved = main_routes(access), {veth.peer for veth, _ in _veths(access)}
+            ready = {route.link for route in routes if route.reaches(resolver)}
+            has_default = any(route.is_default for route in routes)
+            if len(ready & moved) == len(access.endpoints) and (has_default or was_set_up()):
+                return True
+            if not ready_sockets([changes], deadline - time.monotonic()):
+                return False
+            while ready_sockets([changes], 0):  # each address brings several routes
+                changes.recv(1)
+
+
+def _was_set_up(container: Container) -> bool:
+    """A swarm overlay keeps the interface on docker_gwbridge while the tulle interfaces are replaced."""
+    return (container.gwbridge is not None and container.gwbridge.is_hidden) or container.has_reply_program
+
+
+def wanted_redirect(access: Access, container: Container) -> Redirect | None:
+    """None if the container is not on docker_gwbridge, or Docker has not set that interface up yet."""
+    if not container.links or (gwbridge := container.gwbridge) is None:
+        return None
+    if not (gwbridge.link.is_up or gwbridge.is_hidden):
+        return None
+    index, endpoint, _ = container.links[0]
+    # Before Linux 5.12, a redirect drops frames above the MTU (later kernels use
+    # ``dev_forward_skb_nomtu`` in net/core/filter.c). They stay on their interface instead.
+    is_limited = kernel_version() < (5, 12)
+    return Redirect(
+        index,
+        gwbridge.ifindex,
+        gwbridge.address.packed,
+        gwbridge.gateway.packed,
+        access.inside.link(index).mtu + _ETHERNET_HEADER if is_limited else ANY_LENGTH,
+        mac_bytes(endpoint.mac),
+        gwbridge.link.peer,
+    )
+
+
+def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
+    """A start waits for this, so it skips what cannot exist before the first redirect."""
+    tulle_interfaces = [
+        TulleInterface(
+            index,
+            endpoint.addresses[0].ip,
+            bool(hook.program),
+            hook.is_attached,
+            settings_of(hook.program),
+        )
+        for index, endpoint, hook in container.links
+    ]
+    if (redirect := wanted.redirect) is None or (gwbridge := container.gwbridge) is None:
+        return Sandbox(tulle_interfaces)
+    former = settings_of(filters.attached(gwbridge.ifindex, Direction.INGRESS))
+    first = access.inside.link(redirect.tulle_if)
+    entry = access.inside.get(netlink.find_neighbour(first.index, gwbridge.gateway)) if former else None
+    has_large_frames = redirect.max_length != ANY_LENGTH
+    return Sandbox(
+        tulle_interfaces,
+        former,
+        default_routes=tuple(route for route in main_routes(access) if route.is_default),
+        is_up=first.is_up,
+        mtu=first.mtu,
+        has_neighbour=entry is not None and entry.is_permanent and entry.mac == wanted.bridge_mac,
+        gwbridge_name=gwbridge.link.name,
+        gwbridge_mtu=gwbridge.link.mtu,
+        gwbridge_routes=() if gwbridge.is_hidden else gwbridge.gateway_routes(access.inside),
+        has_arp_programs=gwbridge.has_arp_programs(),
+        has_dnat=former is not None and port_redirect_rules.exist(),
+        can_disable_rp_filter=has_large_frames and sysctl.read("ipv4/conf/all/rp_filter") == "0",
+    )
+
+
+def main_routes(access: Access) -> list[Route]:
+    return access.inside.dump(netlink.list_routes(netlink.MAIN_TABLE))
+
+
+def settings_of(program: int | None) -> Redirect | None:
+    """None for a program of the container itself, or with another layout of the map."""
+    with maps_of_programs([program] if program else []) as maps:
+        found = maps.get(SETTINGS.name)
+        if found is None or found.shape != _SHAPE:
+            return None
+        return Map(found.fd, SETTINGS).get(0)
