@@ -9,7 +9,7 @@ import pytest
 from core.containers.records_rig import ME, RecordsRig, service
 from msgspec import structs
 
-from tulle.core.containers.inventory import ContainerInfo
+from tulle.core.containers.inventory import ContainerInfo, Interface
 from tulle.core.node.runner import now
 from tulle.features.claims import own_claims
 from tulle.features.claims.ledger import Ledger
@@ -66,8 +66,12 @@ class Site:
         assert await self.own.check.catch_up()
 
     def hear_of_owner(self, **fields: object) -> None:
+        self.hear(claim_on("shop", **{"tenure": 5} | fields))
+
+    def hear(self, *claims: Claim) -> None:
         other = ContainersChannel(HostRecord(host=OTHER))
-        other.claim(claim_on("shop", **{"tenure": 5} | fields))
+        for claim in claims:
+            other.claim(claim)
         for payload in other.encode_all("weave", now()):
             self.rig.channel.merge("weave", payload, OTHER, False, now())
 
@@ -126,6 +130,60 @@ async def test_an_update_that_changes_the_host_name_and_reaches_an_empty_host_fi
     assert bool(data_elsewhere(site.db(), site.ledger)) is not wins
     await site.run_db()
     assert bool(site.ledger.owners_elsewhere(DB)) is not wins
+
+
+@pytest.mark.parametrize(
+    ("has_new_directory", "has_older_data"), [(False, True), (True, True), (False, False)]
+)
+async def test_an_update_that_renames_the_service_and_reaches_an_empty_host_first(
+    site: Site, has_new_directory: bool, has_older_data: bool
+) -> None:
+    """With a new directory or without data, it is another service, which only shares a mount."""
+    await site.start()
+    site.rig.channel.claim(
+        claim_on("shop", subject="postgres", tenure=9, locations=(locate(str(site.data)),))
+    )
+    site.hear_of_owner(tenure=1)
+    anonymous = DataMount("/volumes/anonymous", "0" * 64)
+    further = DataMount("/srv/shop/new", target="/new") if has_new_directory else anonymous
+    renamed = structs.replace(
+        site.db(), data=(DataMount(str(site.data)), further), has_older_data=has_older_data
+    )
+    loses = has_new_directory or not has_older_data
+    assert bool(data_elsewhere(renamed, site.ledger)) is loses
+    site.rig.connect(renamed.id)
+    site.rig.inventory.put(renamed)
+    assert await site.own.check.catch_up()
+    assert bool(site.ledger.owners_elsewhere(DB)) is loses
+
+
+@pytest.mark.parametrize("stored", ["no", "by this release", "by the previous release"])
+async def test_a_container_that_runs_on_a_bridge_with_the_name_of_a_tulle_network_claims_nothing(
+    site: Site, stored: str
+) -> None:
+    """It would lock out the host that runs the project on tulle, or later share its clients."""
+    bridged = structs.replace(site.db(), interfaces=(Interface(veth="te9", network_name="shop_default"),))
+    if stored != "no":
+        site.rig.inventory.put(
+            bridged if stored == "by this release" else structs.replace(bridged, data=None)
+        )
+    await site.start()  # its mock of `uses_tulle` is true, as the real one is for that name
+    site.rig.inventory.put(bridged)
+    assert await site.own.check.catch_up()
+    assert not site.ledger.own_claims()
+    assert not site.own.upgraded
+
+
+@pytest.mark.parametrize(("noticed_here", "is_refused"), [("db:/init", True), ("shop_data", False)])
+def test_the_settings_that_a_trial_has_left_here_do_not_let_an_empty_copy_start(
+    site: Site, noticed_here: str, is_refused: bool
+) -> None:
+    """``down --volumes`` leaves ./init. A volume that was in use here may have got data since it was read."""
+    mounts = DataMount("/srv/shop/init", target="/init"), DataMount("/volume", "shop_data", "/data", True)
+    site.hear(*(claim_on("shop", kind=ClaimKind.UNCLAIMED, subject=key) for key in ("db:/init", "shop_data")))
+    site.rig.channel.claim(claim_on("shop", kind=ClaimKind.UNCLAIMED, subject=noticed_here))
+    new = structs.replace(site.db(), data=mounts, has_run=False)
+    assert ("would start empty" in data_elsewhere(new, site.ledger)) is is_refused
 
 
 async def test_claims_without_containers_are_limited_and_the_established_ones_stay(
