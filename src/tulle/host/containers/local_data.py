@@ -44,6 +44,8 @@ _COPY_TIME = 10.0
 """Seconds after the creation of a volume within which the engine has copied the image's files into it."""
 _CLOCK_STEP = 1.0
 """Seconds by which the time of a file may be rounded down."""
+_CLOCK_TICK = 0.02
+"""Seconds by which the kernel's clock for files lags, on file systems that record birth times."""
 _AT_FDCWD, _STATX_BTIME, _STATX_SIZE, _BTIME_OFFSET = -100, 0x800, 256, 80
 
 
@@ -90,9 +92,10 @@ def local_data(writable: Iterable[DataMount], project_directory: str) -> tuple[D
     return tuple(sorted(found, key=lambda mount: (mount.volume, mount.path)))
 
 
-def has_data(mount: DataMount) -> bool:
+def has_data(mount: DataMount, copied_after: float = 0.0) -> bool:
     """Whether a mount has a file, other than those that the engine copies from the image into a new volume.
-    True if that is not known."""
+    True if that is not known. ``copied_after``: a time of the host's clock before which it copied nothing.
+    """
     root, status = _find(mount.path)
     if status is None:  # the engine creates a volume with the container, but a directory only at its start
         return bool(mount.volume)
@@ -107,7 +110,7 @@ def has_data(mount: DataMount) -> bool:
                         return True
                     if entry.is_dir(follow_symlinks=False):
                         directories.append(entry.path)
-                    elif entry.name not in _PLACEHOLDERS and not _is_from_image(entry, created):
+                    elif entry.name not in _PLACEHOLDERS and not _is_from_image(entry, created, copied_after):
                         return True
     except OSError as error:
         log.debug("the content of %s is not known: %s", mount.path, error)
@@ -115,10 +118,11 @@ def has_data(mount: DataMount) -> bool:
     return False
 
 
-def _is_from_image(file: os.DirEntry[str], volume_created: float) -> bool:
-    """The copy keeps the modification time that the file has in the image."""
+def _is_from_image(file: os.DirEntry[str], volume_created: float, copied_after: float) -> bool:
+    """The copy keeps the modification time that the file has in the image, as a restored backup does."""
     status = file.stat(follow_symlinks=False)
-    return status.st_mtime < volume_created - _CLOCK_STEP and status.st_ctime < volume_created + _COPY_TIME
+    is_in_time = copied_after - _CLOCK_TICK <= status.st_ctime < volume_created + _COPY_TIME
+    return is_in_time and status.st_mtime < volume_created - _CLOCK_STEP
 
 
 def has_files_before(mounts: Sequence[DataMount], moment: float) -> bool:

@@ -409,9 +409,15 @@ class DockerClient:
         return await unless_missing(self.get(f"/volumes/{quote(name, safe='')}", Volume))
 
     async def local_volumes(self, label: str) -> list[Volume]:
-        """The volumes of the driver "local" that have a label."""
+        """The volumes of the driver "local" that have a label. Raises UserError after a timeout,
+        because a broken volume plugin can block this request alone."""
         filters = json.dumps({"driver": ["local"], "label": [label]})
-        return (await self.get("/volumes", _Volumes, {"filters": filters})).volumes or []
+        try:
+            return (await self.get("/volumes", _Volumes, {"filters": filters})).volumes or []
+        except EngineUnreachable as error:
+            if error.kind is not Kind.SILENT:
+                raise
+            raise UserError("the request timed out; check `docker plugin ls`") from error
 
     async def info(self) -> Info:
         """This is slow, above all on a swarm manager whose leader is unreachable."""

@@ -1,6 +1,10 @@
 """Which events make the daemon inspect a container, and what it concludes about its privileges."""
 
+import asyncio
+import os
+from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
+from pathlib import Path
 from unittest.mock import AsyncMock, patch
 
 import msgspec
@@ -8,11 +12,13 @@ import pytest
 from core.fakes import FakeVeths
 
 from tulle.core.containers.inventory import ContainerInfo, Interface, Inventory, Runtime
+from tulle.host.concurrency import checks
+from tulle.host.containers.local_data import locate
 from tulle.host.containers.veth import Wiring
 from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoints
-from tulle.resources.labels import Labels
-from tulle.runtimes.docker.client import Actor, Event, HostConfig, Inspected, State
+from tulle.resources.labels import PROJECT, SERVICE, Labels
+from tulle.runtimes.docker.client import Actor, Config, Event, HostConfig, Inspected, Mount, State, Volume
 from tulle.runtimes.docker.inventory import DockerInventory, describe
 
 
@@ -59,3 +65,47 @@ def test_a_bridge_container_with_the_same_address_does_not_decide_readiness() ->
     inventory, twin = on_two_networks(), Interface(veth="te3", address="172.18.0.2")
     inventory.put(ContainerInfo(id="twin", runtime=Runtime.DOCKER, interfaces=(twin,)))
     assert not inventory.is_ready(f"{DOCKER_HOLDER}1", IPv4Address(twin.address))
+
+
+@pytest.mark.parametrize(
+    ("volume_labels", "seconds_until_container", "is_empty"),
+    [
+        (None, 1, False),  # `docker run -v shop_data:/data alpine tar -x`, and then `up`
+        (None, -1, True),  # `docker volume create`, and then `up`, which copies the image's files
+        ({PROJECT: "shop"}, 1, True),  # the image's files came with an earlier, refused container
+    ],
+)
+async def test_a_backup_that_was_just_restored_into_a_new_volume_is_data(
+    tmp_path: Path, volume_labels: dict[str, str] | None, seconds_until_container: int, is_empty: bool
+) -> None:
+    if not locate(str(tmp_path)).fingerprint:
+        pytest.skip("the file system has no birth times")
+    (file := tmp_path / "rows").touch()
+    os.utime(file, (1, 1))
+    created = datetime.fromtimestamp(file.stat().st_ctime, UTC) + timedelta(seconds=seconds_until_container)
+    config = Config(labels={PROJECT: "shop", SERVICE: "db"})
+    mounts = [Mount("volume", "shop_data", destination="/data", driver="local")]
+    engine, inventory, is_described = AsyncMock(), Inventory(Endpoints()), asyncio.Event()
+    engine.find.return_value = Inspected("db", "/db", State(), config, mounts=mounts, created=created)
+    engine.find_volume.return_value = Volume("local", str(tmp_path), labels=volume_labels)
+    engine.get.return_value.config = None  # the image has no labels
+    inventory.listeners.append(lambda before, after: is_described.set())
+    writer = DockerInventory(engine, inventory, AsyncMock())
+    writer.refresh("db")
+    await asyncio.wait_for(is_described.wait(), 30)
+    await writer.stop()
+    assert [mount.is_empty for mount in inventory.get("db").data] == [is_empty]
+
+
+async def test_a_failure_says_what_could_not_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    messages, engine = asyncio.Queue[str](), AsyncMock()
+    monkeypatch.setattr(checks, "log_error", lambda text, error: messages.put_nowait(text))
+    engine.local_volumes.side_effect = engine.find.side_effect = OSError
+    writer = DockerInventory(engine, Inventory(Endpoints()), AsyncMock())
+    with patch("tulle.runtimes.docker.inventory.default_stop_timeout", side_effect=OSError):
+        writer.on_resync([])
+        writer.on_event(Event("container", "kill", Actor("web", {"signal": "15"})))
+        logged = {await asyncio.wait_for(messages.get(), 30) for _ in range(3)}
+        await writer.stop()
+    subjects = {text.partition(" is not up to date")[0] for text in logged}
+    assert subjects == {"the list of Docker's volumes", "Docker's stop timeout", "the description of web"}
