@@ -274,6 +274,7 @@ class Summary(msgspec.Struct, frozen=True, rename="pascal"):
     network_settings: NetworkSettings = NetworkSettings()
     image_id: str = msgspec.field(name="ImageID", default="")
     mounts: list[Mount] | None = None
+    created: int = 0  # Unix time
 
     @property
     def networks(self) -> Mapping[str, EndpointSettings]:

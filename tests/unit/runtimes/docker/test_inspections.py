@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -18,7 +19,17 @@ from tulle.host.containers.veth import Wiring
 from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoints
 from tulle.resources.labels import PROJECT, SERVICE, Labels
-from tulle.runtimes.docker.client import Actor, Config, Event, HostConfig, Inspected, Mount, State, Volume
+from tulle.runtimes.docker.client import (
+    Actor,
+    Config,
+    Event,
+    HostConfig,
+    Inspected,
+    Mount,
+    State,
+    Summary,
+    Volume,
+)
 from tulle.runtimes.docker.inventory import DockerInventory, describe
 
 
@@ -109,3 +120,20 @@ async def test_a_failure_says_what_could_not_be_read(monkeypatch: pytest.MonkeyP
         await writer.stop()
     subjects = {text.partition(" is not up to date")[0] for text in logged}
     assert subjects == {"the list of Docker's volumes", "Docker's stop timeout", "the description of web"}
+
+
+async def test_a_container_that_starts_before_its_first_inspection_has_its_older_data(tmp_path: Path) -> None:
+    (tmp_path / "rows").touch()
+    listed = {
+        "Id": "db",
+        "Created": int(time.time()) + 3600,
+        "Labels": {PROJECT: "shop", SERVICE: "db"},
+        "Mounts": [{"Type": "volume", "Name": "shop_data", "Driver": "local"}],
+    }
+    engine = AsyncMock()
+    engine.containers_called.return_value = [msgspec.convert(listed, Summary)]
+    engine.find_volume.return_value = Volume("local", str(tmp_path))
+    engine.get.return_value.config = None  # the image has no labels
+    container = await DockerInventory(engine, Inventory(Endpoints()), AsyncMock()).describe_starting("db")
+    assert container.data
+    assert container.has_older_data
