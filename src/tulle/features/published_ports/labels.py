@@ -3,7 +3,7 @@ names that make the container a backend of a published port on all hosts (``reso
 
 Services that claim the same port queue for it, and each claim's name includes its *place* in that queue. It
 also includes the network, so replicas share a port only if they publish it on the same network. A container
-on several networks must therefore choose the network that its replicas use (``PublishLabels._backend``).
+on several networks must therefore choose the network that its replicas use (``_with_replicas``).
 """
 
 import logging
@@ -35,13 +35,12 @@ class PublishLabels:
         containers: Containers,
         settings: SettingsChannel,
         open_ports: OpenPorts,
-        pre_upgrade: Set[str] = frozenset(),
+        pre_upgrade: Set[str] = frozenset(),  # the IDs of containers whose label is read as 0.15 did
     ) -> None:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
         self._settings, self._open_ports, self._pre_upgrade = settings, open_ports, pre_upgrade
         self._logged: dict[str, Sequence[Unapplied]] = {}  # the last warnings, by container id
-        self._chosen: dict[str, Endpoint] = {}
-        """The endpoint that gets the clients, for each container that has several."""
+        self._chosen: dict[str, Endpoint] = {}  # which one gets the clients, if a container has several
 
     def complete_record(self, container: ContainerInfo, record: ContainerRecord) -> ContainerRecord:
         """Give the ports of the label to the one endpoint that gets the clients."""
@@ -50,7 +49,7 @@ class PublishLabels:
         if not self._names.domain or LABEL not in {*labels.own, *labels.inherited}:
             return record
         endpoints = self._inventory.endpoints_of(container)
-        backend = self._backend(container, endpoints)
+        backend = self._with_replicas(container, endpoints)
         if self._logged.get(container.id, ()) != backend.unapplied:
             self._logged[container.id] = backend.unapplied
             for item in backend.unapplied:
@@ -70,25 +69,24 @@ class PublishLabels:
         )
         return structs.replace(record, endpoints=tuple(with_ports))
 
-    def on_other_network(self) -> list[str]:
-        """The containers that must follow their replicas: those that started at the same time may have
-        chosen different networks."""
+    def misplaced(self) -> list[str]:
+        """The IDs of containers that chose another network than their replicas, as in a concurrent start."""
         return [
             container.id
             for container in filter(None, map(self._inventory.get, self._chosen))
             if container.runs
-            and self._backend(container, self._inventory.endpoints_of(container)).endpoint
+            and self._with_replicas(container, self._inventory.endpoints_of(container)).endpoint
             not in (None, self._chosen[container.id])
         ]
 
-    def _desired(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
+    def _from_label(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
         return desired_backend(container, endpoints, self._open_ports, container.id in self._pre_upgrade)
 
-    def _backend(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
+    def _with_replicas(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> DesiredBackend:
         """The container's backend, on the network where its replicas have the label's first port, if any."""
         if container.runtime is not Runtime.DOCKER:  # only Docker tells which network came first
             endpoints = sorted(endpoints, key=lambda endpoint: _is_outside_project(container, endpoint))
-        preferred = self._desired(container, endpoints)
+        preferred = self._from_label(container, endpoints)
         if preferred.endpoint is None or len(endpoints) == 1:
             return preferred
         claim = preferred.claims[0]
@@ -96,7 +94,7 @@ class PublishLabels:
         if current is None:
             return preferred
         if self._can_move_into_project(container, claim, current, preferred.endpoint):
-            return preferred._replace(moves_from=current)
+            return preferred._replace(moves_from=current)  # keeps its place in the queue
         return preferred._replace(endpoint=current)
 
     def _first_in_queue(
@@ -108,17 +106,17 @@ class PublishLabels:
         """
         ranks: dict[tuple[int, bool, str], Endpoint] = {}
         for endpoint in endpoints:
-            there = self._queued(container, claim, endpoint)
+            its_claim = self._queued(container, claim, endpoint)
             can_serve = not endpoint.network.internal and self._containers.name_holder(endpoint)
-            if can_serve and self._records(there):
-                rank = there.place, _is_outside_project(container, endpoint), there.name
+            if can_serve and self._records(its_claim):
+                rank = its_claim.place, _is_outside_project(container, endpoint), its_claim.name
                 ranks.setdefault(rank, endpoint)
         return ranks[min(ranks)] if ranks else None
 
     def _can_move_into_project(
         self, container: ContainerInfo, claim: Claim, old: Endpoint, new: Endpoint
     ) -> bool:
-        """A claim moves to a network of the container's project, unless another replica shares it."""
+        """Later replicas may have only the project's networks, so a claim that no replica shares moves."""
         return (
             _is_outside_project(container, old)
             and not _is_outside_project(container, new)
@@ -144,7 +142,7 @@ class PublishLabels:
     def unapplied(self) -> list[Unapplied]:
         found: list[Unapplied] = []
         for container in self._inventory.active():
-            backend = self._desired(container, self._inventory.endpoints_of(container))
+            backend = self._from_label(container, self._inventory.endpoints_of(container))
             found += backend.unapplied
             if backend.claims and not self._names.domain:
                 reason = "publishes no port, because this host runs with --no-dns"

@@ -25,7 +25,7 @@ class Shop:
         self._rig.inventory.put(service(name, labels=labels, runtime=self._runtime, healthy=self._ready))
         for network in networks:
             self._rig.connect(name, network)
-            for container_id in self._labels.on_other_network():
+            for container_id in self._labels.misplaced():
                 self._rig.records.refresh(container_id)
 
     def claims(self, name: str) -> set[tuple[int, str]]:
