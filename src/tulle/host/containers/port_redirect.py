@@ -112,12 +112,12 @@ def remove(former: Endpoint) -> None:
         filters.detach(link.ifindex, Direction.INGRESS, filters.HANDLE)
 
 
-def forget_early_clients(endpoint: Endpoint, published: IPv4Address) -> None:
+def forget_early_clients(endpoint: Endpoint, on_gwbridge: IPv4Address) -> None:
     """A client that came before the rules would keep its conntrack entry for as long as it sends.
 
     The calling thread is in the container. This walks the kernel's whole table, so no start waits for it.
     """
-    forget_udp_to(published, unless_translated_to=endpoint.addresses[0].ip)
+    forget_udp_to(on_gwbridge, unless_translated_to=endpoint.addresses[0].ip)
 
 
 def _reconcile(access: Access, container: Container, wanted: Wanted, ports: PortRanges) -> Served:

@@ -114,9 +114,7 @@ def wait_for_docker(access: Access, resolver: IPv4Address) -> bool:
     A container that was set up before may have deleted its default route.
     """
     deadline = time.monotonic() + _SETUP_TIMEOUT
-    was_set_up = cache(
-        lambda: _was_set_up(read_container(access))
-    )  # its requests compete with Docker's for a lock
+    was_set_up = cache(lambda: _was_set_up(read_container(access)))  # it competes with Docker for a lock
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, ROUTING) as changes:
         changes.bind((0, 1 << ROUTES - 1))
         while True:
@@ -171,13 +169,13 @@ def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
     ]
     if (redirect := wanted.redirect) is None or (gwbridge := container.gwbridge) is None:
         return Sandbox(tulle_interfaces)
-    former = settings_of(filters.attached(gwbridge.ifindex, Direction.INGRESS))
+    current = settings_of(filters.attached(gwbridge.ifindex, Direction.INGRESS))
     first = access.inside.link(redirect.tulle_if)
-    entry = access.inside.get(netlink.find_neighbour(first.index, gwbridge.gateway)) if former else None
+    entry = access.inside.get(netlink.find_neighbour(first.index, gwbridge.gateway)) if current else None
     has_large_frames = redirect.max_length != ANY_LENGTH
     return Sandbox(
         tulle_interfaces,
-        former,
+        current,
         default_routes=tuple(route for route in main_routes(access) if route.is_default),
         is_up=first.is_up,
         mtu=first.mtu,
@@ -186,7 +184,7 @@ def sandbox(access: Access, container: Container, wanted: Wanted) -> Sandbox:
         gwbridge_mtu=gwbridge.link.mtu,
         gwbridge_routes=() if gwbridge.is_hidden else gwbridge.gateway_routes(access.inside),
         has_arp_programs=gwbridge.has_arp_programs(),
-        has_dnat=former is not None and port_redirect_rules.exist(),
+        has_dnat=current is not None and port_redirect_rules.exist(),
         can_disable_rp_filter=has_large_frames and sysctl.read("ipv4/conf/all/rp_filter") == "0",
     )
 

@@ -11,7 +11,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request
 from tulle.host.netlink.values import Route
 
-ANY_LENGTH = 0xFFFFFFFF
+ANY_LENGTH = 0xFFFFFFFF  # a ``max_length`` without a limit
 
 
 class Redirect(NamedTuple):
@@ -40,15 +40,15 @@ class TulleInterface(msgspec.Struct, frozen=True):
     index: int
     address: IPv4Address
     has_program: bool = False
-    is_at_right_hook: bool = False
+    is_at_right_hook: bool = False  # as ``port_replies`` chooses it
     settings: Redirect | None = None
 
 
 class Sandbox(msgspec.Struct, frozen=True):
-    """The observed state of a container. Without a wanted redirect, only ``interfaces`` is read."""
+    """A container's network namespace. Without a wanted redirect, only ``interfaces`` is read."""
 
     interfaces: list[TulleInterface]  # the first serves the ports
-    former: Redirect | None = None  # the settings of the program on docker_gwbridge
+    current: Redirect | None = None  # the settings of the program on docker_gwbridge
     default_routes: tuple[Route, ...] = ()  # of the main table
     # The first tulle interface:
     is_up: bool = True
@@ -65,7 +65,8 @@ class Sandbox(msgspec.Struct, frozen=True):
     @property
     def has_lost_interface(self) -> bool:
         """Whether Docker has disconnected the tulle interface that had the ports."""
-        return self.former is not None and all(self.former.tulle_if != each.index for each in self.interfaces)
+        indexes = [each.index for each in self.interfaces]
+        return self.current is not None and self.current.tulle_if not in indexes
 
     @property
     def must_wait(self) -> bool:
@@ -75,26 +76,26 @@ class Sandbox(msgspec.Struct, frozen=True):
         libnetwork/endpoint.go). A second default route would leak traffic whenever the first gateway does not
         answer ARP. Docker's event for the disconnect causes the next check.
         """
-        if self.former is None or not self.has_lost_interface:
+        if self.current is None or not self.has_lost_interface:
             return False
-        index, gateway = self.former.tulle_if, str(IPv4Address(self.former.gateway))
+        index, gateway = self.current.tulle_if, str(IPv4Address(self.current.gateway))
         return any(route.link == index and route.gateway != gateway for route in self.default_routes)
 
 
 class Action(Enum):
-    """The steps without arguments. UPDATE_GUARD to EXEMPT_REPLIES, and HIDE, skip what is already done."""
+    """The steps without arguments; ``port_redirect`` applies them."""
 
     DISABLE_RP_FILTER = auto()
     LOOSEN_RP_FILTER = auto()
     ATTACH_REPLY_PROGRAMS = auto()
     ATTACH_REQUEST_PROGRAM = auto()
-    ATTACH_ARP_PROGRAMS = auto()
-    UPDATE_GUARD = auto()
+    ATTACH_ARP_PROGRAMS = auto()  # ARP keeps working for the hidden address
+    UPDATE_GUARD = auto()  # this and the next three skip what is already done
     RESTRICT_IPV6_ROUTE = auto()
     EXEMPT_REPLIES = auto()
     HIDE = auto()
     WRITE_DNAT = auto()
-    FORGET_EARLY_CLIENTS = auto()
+    FORGET_EARLY_CLIENTS = auto()  # conntrack entries from before the DNAT
     VERIFY_REPLIES = auto()
     REMOVE_DNAT = auto()
 
@@ -120,35 +121,37 @@ Step = Action | ChangeRoutes | Reveal | MarkAsSetUp
 
 
 def plan(sandbox: Sandbox, wanted: Wanted) -> list[Step]:
-    """The steps that redirect the ports to the first tulle interface, or that end the redirect."""
+    """The steps that redirect the ports to the first tulle interface, or that end the redirect.
+
+    The order matters: replies must work before requests arrive, and ARP before the address is hidden.
+    """
     redirect = wanted.redirect
     if redirect is None:
         return _leave_to_bridge(sandbox) if sandbox.interfaces else []
     # Strict mode would drop the host's ARP requests, as the route to the host uses tulle. Frames above
     # ``max_length`` stay on docker_gwbridge, where any mode drops them if the interface has no address.
-    has_large_frames = redirect.max_length != ANY_LENGTH
-    is_off = has_large_frames and sandbox.can_disable_rp_filter
-    steps: list[Step] = [Action.DISABLE_RP_FILTER if is_off else Action.LOOSEN_RP_FILTER]
+    disables = redirect.max_length != ANY_LENGTH and sandbox.can_disable_rp_filter
+    needs_address = redirect.max_length != ANY_LENGTH and not disables
+    steps: list[Step] = [Action.DISABLE_RP_FILTER if disables else Action.LOOSEN_RP_FILTER]
     if sandbox.must_wait:
         return steps
-    is_changed = sandbox.former != redirect
-    is_outdated = is_changed or not all(
-        each.is_at_right_hook and each.settings == redirect for each in sandbox.interfaces
-    )
-    if is_outdated:
+    is_new = sandbox.current != redirect
+    can_reply = all(each.is_at_right_hook and each.settings == redirect for each in sandbox.interfaces)
+    needs_programs = is_new or not can_reply
+    if needs_programs:
         steps.append(Action.ATTACH_REPLY_PROGRAMS)
     # At other times the container, such as a VPN client, may have changed its routes on purpose.
-    moves_routes = (is_changed or not sandbox.has_neighbour) and sandbox.is_up
-    moved = _dockers_default_routes(sandbox, redirect) if moves_routes else []
-    if moves_routes:
-        steps.append(_move_routes(sandbox, redirect, wanted.bridge_mac, moved))
-    if is_outdated:
+    to_move: list[Route] = []
+    if (is_new or not sandbox.has_neighbour) and sandbox.is_up:
+        to_move = _dockers_default_routes(sandbox, redirect)
+        steps.append(_move_routes(sandbox, redirect, wanted.bridge_mac, to_move))
+    if needs_programs:
         steps.append(Action.ATTACH_REQUEST_PROGRAM)
     if not sandbox.has_arp_programs:
         steps.append(Action.ATTACH_ARP_PROGRAMS)
     steps += [Action.UPDATE_GUARD, *([Action.RESTRICT_IPV6_ROUTE] if wanted.guard else [])]
-    steps += [Action.EXEMPT_REPLIES, _visibility(sandbox, wanted, moved, has_large_frames and not is_off)]
-    if is_changed or not sandbox.has_arp_programs or not sandbox.has_dnat:
+    steps += [Action.EXEMPT_REPLIES, _visibility(sandbox, wanted, to_move, needs_address)]
+    if is_new or not sandbox.has_arp_programs or not sandbox.has_dnat:
         steps += [Action.WRITE_DNAT, *([] if wanted.is_starting else [Action.FORGET_EARLY_CLIENTS])]
     return [*steps, Action.VERIFY_REPLIES]
 
@@ -173,7 +176,7 @@ def _dockers_default_routes(sandbox: Sandbox, redirect: Redirect) -> list[Route]
     ]
 
 
-def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, moved: list[Route]) -> ChangeRoutes:
+def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, to_move: list[Route]) -> ChangeRoutes:
     """Move Docker's gateway to the tulle interface: from another, or from a tulle interface that is gone.
 
     A default route that the container has replaced or deleted stays so. The route to the gateway is not in
@@ -184,9 +187,9 @@ def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, moved: l
     requests = [
         netlink.permanent_neighbour(index, gateway, bridge_mac),
         replace(to_gateway, attributes=[*to_gateway.attributes, ("RTA_PREFSRC", source)]),
-        *(netlink.route_removal(netlink.main_default_route(route.link, gateway)) for route in moved),
+        *(netlink.route_removal(netlink.main_default_route(route.link, gateway)) for route in to_move),
     ]
-    if moved or sandbox.has_lost_interface:
+    if to_move or sandbox.has_lost_interface:
         default = netlink.main_default_route(index, gateway)
         if sandbox.gwbridge_mtu < sandbox.mtu:  # replies must fit both, because a redirect does not fragment
             mtu = "RTA_METRICS", {"attrs": [("RTAX_MTU", sandbox.gwbridge_mtu)]}
@@ -195,7 +198,7 @@ def _move_routes(sandbox: Sandbox, redirect: Redirect, bridge_mac: str, moved: l
     return ChangeRoutes(requests)
 
 
-def _visibility(sandbox: Sandbox, wanted: Wanted, moved: list[Route], needs_address: bool) -> Step:
+def _visibility(sandbox: Sandbox, wanted: Wanted, to_move: list[Route], needs_address: bool) -> Step:
     if not wanted.hide:
         return Reveal("Docker needs it to restore the container", "start Docker")
     if needs_address:
@@ -204,7 +207,7 @@ def _visibility(sandbox: Sandbox, wanted: Wanted, moved: list[Route], needs_addr
             "create it with `--sysctl net.ipv4.conf.all.rp_filter=0`, or upgrade the kernel",
         )
     # A link loses its routes with its last address. The removals match only routes of Docker's protocol.
-    if any(route not in moved or route.protocol != netlink.PROTO_BOOT for route in sandbox.gwbridge_routes):
+    if any(route not in to_move or route.protocol != netlink.PROTO_BOOT for route in sandbox.gwbridge_routes):
         cause = f"it has added a route through {sandbox.gwbridge_name}"
         return Reveal(cause, "move that route to its tulle interface")
     return Action.HIDE

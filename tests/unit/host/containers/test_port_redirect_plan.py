@@ -39,7 +39,7 @@ DONE = Sandbox(
     has_arp_programs=True,
     has_dnat=True,
 )
-LOST = replace(DONE, former=REDIRECT._replace(tulle_if=GONE))
+LOST = replace(DONE, current=REDIRECT._replace(tulle_if=GONE))
 
 PROGRAMS = "ATTACH_REPLY_PROGRAMS ChangeRoutes ATTACH_REQUEST_PROGRAM"
 GUARD = "UPDATE_GUARD RESTRICT_IPV6_ROUTE EXEMPT_REPLIES"
