@@ -1,8 +1,8 @@
 """Collects the evidence for ``host_states``, by which DNS, published ports and egress gateways fail over.
 
 A host that loses its route may have lost only its daemon. So it stays in the tables as an ``Outage``, and is
-watched with echoes. It has failed only when it stops replying. A host with a *stale route*, which only a hung
-daemon still reports, is watched too.
+watched with echoes (``Evidence.probed``). It has failed only when it stops replying. A host with a *stale
+route*, which only a hung daemon still reports, is watched too.
 """
 
 from tulle.datapath.forwarding import Forwarding
@@ -41,7 +41,6 @@ class FailureWatch:
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
         self._unanswered: set[ShortId] = set()  # the watched hosts that reply to no echoes
         self._saved_peers = _by_address(parts)
-        """Peer IDs of the hosts in the tables of an earlier daemon, by IP address."""
 
     def allow_for_stall(self, now: Instant) -> None:
         """If this daemon itself was suspended, give the watched hosts more time before they expire."""
@@ -69,38 +68,38 @@ class FailureWatch:
         return short_id in self._forwarding.tables.routes and short_id not in self._unanswered
 
     def tables_computed(self, now: Instant) -> None:
-        """Choose the hosts that get echoes. ``watched`` has True for a host whose echoes go over relays.
-
-        ``suspects`` fail after fewer unanswered echoes. Gossip still reaches them, so they have lost their
-        route by missing probes, not by closing their links.
-        """
+        """Choose the hosts that get echoes, and for each whether over relays."""
         self.routed = frozenset(self._mesh.routes.unicast)
         self._stale_routes.update(now)
         watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
-        connected = self._mesh.routes.unicast_all
-        suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
+        has_routes = bool(self.routed or self._direct_paths.hops())
+        self._vxlan.watch(watched, now, self._suspects(), has_routes=has_routes)
+        self._unanswered &= watched.keys()
+        self.update_states()
+
+    def _suspects(self) -> set[ShortId]:
+        """The hosts that fail after fewer echoes: gossip reaches them, so missed probes ended their route."""
         has_working_link = any(map(self._transports.chosen, self._transports.choices))
         if self._mesh.is_partial and has_working_link and not self.routed:
             # A working link without any route suggests that our own uplink was down, and that the neighbours
             # have dropped us. The missed probes then prove nothing, so allow the full number of echoes.
-            suspects = set()
-        self._vxlan.watch(watched, now, suspects, has_routes=bool(self.routed or self._direct_paths.hops()))
-        self._unanswered &= watched.keys()
-        self.update_states()
+            return set()
+        connected = self._mesh.routes.unicast_all
+        return {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
 
     def update_states(self) -> None:
         """Pass the current ``Evidence`` to ``hosts``. This reads the state of all hosts."""
-        mesh, probed = self._mesh, self._probed()
+        mesh, probed = self._mesh, self._watched()
         routed = self.routed.union(mesh.routes.unicast)  # a lost route counts until the echoes begin
         described = mesh.peers().keys() - mesh.placeholders  # a placeholder is only mentioned by others
-        answering = {host.short_id for host in self._forwarding.without_daemon() if host.answers}
+        answered = {host.short_id for host in self._forwarding.without_daemon() if host.answers}
         evidence = Evidence(
             known={*described, *probed, *routed} - {mesh.self_name},
             removed=self.former_members,
             connected=set(mesh.routes.unicast_all),
             routed=routed,
             probed=set(probed),
-            answered={host for host, ids in probed.items() if ids & answering},
+            answered={host for host, ids in probed.items() if ids & answered},
             silent={host for host, ids in probed.items() if ids <= self._unanswered}
             - self._with_path(routed),
             hung=mesh.connector.table.hung_daemons(),
@@ -108,7 +107,7 @@ class FailureWatch:
         self._events += self.hosts.update(evidence)
         self._hide_names_of_failed_hosts()
 
-    def _probed(self) -> dict[PeerName, set[ShortId]]:
+    def _watched(self) -> dict[PeerName, set[ShortId]]:
         """The hosts that get echoes, each with the short IDs to which these are sent."""
         mesh, outages = self._mesh, self._forwarding.without_daemon()
         names = {host.short_id: self.name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
@@ -133,7 +132,7 @@ class FailureWatch:
         forgotten = self._names.directory.failed.difference(self.hosts.states)
         self._names.directory.set_failed(self.hosts.failed.union(filter(self._names.has_names_of, forgotten)))
 
-    def without_daemon(self, now: float) -> frozenset[PeerName]:
+    def restarting(self, now: float) -> frozenset[PeerName]:
         """Hosts that have no daemon, but whose kernel has replied within ``RESTART`` seconds, the time
         allowed for a daemon's restart. ``now`` is monotonic."""
         known = self._forwarding.outages.known.values()
