@@ -2,11 +2,10 @@
 
 Inside ranges that this peer owns, allocating, claiming and releasing send no message. The other peers are
 asked only when something is missing: the first ring, free space, or an address that another peer owns. Such
-requests wait. They are retried whenever the ring changes, and periodically. ``pending_requests`` chooses
-the address for each request: the lowest free address, and recently released addresses last.
+requests wait. They are retried whenever the ring changes, and periodically (``pending_requests``).
 
-An ephemeral host gets small *blocks* of addresses. The reserve is divided into equal *pieces*, each of which
-stands for one address on every isolated network; an ephemeral host borrows these too (``lent_pieces``).
+The reserve is divided into equal *pieces*, each of which stands for one address on every isolated network.
+An ephemeral host borrows pieces (``lent_pieces``) as well as blocks.
 
 Call ``collect`` after every other call. It returns records, and responses that depend on them. When the
 records are on disk, call ``written``, which puts the messages that depend on them into ``outbox``. So a crash
@@ -72,7 +71,7 @@ class Allocator:
     def __init__(self, config: IpamConfig, rng: Random, restored: Iterable[RecordTuple] = ()) -> None:
         self.config = config
         previous = restore(restored, config.peer)
-        self._journal = journal = Journal()
+        self._journal = journal = Journal()  # holds messages back until their records are on disk
         self.outbox = journal.outbox
         self.peers = peers = Directory(config.peer)
         self.owned = owned = OwnedRanges(  # the ring, our ranges in it, and the allocated addresses
@@ -83,20 +82,20 @@ class Allocator:
             previous.released,
             config.is_ephemeral,
         )
-        # The bootstrap, and the messages to and from other peers.
+        # The bootstrap, whose ring can yield to another group's until it is used; and the messages.
         self._election = self.election(config, rng, previous.vote, may_vote=not previous.ring_unreadable)
         self._unused_ring = UnusedRing(owned, peers) if config.may_yield else None
         self._messages = messages = MessageHandler(
             owned, self._election, peers, journal, rng, self._unused_ring
         )
-        self._free_counts = FreeCounts(owned, journal)
+        self._free_counts = FreeCounts(owned, journal)  # tell others whom to ask for space
         # The parts that ask other peers for space.
         self._space_requests = space_requests = messages.space_requests
         self.pending = PendingRequests(owned, space_requests, journal, peers)
-        self.reclaimer = Reclaimer(owned, space_requests, journal, peers)
+        self.reclaimer = Reclaimer(owned, space_requests, journal, peers)  # for addresses in use here
         self.pieces = LentPieces(owned, messages, rng)
         self.blocks = BlockRequests(owned, space_requests, config.reserve, rng)
-        self._prefetches = _prefetches(config, owned, space_requests, rng)
+        self._prefetches = _prefetches(config, owned, space_requests, rng)  # before a request needs it
         # The parts that move all ranges of a host: of a peer that is gone, and ours when we leave.
         self.takeovers = Takeovers(
             owned, peers, journal, messages.request_ring, self._ownership_changed, self._in_use
@@ -307,7 +306,7 @@ class Allocator:
     # -- time and events
 
     def tick(self, now: Instant) -> None:
-        """Retry waiting requests, and update free counts."""
+        """Run the timers. Each needs a term in ``next_deadline``."""
         self.takeovers.tick(now)
         self._handover.tick(now)
         if not self.leaving:

@@ -30,12 +30,6 @@ class Directory:
         self.neighbours_with: Callable[[str], Set[PeerName]] = lambda _: frozenset()
         """The neighbours that have announced a handshake feature."""
 
-    def set_lookups(
-        self, host_responds: Callable[[PeerName], bool], neighbours_with: Callable[[str], Set[PeerName]]
-    ) -> None:
-        """Read these facts from the mesh whenever they are needed."""
-        self.absences.host_responds, self.neighbours_with = host_responds, neighbours_with
-
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Host names to send: of the owners, and our own."""
         return {peer: text for peer in sorted({*owners, self.me}) if (text := self.nickname(peer))}
