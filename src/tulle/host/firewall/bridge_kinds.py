@@ -1,8 +1,8 @@
 """Tells what the bridges of this host are for. All functions block, and raise OSError.
 
-An *uplink* connects the host to the underlay; all other bridges are *local*. An uplink has the default route.
-Another route to a gateway is no proof, because the gateway may be a VPN container: the bridge must also have
-a port that is not a veth, and a name that no container engine or hypervisor generates.
+An *uplink* connects the host to the underlay; all other bridges are *local*. A bridge with the default route
+is an uplink. With another route to a gateway, which may be a VPN container, it must also have a port that is
+not a veth, and a name that no container engine or hypervisor generates.
 """
 
 import re

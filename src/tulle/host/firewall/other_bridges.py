@@ -37,11 +37,11 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
             if bridges[link] != own and not (network.version == 6 and network.is_link_local)
         }
         copies = [candidate for candidate in routes if candidate.table == OTHER_BRIDGES]
-        there = {copy.network: copy.link for copy in copies}
+        copied = {copy.network: copy.link for copy in copies}
         new = [
             netlink.on_link_route(link, network, table=OTHER_BRIDGES)
             for network, link in wanted.items()
-            if there.get(network) != link
+            if copied.get(network) != link
         ]
         rtnl.send([*new, *(netlink.delete_route(copy) for copy in copies if copy.network not in wanted)])
     return tuple(sorted(name for index, name in bridges.items() if index in uplinks))
