@@ -141,6 +141,15 @@ def test_a_host_with_a_password_opens_no_port_until_a_peer_responds(lab: Lab) ->
         wait_until(lambda host=host: is_served(client, host.address), what="the port opens")
 
 
+def test_a_new_cluster_opens_its_ports_while_one_listed_host_is_down(lab: Lab) -> None:
+    first, second, down = hosts = lab.make_hosts(3)
+    for host in (first, second):
+        host.tulle("daemon", "run", "--password", PASSWORD, *(str(each.address) for each in hosts))
+    publish_web(first)
+    for host in (first, second):
+        wait_until(lambda host=host: is_served(down, host.address), what="the port opens")
+
+
 def test_a_host_that_joins_through_the_previous_release_gets_its_addresses(lab: Lab) -> None:
     old, new, client = released_host(lab), lab.host(), lab.host()
     new.ip(f"address add {PUBLIC}/24 dev eth0")

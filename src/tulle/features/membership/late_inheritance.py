@@ -4,7 +4,8 @@ Until then, this host opens no published ports, because its cluster may restrict
 while the daemon runs, so it restarts within its process if they differ.
 
 The hosts of a new cluster may all list each other as peers, so that none of them knows any limits. A host
-whose peers were all down concludes that there are none once it is connected to all of them, and all wait too.
+whose peers were all down concludes that there are none if all its neighbours wait too, and it either
+reaches all its peers or has bootstrapped IPAM with these neighbours, which needs a majority of the peers.
 """
 
 import logging
@@ -73,7 +74,9 @@ class LateInheritance:
         """The options of the cluster; None if they are not known yet."""
         mesh, problem = self._core.runner.node.mesh, None
         # Before the requests, so that it does not count a neighbour that connects during them.
-        is_new_cluster = self._missing is Missing.LIMITS_IF_ANY and self._reaches_all_peers()
+        is_new_cluster = self._missing is Missing.LIMITS_IF_ANY and (
+            self._reaches_all_peers() or self._has_founded_cluster()
+        )
         to_ask: dict[PeerName, dict[str, str]] = {}
         for link in mesh.links():
             try:
@@ -100,6 +103,12 @@ class LateInheritance:
                 else:
                     return announced
         return {} if is_new_cluster and self.problem is None else None
+
+    def _has_founded_cluster(self) -> bool:
+        """Whether this host and some of its neighbours have created the IPAM ring among themselves."""
+        node = self._core.runner.node
+        seeds = set(node.ipam.ring.seeds if node.ipam is not None else ())
+        return len(seeds) > 1 and seeds.difference(node.mesh.neighbours) == {node.hosts.me}
 
     def _reaches_all_peers(self) -> bool:
         mesh = self._core.runner.node.mesh

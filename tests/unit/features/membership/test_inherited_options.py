@@ -123,10 +123,12 @@ async def connected_later(
     addresses: str | None = None,
     has_token: bool = False,
     reaches_all: bool = False,
+    seeds: str = "",
 ) -> tuple[str, dict[str, str]]:
     """What a new host does when it has connected to these neighbours, and its options afterwards.
 
     ``addresses``: the neighbours' response to the request for their ``--published-addresses``.
+    ``seeds``: the hosts that have bootstrapped IPAM.
     """
     options = LaunchOptions(peers=tuple(peers.split()), invitation=MagicMock() if has_token else None)
     core = MagicMock(options=options, records=[await inherit(options, None)])
@@ -136,7 +138,8 @@ async def connected_later(
         for name in neighbours.split()
     ]
     mesh.target_views.return_value = [MagicMock(peer="peer")]
-    mesh.neighbours = {"peer"} if reaches_all else set()
+    mesh.neighbours = {*neighbours.split(), *(["peer"] if reaches_all else [])}
+    core.runner.node.hosts.me, core.runner.node.ipam.ring.seeds = "me", tuple(seeds.split())
     response = UserError("no response") if addresses is None else addresses
     core.rpc.call_each = AsyncMock(side_effect=lambda asked, *_: dict.fromkeys(asked, response))
     inheritance = LateInheritance(core, move, restart, open_ports)
@@ -178,3 +181,11 @@ async def test_new_hosts_that_list_each_other_open_their_ports() -> None:
     # The cluster's older hosts may be down.
     assert await connected_later("down", "waiting") == ("waits", NEW)
     assert await connected_later("waiting", "waiting", reaches_all=True) == ("waits", NEW)
+
+
+async def test_a_new_cluster_does_not_wait_for_a_host_that_it_was_founded_without() -> None:
+    assert await connected_later("down", "waiting", seeds="me waiting") == ("opens", NEW)
+    assert await connected_later("down", "waiting new", seeds="me waiting") == ("restarts", NEW | LIMITS)
+    for seeds in ("me", "me waiting absent", "waiting absent"):
+        assert await connected_later("down", "waiting", seeds=seeds) == ("waits", NEW)
+    assert await connected_later("down", "waiting", has_token=True, seeds="me waiting") == ("waits", NEW)
