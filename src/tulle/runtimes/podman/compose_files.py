@@ -5,6 +5,7 @@
 user asked for. They are searched as text: a match only refuses a start, and the remedy is one more line.
 """
 
+import os
 import re
 from collections import Counter
 from collections.abc import Mapping
@@ -16,6 +17,8 @@ _PODMAN_COMPOSE = "io.podman.compose.project"
 """A label of podman-compose, which calls Podman's own command, and so keeps the options."""
 _ROOTS = ("", "/proc/1/root")
 """Where the host's paths are. The daemon has its own /tmp under systemd, and its own root in a container."""
+_DESCRIPTORS = ("/dev/fd/", "/dev/std", "/proc/")
+"""Paths that meant an open file of Compose, as with ``-f <(...)``. Here they would mean the daemon's."""
 _COMMENT = re.compile(r"(^|\s)#.*", re.MULTILINE)
 _WORD = re.compile(
     r"""\b(labels|driver_opts)["']?\s*:|\btulle\.closed["']?\s*[:=](?![\s"']*false\b)""", re.IGNORECASE
@@ -38,9 +41,11 @@ def dropped(labels: Mapping[str, str]) -> int:
 
 
 def _read(path: str) -> str:
-    for root in _ROOTS:
+    """Empty if the file is on a remote client, was removed, or is a pipe."""
+    for root in () if path.startswith(_DESCRIPTORS) else _ROOTS:
         try:
-            return read_text(root + path)
-        except OSError:  # the file is on a remote client, or was removed
+            if os.path.isfile(root + path):
+                return read_text(root + path)
+        except OSError:
             continue
     return ""

@@ -1,5 +1,6 @@
 """Which Compose files ask for a default deny that Podman's API drops."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -30,3 +31,19 @@ def test_an_option_without_a_label_is_dropped(tmp_path: Path, text: str, expecte
     labels = {f"{PROJECT}.config_files": f"{tmp_path}/removed.yaml,-,{tmp_path}/compose.yaml"}
     assert dropped(labels) == expected
     assert dropped(labels | {"io.podman.compose.project": "shop"}) == 0
+
+
+@pytest.mark.parametrize("directory", ["/dev/fd", "/proc/self/fd"])
+def test_a_descriptor_of_compose_is_not_taken_for_the_daemons(tmp_path: Path, directory: str) -> None:
+    """As after ``compose -f <(envsubst <compose.yaml)``."""
+    (tmp_path / "unrelated").write_text(SERVICE + OPTION)
+    with (tmp_path / "unrelated").open() as file:
+        assert dropped({f"{PROJECT}.config_files": f"{directory}/{file.fileno()}"}) == 0
+
+
+def test_a_named_pipe_is_not_emptied(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    with open(os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), "r+b", buffering=0) as pipe:
+        pipe.write(b"for Compose")
+        assert dropped({f"{PROJECT}.config_files": f"{tmp_path}/pipe"}) == 0
+        assert pipe.read() == b"for Compose"
