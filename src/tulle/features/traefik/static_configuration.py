@@ -5,6 +5,7 @@ read through the process, because it can come from a mount, a volume or the imag
 which works for YAML and TOML: tulle does not apply the expression, but asks for the label.
 """
 
+import errno
 import os
 import re
 from collections.abc import Iterator
@@ -14,6 +15,8 @@ from pathlib import Path
 from tulle.host.dns.resolv_conf import read_text
 
 PROCESSES = Path("/proc")
+_MAX_STEPS = 256
+"""Components of a path, including those of its links."""
 _CONSTRAINTS = re.compile(
     r"""^[^#\n]*\bconstraints["']?[ \t]*[:=](?![ \t]*(""|'')[ \t]*(#|$))""", re.IGNORECASE | re.MULTILINE
 )
@@ -23,10 +26,9 @@ def why_withheld(pid: int) -> str | None:
     """Why this Traefik must not get all routes; "" if it may, and None if it has exited. Blocking."""
     process = PROCESSES / str(pid)
     try:
-        for name, path in _candidates(process):
+        for name in _candidates(process):
             try:
-                # A link in the container could point to any file of this host.
-                if _CONSTRAINTS.search(read_text(path, os.O_NOFOLLOW)):
+                if _CONSTRAINTS.search(read_text(_on_host(process, name), os.O_NOFOLLOW)):
                     return f"its {name} has constraints"
             except (FileNotFoundError, NotADirectoryError):
                 continue
@@ -40,9 +42,8 @@ def why_withheld(pid: int) -> str | None:
     return ""
 
 
-def _candidates(process: Path) -> Iterator[tuple[str, Path]]:
-    """The files that Traefik looks for (``loadConfigFiles`` in Traefik 3.5's pkg/cli), each with its path in
-    the container and on this host."""
+def _candidates(process: Path) -> Iterator[str]:
+    """The files that Traefik looks for (``loadConfigFiles`` in Traefik 3.5's pkg/cli)."""
     words, variables = (
         os.fsdecode((process / name).read_bytes()).split("\0") for name in ("cmdline", "environ")
     )
@@ -55,5 +56,20 @@ def _candidates(process: Path) -> Iterator[tuple[str, Path]]:
     home, configurations = environment.get("HOME", "/root"), environment.get("XDG_CONFIG_HOME", "")
     for directory in ("/etc/traefik", configurations, f"{home}/.config", "."):
         names += (f"{directory}/traefik.{extension}" for extension in ("toml", "yaml", "yml"))
-    for name in filter(None, names):
-        yield name, process / ("root" if name.startswith("/") else "cwd") / name.lstrip("/")
+    return filter(None, names)
+
+
+def _on_host(process: Path, name: str) -> Path:
+    """The path of a process's file, without links: the kernel would resolve an absolute link in this host's
+    root, not in the container's. Raises OSError."""
+    path, parts = process / "cwd", list(Path(name).parts)
+    for _ in range(_MAX_STEPS):
+        if not parts:
+            return path
+        if (part := parts.pop(0)).startswith("/"):
+            path = process / "root"
+        elif (path / part).is_symlink():
+            parts[:0] = (path / part).readlink().parts
+        else:
+            path /= part
+    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))

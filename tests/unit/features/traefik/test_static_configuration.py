@@ -47,6 +47,33 @@ def test_constraints_are_found_where_traefik_reads_them(
 
 
 def test_what_cannot_be_read_may_have_constraints(process: Path) -> None:
-    (process / "root/etc/traefik/traefik.yml").symlink_to("/elsewhere.yml")
+    (process / "root/etc/traefik/traefik.yml").symlink_to("traefik.yml")
     assert "cannot be read" in str(why_withheld(7))
     assert why_withheld(8) is None
+
+
+@pytest.mark.parametrize(
+    ("link", "target"),
+    [
+        ("etc/traefik", "/config"),
+        ("own.yml", "/config/traefik.yml"),
+        ("etc/traefik/traefik.yml", "../../config/traefik.yml"),
+    ],
+)
+def test_links_resolve_inside_the_container(process: Path, link: str, target: str) -> None:
+    root = process / "root"
+    if (root / link).is_dir():
+        (root / link).rmdir()
+    (root / link).symlink_to(target)
+    (root / "config").mkdir()
+    (root / "config/traefik.yml").write_text("log: {}")
+    assert why_withheld(7) == ""
+    (root / "config/traefik.yml").write_text(SET)
+    assert str(why_withheld(7)).endswith("has constraints")
+
+
+def test_a_link_does_not_reach_the_hosts_files(process: Path, tmp_path: Path) -> None:
+    (tmp_path / "traefik.yml").write_text(SET)
+    (process / "root/etc/traefik").rmdir()
+    (process / "root/etc/traefik").symlink_to(tmp_path)
+    assert why_withheld(7) == ""
