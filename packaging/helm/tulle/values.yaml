@@ -31,7 +31,7 @@ cni:
   # nodes' /usr/lib writable. Turn it off if binDir is right for all nodes.
   detectBinDir: true
 
-# Run with four added capabilities instead of privileged: see "Privileges" in docs/dev/kubernetes.md.
+# Run with five added capabilities instead of privileged: see "Privileges" in docs/dev/kubernetes.md.
 useCapabilities: false
 
 # Without WireGuard in the kernel, the daemon encrypts all traffic between nodes, and on a busy node it gets only

@@ -245,7 +245,9 @@ _USERSPACE_COST = (
     "the daemon forwards all traffic, which is slower, and this host has no isolated networks, network policy"
     " or WireGuard"
 )
-_ROOT = MissingFeature("root", "start as root, or with the capabilities SYS_ADMIN, NET_ADMIN and NET_RAW")
+_ROOT = MissingFeature(
+    "root", "start as root, or with the capabilities SYS_ADMIN, NET_ADMIN, NET_RAW and NET_BROADCAST"
+)
 _NAMESPACES = MissingFeature(
     "network namespaces", "raise the sysctl user.max_net_namespaces, or use a kernel with CONFIG_NET_NS"
 )
