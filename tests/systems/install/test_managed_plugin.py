@@ -115,8 +115,12 @@ def test_replicas_of_a_service_on_three_hosts(swarm: list[Engine]) -> None:
     server = "httpd", "-f", "-p", "80", "-h", "/etc"
     one.run("guarded", *server, options=["--network", "net", "--label", "tulle.allow=nobody"])
     one.run("plain", *server, options=["--network", "net"])
-    wait_until(lambda: serves(one, "client", "plain"), what="a container without rules is released")
-    assert "root:" not in one.inside("client", "timeout", "3", "wget", "-qO-", "guarded/passwd", check=False)
+    # By address: here, the resolver of Docker 20.10 knows only the names of services.
+    address = "inspect", "--format", "{{.NetworkSettings.Networks.net.IPAddress}}"
+    guarded, plain = one.docker(*address, "guarded", "plain").stdout.split()
+    wait_until(lambda: serves(one, "client", plain), what="a container without rules is released")
+    fetch = "timeout", "3", "wget", "-qO-", f"{guarded}/passwd"
+    assert "root:" not in one.inside("client", *fetch, check=False)
     one.docker("rm", "--force", "client", "guarded", "plain")
     manager.docker("service", "rm", "web")
     for engine in swarm:
