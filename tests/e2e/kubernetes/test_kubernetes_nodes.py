@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import json
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from e2e.weave_lab import dialled, weave_peer
 from lab import Lab, Namespace, wait_until
 from lab.echo import ask, serve
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
@@ -317,3 +319,25 @@ def test_a_new_cluster_reads_its_secret_like_a_password_file(lab: Lab) -> None:
         outside = lab.host()
         outside.launch("--password", "s3cret", "--ipalloc-range", node.report()["IPAM"]["Range"], node)
         wait_until(lambda: "established" in outside.view("connections"), what="the passwords are equal")
+
+
+@pytest.mark.gate
+def test_only_a_node_that_starts_beside_weave_net_allows_its_handshake(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        api.put(("secrets", "kube-system", "tulle"), data={"password": base64.b64encode(b"s3cret").decode()})
+        (plain,), theirs = start_nodes(lab, api, 1), lab.host()
+        listed = json.dumps({"Peers": [{"PeerName": "02:00:00:00:00:01", "NodeName": "old"}]})
+        config_map = api.put(("configmaps", "kube-system", "weave-net"))
+        config_map["metadata"]["annotations"] = {"kube-peers.weave.works/peers": listed}
+        migrated = lab.host("n2", kind=SmallNode)
+        migrated.register(api)
+        plain.kill()
+        for node in (plain, migrated):
+            node.begin_as_node()
+            node.wait_ready()
+        with weave_peer(theirs, "s3cret") as peer, pytest.raises(ConnectionError):
+            dialled(peer, theirs, plain)
+        assert "--weave-net-peers allow" in str(plain.report()["Router"]["Refused"])
+        with weave_peer(theirs, "s3cret") as peer:
+            dialled(peer, theirs, migrated)
+            wait_until(lambda: f"{theirs.address}:" in migrated.view("connections"))
