@@ -149,11 +149,12 @@ def are_open(hosts: list[Host]) -> bool:
 def test_a_host_that_cannot_be_reached_over_udp_is_reported(lab: Lab) -> None:
     """Without --force nothing happens. Somebody who is left out cannot follow."""
     one, two, guest = lab.make_hosts(3)
+    # Before the start: the daemons trust a path for a while after it has worked.
+    lab.switch.rules(f"ether type ip ip saddr {two.address} udp dport 6783 drop")
     one.launch()
     for host in (two, guest):
         host.launch(one)
     lab.wait_connected([one, two, guest])
-    lab.switch.rules(f"ether type ip ip saddr {two.address} udp dport 6783 drop")
     refused = str(one.refuses("cluster", "encrypt", "--yes"))
     assert f"UDP port 6783 must be open, and is not between {one.short} and {two.short}" in refused
     assert "--force" in refused
