@@ -33,6 +33,8 @@ def _is_bound_without_default_route(connection: Connection) -> bool:
     """The attached namespaces have no default route, so they keep only their own network and their host."""
     target, *_, scope, _ = connection.target.split()
     is_outside = scope == "address" and target not in ("web", "vault", "db", "worker")
+    if connection.client == "hermit":  # on an isolated network, so the host's exposed address is outside too
+        is_outside = is_outside or scope == "shared"
     return connection.client in ("hermit", "loner") and bool(connection.binding) and is_outside
 
 
