@@ -8,7 +8,7 @@ from e2e.public_hosts import OTHER_PUBLIC, PUBLIC
 from e2e.releases import released_host
 from lab import Host, Lab, wait_until
 from lab.mode import PASSWORD
-from testlib.problem_codes import provoked
+from testlib.advice import followed
 from tulle.problems import Code
 
 
@@ -102,8 +102,9 @@ def test_join_says_if_the_host_has_none_of_the_addresses(lab: Lab) -> None:
     joined = new.try_tulle(*shlex.split(first.tulle("host", "invite"))[1:])
     assert joined.returncode == 0
     assert joined.stderr.count("published ports open only on 127.0.0.1") == 1
-    assert str(first.address) in provoked(Code.PORTS_LOOPBACK_ONLY, new.report())
     assert "127.0.0.1" not in first.view("status")
+    with followed(Code.PORTS_LOOPBACK_ONLY, new.report, str(first.address)) as advice:
+        advice.run(lambda command: restart(new, *command.split()[2:]), "tulle set", ADDRESS=new.address)
 
 
 def test_a_host_that_first_starts_in_a_partition_gets_the_limits_later(lab: Lab) -> None:
@@ -139,6 +140,19 @@ def test_a_host_with_a_password_opens_no_port_until_a_peer_responds(lab: Lab) ->
     second.tulle(*start[:-1], "observer", str(first.address), str(second.address))
     for host in (first, second):
         wait_until(lambda host=host: is_served(client, host.address), what="the port opens")
+
+
+def test_a_host_whose_peer_stays_down_opens_its_ports_with_addresses_of_its_own(lab: Lab) -> None:
+    host, down = lab.make_hosts(2)
+    host.tulle("daemon", "run", "--password", PASSWORD, "--ipalloc-init", "consensus=1", str(down.address))
+    publish_web(host)
+
+    def restart_with_option(command: str) -> None:
+        restart(host, "--password", PASSWORD, *command.split()[2:])
+
+    with followed(Code.PORT_UNAVAILABLE, host.report, "which ports its cluster restricts") as advice:
+        advice.run(restart_with_option, "tulle set", ADDRESS=host.address)
+    wait_until(lambda: is_served(down, host.address), what="the port opens")
 
 
 def test_a_new_cluster_opens_its_ports_while_one_listed_host_is_down(lab: Lab) -> None:
