@@ -42,8 +42,8 @@ def test_hosts_forget_the_secrets_from_which_the_first_epoch_follows() -> None:
         return link_path(near)
 
     class Session(HostKeySession):
-        def __init__(self, *settings: object) -> None:
-            super().__init__(*settings)  # type: ignore[arg-type]
+        def __init__(self, *settings: object, **named: object) -> None:
+            super().__init__(*settings, **named)  # type: ignore[arg-type]
             private_keys.add(self._private_key)
 
     with patch.object(transport, "link_path", open_path), patch.object(session, "HostKeySession", Session):
