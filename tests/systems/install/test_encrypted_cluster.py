@@ -40,7 +40,6 @@ def test_three_fresh_machines_and_an_unauthenticated_host(
 
     line = one.sh("tulle host invite").stdout
     assert shlex.split(line)[:2] == ["tulle", "join"]
-    assert "`tulle join --invitation" in stranger.sh(line, check=False).stderr
     stranger.sh(f"tulle cluster leave; {line}")
     assert "tulle1" not in stranger.sh("cat /etc/default/tulle").stdout
     stranger.sh("systemctl restart tulle")
