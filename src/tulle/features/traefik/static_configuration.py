@@ -16,7 +16,7 @@ from tulle.host.dns.resolv_conf import read_text
 
 PROCESSES = Path("/proc")
 _MAX_STEPS = 256
-"""Components of a path, including those of its links."""
+"""The limit for the components of a path and of the symbolic links in it. It ends a loop of links."""
 _CONSTRAINTS = re.compile(
     r"""^[^#\n]*\bconstraints["']?[ \t]*[:=](?![ \t]*(""|'')[ \t]*(#|$))""", re.IGNORECASE | re.MULTILINE
 )
