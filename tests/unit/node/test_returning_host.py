@@ -4,7 +4,6 @@ import pytest
 
 from node.world import Member, World
 from tulle import __version__
-from tulle.node.versions import to_announce
 
 
 class WatchedWorld(World):
@@ -38,9 +37,8 @@ def test_a_host_that_joins_or_returns_is_never_taken_for_weave_net() -> None:
 def test_an_absent_host_may_return_with_the_previous_release(is_upgraded: bool) -> None:
     """Its version is forgotten, but only an upgraded host has left its containers' records."""
     world = World()
-    current = to_announce(__version__)
-    one = world.add(1, password=b"secret", version=current)
-    two = world.add(2, password=b"secret", version=current if is_upgraded else "0.15.0")
+    one = world.add(1, password=b"secret", version=__version__)
+    two = world.add(2, password=b"secret", version=__version__ if is_upgraded else "0.15.0")
     if not is_upgraded:
         two.node.containers._write("h", b"")  # 0.15 lacks this channel
     world.join(two, one)
