@@ -13,14 +13,16 @@ from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from tulle.errors import UserError
 from tulle.names.hostname import is_hostname
-from tulle.networks.endpoints import Endpoint
 from tulle.networks.port_ranges import PortRange, PortRanges, port_ranges
 from tulle.resources.label_lists import split_entries, without_comments
 from tulle.resources.port_forms import MAX_PORT
+
+if TYPE_CHECKING:  # the import would make `policy ls`, `port ls` and `network ls` a third slower
+    from tulle.networks.endpoints import Endpoint
 
 LABEL = "tulle.allow"
 OUTSIDE, NOBODY = "outside", "nobody"
@@ -192,7 +194,7 @@ def port_access(rules: Rules, published: PortRanges) -> PortAccess | None:
 
 def permits(
     rules: Rules,
-    endpoint: Endpoint,
+    endpoint: "Endpoint",
     addresses: Callable[[str], Iterable[int]],
     is_outside: Callable[[int], bool] = lambda _: False,
 ) -> tuple[set[Permit], list[Rule]]:
@@ -233,7 +235,7 @@ def accepts(
 
 
 def _senders(
-    rule: Rule, endpoint: Endpoint, addresses: Callable[[str], Iterable[int]]
+    rule: Rule, endpoint: "Endpoint", addresses: Callable[[str], Iterable[int]]
 ) -> Iterator[tuple[bool, int, int]]:
     """The senders of a rule, each as (is outside, first address, prefix length).
 

@@ -92,7 +92,7 @@ def test_a_reader_that_goes_away_is_no_error() -> None:
     assert (got.returncode, got.stderr) == (1, b"")
 
 
-@pytest.mark.parametrize("command", ["status", "host ls"])
+@pytest.mark.parametrize("command", ["status", "host ls", "network ls", "port ls", "policy ls"])
 def test_commands_import_few_modules(command: str) -> None:
     """No command imports what only a daemon needs; a test of time would fail on a busy machine instead."""
     code = (
