@@ -404,15 +404,33 @@ def test_docker_compose_starts_nothing_if_podman_drops_the_default_deny(lab: Lab
     wait_until(socket.exists, what="Podman's API listens")
     program = run([REPOSITORY / "scripts/docker-compose"], timeout=600).stdout.strip()
 
-    def compose(*words: str) -> str:
+    def compose(*words: str, piped: bool = False) -> str:
         environment = host.environment() | {"DOCKER_HOST": f"unix://{socket}"}
-        done = host.run(program, "-p", "shop", "-f", file, *words, env=environment, timeout=120, check=False)
+        command = f"{program} -p shop -f {f'- <{file}' if piped else file} {' '.join(words)}"
+        done = host.run("sh", "-c", command, env=environment, timeout=120, check=False)
         return done.stderr if done.returncode else ""
 
-    file.write_text(
-        f"services: {{db: {{image: localhost/{IMAGE}, command: sleep 1000}}}}\n"
-        "networks:\n  default:\n    driver: tulle\n    driver_opts: {tulle.closed: 'true'}\n"
+    plain = (
+        f"services: {{db: {{image: localhost/{IMAGE}, command: sleep 1000, stop_signal: KILL}}}}\n"
+        "networks:\n  default:\n    driver: tulle\n"
     )
+    file.write_text(plain)
+    assert "cannot read the Compose files" in compose("up", "-d", piped=True)
+    assert "cannot read the Compose files" in compose("up", "-d", piped=True), "a retry is refused too"
+    assert compose("down") == ""
+    file.write_text(plain + "    labels: {tulle.closed: 'false'}\n")
+    assert compose("up", "-d", piped=True) == ""
+    assert [row["Allow"] for row in host.report()["Containers"]] == [None]
+    assert compose("down") == ""
+
+    file.write_text(plain)
+    assert compose("up", "-d") == ""
+    file.unlink()
+    host.podman("restart", "shop-db-1")  # an existing container does not need its files
+    file.write_text(plain)
+    assert compose("down") == ""
+
+    file.write_text(plain + "    driver_opts: {tulle.closed: 'true'}\n")
     assert "Podman has dropped the option tulle.closed" in compose("up", "-d")
     assert compose("down") == ""
     file.write_text(file.read_text() + "    labels: {tulle.closed: 'true'}\n")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
-from tulle.host.dns.resolv_conf import read_text
+from tulle.host.system.foreign_files import read_text
 
 PROCESSES = Path("/proc")
 _MAX_STEPS = 256

@@ -15,6 +15,7 @@ from tulle.errors import UserError
 from tulle.host.containers import netns_lookup
 from tulle.host.dns import resolv_conf
 from tulle.host.dns.resolv_conf import ResolvConf
+from tulle.host.system.foreign_files import read_text
 from tulle.host.system.processes import PROCESSES
 from tulle.names import suffixes
 
@@ -119,7 +120,7 @@ def _file_of(pid: str) -> list[ResolvConf | None]:
     try:
         # A link in a container's own file system could point to any file of this host.
         flags = 0 if _file_id(root) == _file_id("/") else os.O_NOFOLLOW
-        text = resolv_conf.read_text(f"{root}/etc/resolv.conf", flags)
+        text = read_text(f"{root}/etc/resolv.conf", flags)
     except (FileNotFoundError, ProcessLookupError):
         return []
     except OSError:

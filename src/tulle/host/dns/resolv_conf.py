@@ -5,10 +5,8 @@ iproute2's lib/namespace.c). Containers that are only network namespaces get the
 """
 
 import logging
-import os
 import re
 import socket
-import stat
 from collections.abc import Iterator
 from ipaddress import IPv6Address
 from pathlib import Path
@@ -17,6 +15,7 @@ import msgspec
 
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file
+from tulle.host.system.foreign_files import read_text
 
 log = logging.getLogger(__name__)
 
@@ -25,8 +24,6 @@ _MARK = "# Written by tulle, and removed by it when this namespace is detached.\
 
 
 THIS_MACHINE = "127.0.0.1"
-MAX_FILE_SIZE = 1 << 16
-"""Bytes that are read of a file."""
 _MAX_SERVERS = 3
 _MAX_TIMEOUT, _MAX_ATTEMPTS, _MAX_DOTS = 30, 5, 15
 
@@ -101,28 +98,6 @@ def read(path: Path, flags: int = 0) -> ResolvConf:
         return parse(read_text(path, flags))
     except FileNotFoundError:
         return ResolvConf()
-
-
-def read_text(path: Path | str, flags: int = 0) -> str:
-    """Up to ``MAX_FILE_SIZE`` bytes of a file that can be anything. Raises OSError if it cannot be read.
-
-    Never waits, for example for a named pipe. ``flags`` are further ones for ``os.open``.
-    With ``O_NOFOLLOW``, the file belongs to a container, and a special file counts as empty: it could be a
-    device of this host.
-    """
-    handle = os.open(path, os.O_PATH | flags)
-    try:
-        kind = stat.S_IFMT(os.fstat(handle).st_mode)
-        if flags & os.O_NOFOLLOW and kind in (stat.S_IFCHR, stat.S_IFBLK, stat.S_IFIFO):
-            return ""
-        with open(f"/proc/self/fd/{handle}", "rb", opener=_open_nonblocking) as file:  # ELOOP for a link
-            return (file.read(MAX_FILE_SIZE) or b"").decode(errors="replace")
-    finally:
-        os.close(handle)
-
-
-def _open_nonblocking(path: str, flags: int) -> int:
-    return os.open(path, flags | os.O_NONBLOCK)
 
 
 class ResolvConfFile:

@@ -1,1 +1,1 @@
-"""Processes, users and systemd: what the daemon needs from the operating system besides networking."""
+"""Processes, users, files and systemd: what the daemon needs from the operating system besides networking."""

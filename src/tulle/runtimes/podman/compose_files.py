@@ -8,9 +8,10 @@ user asked for. They are searched as text: a match only refuses a start, and the
 import os
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from textwrap import dedent
 
-from tulle.host.dns.resolv_conf import read_text
+from tulle.host.system.foreign_files import read_text
 from tulle.resources.labels import PROJECT
 
 _PODMAN_COMPOSE = "io.podman.compose.project"
@@ -23,16 +24,32 @@ _COMMENT = re.compile(r"(^|\s)#.*", re.MULTILINE)
 _WORD = re.compile(
     r"""\b(labels|driver_opts)["']?\s*:|\btulle\.closed["']?\s*[:=](?![\s"']*false\b)""", re.IGNORECASE
 )
+_INCLUDE = re.compile(r"""(?:^|["'])include["']?\s*:(.*?)(?=^[^\s-]|\Z)""", re.MULTILINE | re.DOTALL)
+"""The top-level section. The ``include`` of ``develop.watch`` is indented."""
+_BETWEEN_PATHS = re.compile(r"""[\n,\[\]{}"']|(?<!\S)-\s|\b(?:path|env_file|project_directory)\s*:""")
+MAX_FILES, MAX_SIZE = 200, 1 << 20
+"""A project with more files, or more bytes in a file, counts as unreadable."""
 
 
-def dropped(labels: Mapping[str, str]) -> int:
+def dropped(labels: Mapping[str, str]) -> int | None:
     """How many default-deny networks the files of a container's project ask for by option; 0 if they also
-    ask by label, which Podman keeps. Blocking."""
-    files = "" if _PODMAN_COMPOSE in labels else labels.get(f"{PROJECT}.config_files", "")
-    found = Counter[str]()
-    for path in filter(lambda path: path.startswith("/"), files.split(",")):
+    ask by label, which Podman keeps. None if a file cannot be read. Blocking."""
+    files, directory = labels.get(f"{PROJECT}.config_files"), labels.get(f"{PROJECT}.working_dir", "")
+    if files is None or _PODMAN_COMPOSE in labels:
+        return 0
+    # Each path, with the directory to which its own includes are relative.
+    pending = {_join(directory, path or "-"): directory for path in files.split(",")}
+    seen, found = set[str](), Counter[str]()
+    while pending:
+        path, directory = pending.popitem()
+        seen.add(path)
+        if len(seen) > MAX_FILES or (text := _read(path)) is None:
+            return None
+        for name in _included(text):
+            if (included := _join(directory, name)) not in seen:
+                pending.setdefault(included, os.path.dirname(included))
         section = "driver_opts"  # also for an anchor at the top of the file
-        for word in _WORD.finditer(_COMMENT.sub("", _read(path))):
+        for word in _WORD.finditer(text):
             if word[1]:
                 section = word[1].lower()
             else:
@@ -40,12 +57,26 @@ def dropped(labels: Mapping[str, str]) -> int:
     return found["driver_opts"] if found["driver_opts"] > found["labels"] else 0
 
 
-def _read(path: str) -> str:
-    """Empty if the file is on a remote client, was removed, or is a pipe."""
-    for root in () if path.startswith(_DESCRIPTORS) else _ROOTS:
-        try:
-            if os.path.isfile(root + path):
-                return read_text(root + path)
-        except OSError:
-            continue
-    return ""
+def _included(text: str) -> Iterator[str]:
+    """All values under ``include``. Variables and URLs are no files, so they count as unreadable."""
+    for section in _INCLUDE.findall(text):
+        yield from filter(None, map(str.strip, _BETWEEN_PATHS.split(section)))
+
+
+def _join(directory: str, path: str) -> str:
+    return os.path.normpath(os.path.join(directory, path))
+
+
+def _read(path: str) -> str | None:
+    """The text without comments. None if the file is on a remote client, was removed, or is a pipe."""
+    for root in _ROOTS if path.startswith("/") and not path.startswith(_DESCRIPTORS) else ():
+        if os.path.isdir(root + path):  # the ``project_directory`` of an include
+            return ""
+        if os.path.isfile(root + path):
+            try:
+                text = read_text(root + path, limit=MAX_SIZE + 1)
+            except OSError:
+                continue
+            if len(text.encode()) <= MAX_SIZE and "\0" not in text:  # UTF-16 has NUL bytes
+                return dedent(_COMMENT.sub("", text.removeprefix("\ufeff")))
+    return None

@@ -127,7 +127,7 @@ class PodmanInventory:
         if known is not None and known.labels.decided:
             container = structs.replace(container, labels=known.labels)  # its image may be gone by now
         if known is not None:
-            container = structs.replace(container, has_run=known.has_run)
+            container = structs.replace(container, has_run=known.has_run or container.has_run)
         if known is not None and known.namespace == namespace:  # it runs already
             container = structs.replace(container, healthy=known.healthy)
         name, has_service_name = next(iter(names), container.name), container.labels.service in names
@@ -142,6 +142,8 @@ class PodmanInventory:
             if (config := database.config(container_id)) is not None:
                 healthy = readiness.starts_healthy(config)
                 container = structs.replace(_describe(database, config), healthy=healthy)
+                if container.dropped_default_deny is None and (state := database.state(container_id)):
+                    container = structs.replace(container, has_run=state.has_run)  # the poll may be late
                 return database, _with_networks(container, config, database.networks_of(container_id) or {})
         return None
 

@@ -17,7 +17,7 @@ def test_a_label_that_the_image_has_too_is_reported_if_the_container_is_open(
     """As after ``docker commit``."""
     labels = Labels.of({LABEL: "web"}, [(LABEL, "web")])
     container = ContainerInfo(id="1", runtime=Runtime.DOCKER, name="db", labels=labels)
-    core = Mock(inventory=Mock(active=lambda: [container], endpoints_of=lambda _: [Mock()]))
+    core = Mock(inventory=Mock(active=lambda: [container], endpoints_of=lambda _: [Mock()]), pre_upgrade=())
     status = PolicyStatus(
         core, Mock(problems={}, ruled=list, rules_at=lambda _: rules, held=lambda _: []), Mock()
     )

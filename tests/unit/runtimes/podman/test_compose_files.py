@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tulle.resources.labels import PROJECT
-from tulle.runtimes.podman.compose_files import dropped
+from tulle.runtimes.podman.compose_files import MAX_FILES, MAX_SIZE, dropped
 
 pytestmark = pytest.mark.gate
 
@@ -28,7 +28,7 @@ OPTION, LABEL = '  a:\n    driver_opts:\n      tulle.closed: "true"\n', "    lab
 )
 def test_an_option_without_a_label_is_dropped(tmp_path: Path, text: str, expected: int) -> None:
     (tmp_path / "compose.yaml").write_text(text)
-    labels = {f"{PROJECT}.config_files": f"{tmp_path}/removed.yaml,-,{tmp_path}/compose.yaml"}
+    labels = {f"{PROJECT}.config_files": f"{tmp_path}/compose.yaml"}
     assert dropped(labels) == expected
     assert dropped(labels | {"io.podman.compose.project": "shop"}) == 0
 
@@ -38,12 +38,54 @@ def test_a_descriptor_of_compose_is_not_taken_for_the_daemons(tmp_path: Path, di
     """As after ``compose -f <(envsubst <compose.yaml)``."""
     (tmp_path / "unrelated").write_text(SERVICE + OPTION)
     with (tmp_path / "unrelated").open() as file:
-        assert dropped({f"{PROJECT}.config_files": f"{directory}/{file.fileno()}"}) == 0
+        assert dropped({f"{PROJECT}.config_files": f"{directory}/{file.fileno()}"}) is None
 
 
 def test_a_named_pipe_is_not_emptied(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with open(os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), "r+b", buffering=0) as pipe:
         pipe.write(b"for Compose")
-        assert dropped({f"{PROJECT}.config_files": f"{tmp_path}/pipe"}) == 0
+        assert dropped({f"{PROJECT}.config_files": f"{tmp_path}/pipe"}) is None
         assert pipe.read() == b"for Compose"
+
+
+def in_project(directory: Path, text: str, files: str = "compose.yaml") -> int | None:
+    (directory / "compose.yaml").write_text(text)
+    return dropped({f"{PROJECT}.config_files": files, f"{PROJECT}.working_dir": str(directory)})
+
+
+@pytest.mark.parametrize("files", ["-", "", "compose.yaml,/removed.yaml", "oci://registry.example/shop"])
+def test_an_unreadable_file_is_not_empty(tmp_path: Path, files: str) -> None:
+    assert in_project(tmp_path, SERVICE, files) is None
+    assert dropped({f"{PROJECT}.config_files": files, "io.podman.compose.project": "shop"}) == 0
+
+
+@pytest.mark.parametrize(
+    ("include", "expected"),
+    [
+        ("include:\n  - my db/a.yaml  # comment\n\n", 1),
+        ("\ufeffinclude:\r\n- './my db/a.yaml'\r\n", 1),
+        ('include: [empty, {path: "my db/a.yaml"}]\n', 1),
+        ("include:\n  - path:\n      - my db/a.yaml\n    project_directory: my db\n    env_file: empty\n", 1),
+        ("include: [empty]\n", 0),
+        ("x-watch:\n  include: ['*.py']\n# include: [removed.yaml]\n", 0),
+        ("include: [removed.yaml]\n", None),
+        ("include:\n  - ${PART:-empty}\n", None),
+        ("include:\n  - https://git.example/shop.git\n", None),
+    ],
+)
+def test_included_files_are_followed(tmp_path: Path, include: str, expected: int | None) -> None:
+    (tmp_path / "my db").mkdir()
+    (tmp_path / "my db/a.yaml").write_text("include: [b.yaml, ../compose.yaml]")
+    (tmp_path / "my db/b.yaml").write_text(SERVICE + OPTION)
+    (tmp_path / "empty").touch()
+    assert in_project(tmp_path, include + SERVICE) == expected
+
+
+def test_what_is_beyond_a_limit_is_unreadable(tmp_path: Path) -> None:
+    assert in_project(tmp_path, "#" * 100_000 + "\n" + SERVICE + OPTION) == 1
+    assert in_project(tmp_path, "#" * MAX_SIZE + "\n" + SERVICE + OPTION) is None
+    for number in range(MAX_FILES):
+        (tmp_path / str(number)).touch()
+    assert in_project(tmp_path, f"include: {list(range(MAX_FILES - 1))}") == 0
+    assert in_project(tmp_path, f"include: {list(range(MAX_FILES))}") is None

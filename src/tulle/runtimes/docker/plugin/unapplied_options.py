@@ -33,8 +33,8 @@ def of_network(network: ListedNetwork, is_isolated: bool = True) -> Iterator[Una
             if not name.startswith(_DOCKER_PREFIX):
                 yield _no_effect(_subject("IPAM option", name, owner), name, _RECREATE)
     for name, value in (network.labels or {}).items():
-        if name == network_options.CLOSED and given.get(name) == value:
-            continue  # a Compose file for Podman has both
+        if name == network_options.CLOSED and given.get(name, "false") == value:
+            continue  # a Compose file for Podman repeats the option, or its default, as a label
         if is_for_tulle(name) or name in network_options.ALL:
             yield _misplaced_label(_subject("label", name, owner), name)
     if not is_isolated and _turns_ipv6_off(given):

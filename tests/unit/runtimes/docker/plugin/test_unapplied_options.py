@@ -13,6 +13,9 @@ def test_a_label_does_not_make_a_network_default_deny_silently() -> None:
     (reported,) = of_network(msgspec.convert(listed, ListedNetwork))
     assert reported.subject == "the label 'tulle.closed' of the network shop"
     assert "docker network create --opt" in reported.remedy
+    assert not list(
+        of_network(msgspec.convert(listed | {"Labels": {"tulle.closed": "false"}}, ListedNetwork))
+    )
 
 
 @pytest.mark.parametrize(
