@@ -16,13 +16,13 @@ from tulle.core.containers import Containers
 from tulle.core.containers.inventory import ContainerInfo, Interface
 from tulle.errors import UserError
 from tulle.features.policy.effective_rules import Access
-from tulle.features.policy.enforcer import PolicyEnforcer
+from tulle.features.policy.enforcer import PolicyEnforcer, Reset
 from tulle.host.concurrency.keyed_lock import KeyedLock
 from tulle.host.concurrency.rechecks import Rechecks
 from tulle.host.containers import netns_lookup, port_filter
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.port_ranges import PortRanges
-from tulle.resources.policy import PortAccess, port_access
+from tulle.resources.policy import PortAccess, Rules, port_access
 
 MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
 """Seconds until the filter of a privileged container is written again. Such a container can flush its
@@ -73,12 +73,14 @@ class PortFilters:
         if self._joined[veth] and endpoint.container.namespace:
             await self._write(endpoint.container)
 
-    async def protect(self, endpoint: Endpoint) -> None:
-        """Podman is starting a container, and waits. Raises UserError."""
-        if self.access_at(endpoint) is None:
+    async def protect(self, endpoint: Endpoint, planned: Rules | Reset | None = None) -> None:
+        """Write the filter now: while Podman starts a container, or before the ``planned`` rules of a command
+        are stored. If they never are, ``catch_up`` restores the filter. Raises UserError."""
+        namespace = endpoint.container.namespace
+        if not namespace or not (self.access_at(endpoint, planned) or self._written.get(namespace)):
             return
         try:
-            await self._write(endpoint.container)
+            await self._write(endpoint.container, planned=planned)
         except OSError as error:
             raise UserError(
                 f"the allow rules cannot be applied to the published ports: {error}", 500
@@ -101,8 +103,8 @@ class PortFilters:
             self._rechecks.request(self._check, endpoint.container.reference, namespace)
 
     async def catch_up(self) -> None:
-        """Apply the rules of a command before it returns. They are saved already, so an error does not fail
-        the command: the container's check retries, and reports it in ``status``."""
+        """Apply the stored rules before a command returns. An error may be another container's, so it does
+        not fail the command: the container's check retries, and reports it in ``status``."""
         for endpoint in list(self._endpoints):
             if endpoint.container.namespace in self._written:
                 try:
@@ -110,10 +112,10 @@ class PortFilters:
                 except (UserError, OSError):
                     self.refresh(endpoint)
 
-    def access_at(self, endpoint: Endpoint) -> PortAccess | None:
+    def access_at(self, endpoint: Endpoint, planned: Rules | Reset | None = None) -> PortAccess | None:
         """Who may use the public ports of an endpoint's container; None: everybody, or it is not known."""
         container = self._inventory.of(endpoint)
-        decision = self._enforcer.decision_for_ports(endpoint)
+        decision = self._enforcer.decision_for_ports(endpoint, planned)
         if container is None or decision.access is not Access.BY_RULES:
             return None
         return port_access(decision.rules, container.public_ports)
@@ -131,7 +133,9 @@ class PortFilters:
             return min(max(age / 2, MIN_INTERVAL), MAX_INTERVAL)
         return None
 
-    async def _write(self, container: Container, again: bool = False) -> None:
+    async def _write(
+        self, container: Container, again: bool = False, planned: Rules | Reset | None = None
+    ) -> None:
         """Make a namespace's table the wanted one. ``again``: even if this daemon has written it before."""
         async with self._locks.of(namespace := container.namespace):
             endpoints = self._endpoints.beside(container)
@@ -144,7 +148,7 @@ class PortFilters:
             ]
             wanted: _Table = None
             if described:
-                access = self.access_at(described[0][0])
+                access = self.access_at(described[0][0], planned)
                 veths = frozenset(endpoint.index for endpoint in endpoints)
                 wanted = access and _Filter(access, described[0][1].interfaces, veths)
             elif endpoints:
