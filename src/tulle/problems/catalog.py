@@ -56,7 +56,7 @@ class Code(Enum):
     )
     SAFEGUARD_UNWRITABLE = (
         Severity.WARNING,
-        "A file that keeps encryption or allow rules in force after a loss of the state cannot be written.",
+        "A file that keeps encryption or rules in force after a boot or a loss of state cannot be written.",
         "Make the directory in the message writable.",
     )
     HOST_OVERLOADED = (
@@ -528,6 +528,11 @@ class Code(Enum):
         Severity.WARNING,
         "A host of an egress gateway has failed, and another host forwards the traffic.",
         "Repair the host. `tulle gateway ls` shows what is wrong with it.",
+    )
+    GATEWAY_DNS_FAILED = (
+        Severity.WARNING,
+        "The internet gateway has not resolved an external name for a container of this host.",
+        "Start the daemon on a host of the gateway, or repair that host's DNS servers.",
     )
     GATEWAY_DRAINED = (
         Severity.INFO,

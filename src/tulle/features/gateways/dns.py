@@ -7,6 +7,7 @@ daemon, which asks its own host's servers. If that fails, the container gets SER
 
 import asyncio
 import logging
+import time
 from collections.abc import Collection, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
@@ -30,6 +31,7 @@ from tulle.names.question import HEADER, Refused, answer_to, bare_error, is_sing
 from tulle.networks.endpoints import DOCKER, Container, Endpoint
 from tulle.node.hosts import Host
 from tulle.node.rpc_channel import DNS_SUBJECT
+from tulle.problems import Code, Problem
 from tulle.resources.egress import INTERNET
 
 log = logging.getLogger(__name__)
@@ -39,6 +41,8 @@ MAX_PENDING = 256
 RESTART_TIMEOUT, _PAUSE = 4.0, 0.1
 """Seconds for which a query waits while no gateway has a daemon, and between two checks. That outlasts a
 restart, and ends before glibc repeats the query."""
+REPORTED_FOR = 600.0
+"""Seconds for which ``status`` shows a failed lookup, unless a later one succeeds."""
 _RESOLVED_SERVERS = Path("/run/systemd/resolve/resolv.conf")
 """The servers behind systemd-resolved, which engines copy into containers in place of its stub."""
 
@@ -63,15 +67,22 @@ class GatewayDns:
         self._endpoints, self._hosts = core.kernel.veths.endpoints, core.runner.node.hosts
         self._resolved = ResolvConfFile(_RESOLVED_SERVERS)
         self._networks: Collection[str] = ()  # those with an internet gateway, at the last ``update``
+        self._error, self._failed_at = "", 0.0  # of the last relayed query
         upstream.gateway, redirects.scope.needs_daemon = self, self._needs_daemon
         core.rpc.serve(SUBJECT, self._serve, asyncio.Semaphore(MAX_PENDING))
 
     def update(self) -> None:
         """Let containers' queries skip the daemon only while their networks have no internet gateway."""
         if self._networks != self._gateways.to_internet.keys():
-            self._networks = set(self._gateways.to_internet)
+            self._networks, self._error = set(self._gateways.to_internet), ""
             for endpoint in self._endpoints:
                 self._redirects.check_passthrough(endpoint.container)
+
+    def problems(self) -> list[Problem]:
+        if not self._error or time.monotonic() - self._failed_at >= REPORTED_FOR:
+            return []
+        facts = f"the last DNS lookup through the internet gateway has failed: {self._error}"
+        return [Problem(Code.GATEWAY_DNS_FAILED, facts, "check the daemon and the DNS servers of its hosts")]
 
     def may_apply(self, container: Container) -> bool:
         """See ``upstream.Gateway``."""
@@ -99,12 +110,15 @@ class GatewayDns:
                 return None
         elif server is not None and not self._is_hosts_server(server):
             return None  # the user chose it, and the container's routes apply
+        hosts: Sequence[PeerName] = ()
         try:
             if not (hosts := await self._gateway_hosts(client.container)):
                 return None
-            reply = await self._ask(hosts, Query(query, tcp))
+            reply, self._error = await self._ask(hosts, Query(query, tcp)), ""
         except (UserError, OSError) as error:
             log.debug("the internet gateway has not resolved a name: %s", error)
+            if hosts:  # otherwise the error is about the container, which has usually exited
+                self._error, self._failed_at = str(error), time.monotonic()
             reply = b""
         if reply is None:
             return None
@@ -161,9 +175,13 @@ class GatewayDns:
         if not any(self._hosts.me in hosts for hosts in self._gateways.to_internet.values()):
             raise UserError("this host is not an internet gateway", 409)
         try:
-            return await self._upstream.forward(query.message, query.tcp)
+            reply = await self._upstream.forward(query.message, query.tcp)
         except Refused as refused:
             return refused.reply or b""
+        if self._upstream.is_silent:  # the reply is a SERVFAIL, which would not tell the other host why
+            servers, host = ", ".join(self._upstream.servers()), self._hosts[self._hosts.me].label
+            raise UserError(f"the DNS servers of {host} ({servers or 'none'}) do not answer", 503)
+        return reply
 
 
 def _wire(name: str) -> bytes:

@@ -14,11 +14,11 @@ loads the rules at each boot (``BOOT_RULES``).
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network
 
 from tulle.events import Save
+from tulle.host.concurrency import failures
 from tulle.host.firewall import tables
 from tulle.host.firewall.boot_rules import BootRules
 from tulle.host.firewall.tables import OwnTables
@@ -37,6 +37,7 @@ from tulle.host.nftables.expressions import (
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.state.store import Record
 from tulle.networks.docker_subnets import GWBRIDGE
+from tulle.problems import Code
 
 KIND = "docker-gwbridge"
 _BRIDGED, _ROUTED = tables.GWBRIDGE["bridge"], tables.GWBRIDGE["ip"]
@@ -44,8 +45,6 @@ _FORWARD = nft.Chain("forward", "forward", "filter", -5)
 _POSTROUTING = nft.Chain("postrouting", "postrouting", "nat", 200)
 _ON_BRIDGE = match(meta("ibrname"), GWBRIDGE)
 BOOT_RULES = BootRules("tulle-gwbridge.service", f"the Docker network {GWBRIDGE}")
-
-log = logging.getLogger(__name__)
 
 
 class GwbridgeIsolation:
@@ -88,8 +87,12 @@ def _load_at_boot(commands: list[nft.Command]) -> None:
             BOOT_RULES.install(commands)
         else:
             BOOT_RULES.remove()
-    except OSError as error:  # as with a read-only /etc; ``removal_warning`` tells the user when it matters
-        log.warning("the systemd unit with the rules for %s was not updated: %s", GWBRIDGE, error)
+    except OSError as error:  # as with a read-only /etc
+        effect = f"the systemd unit that keeps the containers on {GWBRIDGE} apart at boot cannot be updated"
+        remedy = "make /etc/systemd/system writable, and restart the daemon"
+        failures.report(KIND, Code.SAFEGUARD_UNWRITABLE, effect, error, remedy)
+    else:
+        failures.resolved(KIND)
 
 
 def is_supported() -> bool:

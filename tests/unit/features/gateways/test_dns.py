@@ -6,17 +6,20 @@ import dns.message
 import dns.rcode
 import pytest
 
+from testlib.problem_codes import provoked
+from tulle.errors import UserError
 from tulle.features.gateways import dns as gateway_dns
 from tulle.host.containers import netns_lookup
+from tulle.problems import Code
 
 ME, GATEWAY = 1, 2
 QUERY = dns.message.make_query("example.org", "A")
 REPLY = dns.message.make_response(QUERY).to_wire()
 
 
-async def forward(
+def relay_and_client(
     monkeypatch: pytest.MonkeyPatch, is_connected: Mock, is_current: bool = True
-) -> bytes | None:
+) -> tuple[gateway_dns.GatewayDns, Mock]:
     client = Mock(mac="mac")
     monkeypatch.setattr(netns_lookup, "run_inside", AsyncMock(return_value=client.mac))
     core = Mock(rpc=Mock(call=AsyncMock(return_value=REPLY)))
@@ -24,6 +27,13 @@ async def forward(
     hosts = core.runner.node.hosts = MagicMock(me=ME, is_connected=is_connected)
     hosts.__getitem__.return_value = Mock(id=GATEWAY, is_current=is_current)
     relay = gateway_dns.GatewayDns(core, Mock(to_internet={client.network.name: [GATEWAY]}), Mock(), Mock())
+    return relay, client
+
+
+async def forward(
+    monkeypatch: pytest.MonkeyPatch, is_connected: Mock, is_current: bool = True
+) -> bytes | None:
+    relay, client = relay_and_client(monkeypatch, is_connected, is_current)
     return await relay.forward(client, None, QUERY.to_wire(), tcp=False)
 
 
@@ -42,3 +52,25 @@ async def test_the_hosts_servers_answer_while_the_gateway_runs_the_previous_rele
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert await forward(monkeypatch, Mock(return_value=True), is_current=False) is None
+
+
+async def test_status_says_why_until_a_lookup_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_dns, "RESTART_TIMEOUT", 0)
+    relay, client = relay_and_client(monkeypatch, is_connected := Mock(return_value=False))
+    await relay.forward(client, None, QUERY.to_wire(), tcp=False)
+    assert "has a reachable daemon" in provoked(Code.GATEWAY_DNS_FAILED, relay.problems())
+    is_connected.return_value = True
+    await relay.forward(client, None, QUERY.to_wire(), tcp=False)
+    assert not relay.problems()
+
+
+async def test_a_gateway_says_that_its_servers_do_not_answer() -> None:
+    core = MagicMock()
+    core.runner.node.hosts.me = ME
+    upstream = Mock(forward=AsyncMock(return_value=REPLY), servers=lambda: ["192.0.2.53"], is_silent=False)
+    gateway = gateway_dns.GatewayDns(core, Mock(to_internet={"": [ME]}), upstream, Mock())
+    query = gateway_dns.Query(QUERY.to_wire(), tcp=False)
+    assert await gateway._serve(query) == REPLY
+    upstream.is_silent = True
+    with pytest.raises(UserError, match=r"\(192.0.2.53\) do not answer"):
+        await gateway._serve(query)
