@@ -16,7 +16,7 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, REFUSE, LaunchOptions
+from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, LaunchOptions
 from tulle.errors import UserError
 from tulle.events import Save
 from tulle.features.kubernetes import (
@@ -32,6 +32,7 @@ from tulle.features.kubernetes.client import FIRST_PAUSE, MAX_PAUSE, NODES, ApiE
 from tulle.features.kubernetes.leftovers import FLANNEL
 from tulle.features.kubernetes.nodes import may_bootstrap, peer_addresses
 from tulle.features.kubernetes.pod_range import requested_range
+from tulle.features.membership.inherited_options import REFUSES_WEAVE_NET
 from tulle.host.netlink import interfaces, route_conflicts
 from tulle.host.state.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.state.store import Record, Store
@@ -73,8 +74,6 @@ async def prepare_launch(
     peers = stored.read(records, stored.PEERS, list[str]) or []
     if (ring := restore(records, UNKNOWN_PEER).ring) is not None:
         options = replace(options, ipalloc_range=_range_of(ring))
-    if stored.read(records, stored.REFUSES_WEAVE_NET, bool) and "weave_net_peers" not in options.given:
-        options = replace(options, weave_net_peers=REFUSE)
     return replace(
         options,
         peers=tuple(dict.fromkeys([*options.peers, *peers])),
@@ -127,8 +126,8 @@ async def _read_cluster(
     if known_password is None and await _is_new_cluster(client, options):
         await password.prepare_for_new_cluster(client)
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
-    if known_password is None:
-        changes.append(stored.record(stored.REFUSES_WEAVE_NET, not await _has_other_peers(client, options)))
+    if known_password is None and not await _has_other_peers(client, options):  # no migration needs it
+        changes.append(Save(*REFUSES_WEAVE_NET))
     has_ring = restore(records, UNKNOWN_PEER).ring is not None
     if has_ring and stored.read(records, stored.PEERS, list[str]) is not None:
         return options, changes

@@ -7,8 +7,8 @@ If it has peers, but none tells it the limits of published ports, its record is 
 opens no published ports until a neighbour tells it (``late_inheritance``), or the user gives it
 ``--published-addresses``.
 
-A host without the record was upgraded from 0.15, or is a Kubernetes node. It keeps the values of
-``LaunchOptions``, which a peer also means if it announces none.
+A host without the record was upgraded from 0.15, or is a Kubernetes node that replaces Weave Net. It keeps
+the values of ``LaunchOptions``, which a peer also means if it announces none.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 NEW_CLUSTER = {"container_ipv6": ON_REQUEST, "weave_net_peers": REFUSE}
 _KIND, _KEY = "daemon", "inherited-options"
 REFUSES_WEAVE_NET = Record(_KIND, _KEY, msgspec.json.encode({"weave_net_peers": REFUSE}))
-"""For a new cluster on an upgraded host, whose containers keep their IPv6."""
+"""For a new Kubernetes node, and a new cluster on an upgraded host. Their containers keep their IPv6."""
 _PROVISIONAL = "provisional"
 KNOWS_LIMITS = "knows_port_limits"
 """In the handshake's options: "true" or "false". A host with 0.15 sends neither this key nor its limits."""
@@ -96,7 +96,9 @@ def has_inherited(records: Sequence[Record]) -> bool:
 def with_inherited(options: LaunchOptions, records: Sequence[Record]) -> LaunchOptions:
     """The options with the stored values for those that the user has not given."""
     stored = _decoded(next(saved_values(records, _KIND, _KEY), b"{}"))
-    missing = {field: value for field, value in stored.items() if field not in options.given}
+    # The substitute for a damaged record must not take IPv6 from pods.
+    fixed = options.given | {"container_ipv6"} if options.kubernetes else options.given
+    missing = {field: value for field, value in stored.items() if field not in fixed}
     awaits = what_is_missing(records) is not None and "published_addresses" not in options.given
     return replace(options, awaits_port_limits=awaits, **missing)  # type: ignore[arg-type]
 

@@ -189,3 +189,11 @@ async def test_a_new_cluster_does_not_wait_for_a_host_that_it_was_founded_withou
     for seeds in ("me", "me waiting absent", "waiting absent"):
         assert await connected_later("down", "waiting", seeds=seeds) == ("waits", NEW)
     assert await connected_later("down", "waiting", has_token=True, seeds="me waiting") == ("waits", NEW)
+
+
+def test_a_kubernetes_node_takes_no_ipv6_default_from_its_record() -> None:
+    record = Record(
+        "daemon", "inherited-options", b'{"container_ipv6":"on-request","weave_net_peers":"refuse"}'
+    )
+    options = with_inherited(LaunchOptions(kubernetes=True), [record])
+    assert (options.ipv6_by_default, options.weave_net_peers) == (True, "refuse")
