@@ -33,6 +33,9 @@ def test_from_the_package_to_a_ping_by_name(
         assert f"{manual}/index.md" in one.sh("zcat /usr/share/man/man1/tulle.1.gz").stdout
         connect_containers(one, two)
         assert one.sh("weave dns-lookup web").stdout == one.sh("tulle dns lookup web").stdout != ""
+        script = r"printf '#!/bin/sh\nSCRIPT_VERSION=2.8.1\necho Weave Net $1\n' >/usr/bin/weave"
+        said = one.sh(f"{script} && chmod +x /usr/bin/weave && /usr/sbin/weave version && rm /usr/bin/weave")
+        assert said.stdout.strip() == "Weave Net version"
         stack = one.sh("grep -F '[stack]' /proc/$(systemctl show --value --property=MainPID tulle)/maps")
         assert stack.stdout.split()[1] == "rw-p"
 
