@@ -1,5 +1,7 @@
 """The runner of CI's steps, and the list of the gate."""
 
+import ast
+import runpy
 import shutil
 import subprocess
 from pathlib import Path
@@ -73,6 +75,18 @@ def test_the_gate_lists_only_tests_that_exist() -> None:
 
 
 @pytest.mark.slow
+def test_the_guests_of_other_kernels_give_each_test_its_arguments() -> None:
+    """They call tests without pytest, and only at night."""
+    script = runpy.run_path(str(ROOT / "scripts/test-kernels"))
+    for test in {test for part in (script["AREAS"], *script["PARTS"].values()) for test in part.values()}:
+        module, _, call = test.partition("@")[0].partition(":")
+        name, *parameters = call.split("/")
+        directory = ROOT / ("tests" if "." in module else "tests/systems/kubernetes")
+        source = ast.parse((directory / f"{module.replace('.', '/')}.py").read_text())
+        (function,) = (node for node in source.body if getattr(node, "name", "") == name)
+        assert len(function.args.args) - len(function.args.defaults) == 1 + len(parameters), test
+
+
 def test_the_previous_release_unpacks_nothing_into_this_checkout(tmp_path: Path) -> None:
     """Unpacked tools have absolute paths, which would point into its deleted clone."""
     marker = Path("build") / tmp_path.name

@@ -6,6 +6,8 @@ Debian's kernels have it, so this also runs in a guest of scripts/test-kernels.
 import asyncio
 from ipaddress import IPv4Network
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import pytest
 
@@ -16,10 +18,17 @@ from tulle.host.firewall.gwbridge_isolation import GwbridgeIsolation, removal_wa
 
 
 @pytest.mark.parametrize("br_netfilter", ["0", "1"])
-@pytest.mark.parametrize("loaded_from", ["a saved ruleset", "the systemd unit"])
-def test_only_dnat_connects_its_containers(
-    lab: Lab, br_netfilter: str, loaded_from: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("loaded_from", ["saved-ruleset", "systemd-unit"])
+def test_only_dnat_connects_its_containers(lab: Lab, br_netfilter: str, loaded_from: str) -> None:
+    # No fixtures, because scripts/test-kernels runs a test without pytest.
+    with (
+        TemporaryDirectory() as root,
+        patch.object(gwbridge_isolation, "BOOT_RULES", BootRules("rules.service", "the bridge", Path(root))),
+    ):
+        check_isolation(lab, br_netfilter, loaded_from, Path(root))
+
+
+def check_isolation(lab: Lab, br_netfilter: str, loaded_from: str, root: Path) -> None:
     def plug(bridge: str, prefix: str) -> Container:
         host.ip(f"link add {bridge} up type bridge", f"address add {prefix}.1/24 dev {bridge}")
         for number in (3, 2):
@@ -32,10 +41,9 @@ def test_only_dnat_connects_its_containers(
     def pings(client: Container, address: str, seconds: int = 20) -> bool:
         return not client.run("ping", "-c1", f"-w{seconds}", address, check=False).returncode
 
-    units = tmp_path / "etc/systemd/system"
-    for directory in (units, tmp_path / "run/systemd/system"):
+    units = root / "etc/systemd/system"
+    for directory in (units, root / "run/systemd/system"):
         directory.mkdir(parents=True)
-    monkeypatch.setattr(gwbridge_isolation, "BOOT_RULES", BootRules("rules.service", "the bridge", tmp_path))
     host = lab.host()
     if machine.is_guest():
         host.run("modprobe", "br_netfilter", check=False)  # it may be built in, or missing
@@ -47,7 +55,7 @@ def test_only_dnat_connects_its_containers(
     isolation = GwbridgeIsolation()
     host.inside(lambda: asyncio.run(isolation.set(IPv4Network("172.16.212.0/24"))))
     assert not host.inside(removal_warning)
-    if loaded_from == "a saved ruleset":
+    if loaded_from == "saved-ruleset":
         host.nft("flush ruleset\n" + host.run("nft", "list", "ruleset").stdout)
         assert not host.inside(lambda: asyncio.run(isolation.differences(complete=True)))
     else:  # a boot without tulle
@@ -56,8 +64,8 @@ def test_only_dnat_connects_its_containers(
         lines = (units / "multi-user.target.wants/rules.service").read_text().splitlines()
         unit = dict(line.split("=", 1) for line in lines if "=" in line)
         assert not {"%", "\\"} & set(unit["StandardInputText"]), "systemd would replace these"
-        (tmp_path / "input").write_text(unit["StandardInputText"])  # systemd passes a file, not a pipe
-        host.run("sh", "-c", f"{unit['ExecStart']} <{tmp_path}/input")
+        (root / "input").write_text(unit["StandardInputText"])  # systemd passes a file, not a pipe
+        host.run("sh", "-c", f"{unit['ExecStart']} <{root}/input")
 
     assert not pings(task, "172.16.212.3", 1)
     assert pings(task, "192.0.2.1")
