@@ -1,6 +1,9 @@
 """A Compose service with local data runs on one host, and an empty copy never locks out the real one."""
 
+import signal
 import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -21,6 +24,7 @@ from shop_services import (
 from e2e.releases import PREVIOUS_RELEASE
 from lab import Lab, wait_until
 from lab.engines import Engine, engines, joined_engines
+from lab.wait import freeze
 from testlib.advice import followed
 from testlib.health import assert_healthy
 from testlib.problem_codes import provoked
@@ -67,6 +71,33 @@ def test_what_is_meant_to_run_on_several_hosts_starts(joined: list[Engine], tmp_
     assert owners(second, "many") == [first.host.short]
     assert try_service(second, "many", "db", *directory, "--hostname=db2").returncode == 0
     wait_owners(joined, "many", first, second)
+
+
+def test_a_busy_daemon_refuses_a_second_copy_with_a_hostname(joined: list[Engine]) -> None:
+    """The host name is part of the claim, and this start comes before the daemon's first inspection."""
+    first, second = joined
+    create_network("busy", first, second)
+    start_db(first, "busy", "--hostname=db")
+    wait_owners(joined, "busy", first)
+    daemon = second.host.process
+    assert daemon is not None
+
+    def is_starting() -> bool:
+        """Docker blocks ``inspect`` while it waits for the driver."""
+        try:
+            second.docker("inspect", "busy-db-1", check=False, timeout=3)
+        except subprocess.TimeoutExpired:
+            return True
+        return False
+
+    with ThreadPoolExecutor() as thread:
+        freeze(daemon)
+        try:
+            started = thread.submit(try_db, second, "busy", "--hostname=db")
+            wait_until(is_starting, what="the container is starting")
+        finally:
+            daemon.send_signal(signal.SIGCONT)
+    assert REFUSED in started.result().stderr
 
 
 def test_a_move_needs_no_owner_and_cuts_off_its_copy(lab: Lab) -> None:

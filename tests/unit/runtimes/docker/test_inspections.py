@@ -134,6 +134,7 @@ async def test_a_container_that_starts_before_its_first_inspection_has_its_older
     engine.containers_called.return_value = [msgspec.convert(listed, Summary)]
     engine.find_volume.return_value = Volume("local", str(tmp_path))
     engine.get.return_value.config = None  # the image has no labels
-    container = await DockerInventory(engine, Inventory(Endpoints()), AsyncMock()).describe_starting("db")
+    writer = DockerInventory(engine, Inventory(Endpoints()), AsyncMock())
+    container = await writer.describe_starting("db", str(tmp_path))
     assert container.data
     assert container.has_older_data

@@ -97,6 +97,7 @@ class Plugin:
         read a container again. ``is_connected``: whether the engine's event stream is open."""
         self._engine = engine
         self._is_leaving = is_leaving
+        self._start_check = start_check
         self._options = options
         name, keep = options.plugin_name, store.node.keep
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
@@ -242,6 +243,7 @@ class Plugin:
         self._requester.engine_info = info = await self._engine.info()
         self._driver.finisher.hosts_files.set_engine(info)
         self._driver.finisher.naming.set_engine(info)
+        self._start_check.set_engine(info)
         if self._isolated is not None:
             self._isolated.publisher.engine_info = info
 

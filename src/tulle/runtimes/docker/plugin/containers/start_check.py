@@ -18,7 +18,7 @@ import msgspec
 from tulle.core.containers.inventory import ContainerInfo, Inventory, Runtime
 from tulle.errors import UserError
 from tulle.networks.endpoints import Change
-from tulle.runtimes.docker.client import DockerClient
+from tulle.runtimes.docker.client import DockerClient, Info
 from tulle.runtimes.docker.plugin.addresses.requester import BOOT_TIMEOUT, TIMEOUT
 from tulle.runtimes.docker.plugin.protocol.plugin_messages import EndpointReference
 
@@ -39,17 +39,21 @@ class StartCheck:
         self,
         engine: DockerClient,
         inventory: Inventory,
-        describe: Callable[[str], Awaitable[ContainerInfo | None]],
+        describe: Callable[[str, str], Awaitable[ContainerInfo | None]],
         refusal: Callable[[ContainerInfo], str],
         is_connected: Callable[[], bool],
     ) -> None:
-        """``describe`` reads a starting container by its name. ``refusal``: why a container must not start,
-        or "". ``is_connected``: whether the engine's events are being received."""
+        """``describe`` reads a starting container by its name and Docker's data root. ``refusal``: why a
+        container must not start, or "". ``is_connected``: whether the engine's events are being received."""
         self._engine, self._inventory, self._describe = engine, inventory, describe
         self._refusal, self._is_connected = refusal, is_connected
+        self._data_root = ""
         self._unconnected = {container.id for container in inventory}
         """The IDs of the containers that may be starting. ``check`` drops those that have endpoints."""
         inventory.listeners.append(self._container_changed)
+
+    def set_engine(self, info: Info) -> None:
+        self._data_root = info.docker_root_dir
 
     def _container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         if after is not None:
@@ -89,5 +93,5 @@ class StartCheck:
         network = await self._engine.get(f"/networks/{request.network_id}", _Network)
         for endpoint in (network.endpoints or {}).values():
             if endpoint.ident == request.endpoint_id:
-                return await self._describe(endpoint.container_name)
+                return await self._describe(endpoint.container_name, self._data_root)
         return None
