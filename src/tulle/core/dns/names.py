@@ -53,7 +53,7 @@ def learn_from_others(node: Node, others_named: bool) -> None:
 
 
 def start_sync_timeout(runner: NodeRunner) -> None:
-    """The daemon has dialled the other hosts, and begins to answer queries."""
+    """The daemon is dialling the other hosts, and begins to answer queries."""
     if runner.node.names is not None and runner.node.names.learning is not None:
         runner.node.names.learning.extend_sync(now())
         runner.pump()

@@ -66,6 +66,8 @@ class Links:
         self._closing: set[_Link] = set()  # have sent their final message, and are reset after CLOSE_DELAY
         self._any_lost = asyncio.Event()  # wakes ``closed`` when a connection has ended
         self._dials: set[asyncio.Task[None]] = set()
+        self._may_dial = asyncio.Event()
+        self._may_dial.set()
         self._server: asyncio.Server | None = None
 
     async def listen(self, host: str, port: int) -> None:
@@ -107,8 +109,17 @@ class Links:
         self._dials.add(task)
         task.add_done_callback(self._dials.discard)
 
+    def pause_dials(self, max_seconds: float) -> None:
+        """Delay new dials until ``resume_dials``, but at most for this time."""
+        self._may_dial.clear()
+        asyncio.get_running_loop().call_later(max_seconds, self.resume_dials)
+
+    def resume_dials(self) -> None:
+        self._may_dial.set()
+
     async def _dial(self, target: Address) -> None:
         loop = asyncio.get_running_loop()
+        await self._may_dial.wait()
         try:
             async with asyncio.timeout(DIAL_TIMEOUT):
                 sock = await _connect(target)

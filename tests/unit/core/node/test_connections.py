@@ -94,6 +94,21 @@ async def test_bytes_pass_in_both_directions(couple: Couple) -> None:
     couple.here.links.writable(LinkId(999))
 
 
+async def test_paused_dials_wait_until_they_are_resumed(couple: Couple) -> None:
+    couple.here.links.pause_dials(3600)
+    connecting = asyncio.create_task(couple.connect())
+    await asyncio.sleep(0.05)
+    assert not couple.there.accepted
+    couple.here.links.resume_dials()
+    await connecting
+
+
+async def test_a_pause_of_the_dials_ends_by_itself(couple: Couple) -> None:
+    couple.here.links.pause_dials(0.01)
+    await couple.connect()
+    assert not couple.here.failed
+
+
 async def test_other_ends_send_segments_that_fit_every_path(couple: Couple) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(couple.address) as client:
         couple.here.links.dial(server.getsockname())
