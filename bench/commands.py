@@ -8,6 +8,7 @@ import statistics
 import subprocess
 import time
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -41,6 +42,7 @@ LISTINGS = {
     "ps": "/ps",
 }
 """Each with its main HTTP route."""
+_CONCURRENT_STARTS = 4
 _NEXT_FRAME = "new Promise(done => requestAnimationFrame(() => setTimeout(done)))"
 rivals = docker_version
 
@@ -72,10 +74,14 @@ def _measure_cluster(size: int) -> list[dict[str, Any]]:
 
 def _start_containers(engine: Engine, numbers: range) -> None:
     """Every tenth publishes a port."""
-    for number in numbers:
+
+    def start(number: int) -> None:
         labels = [f"--label=tulle.allow={rule}" for rule in population.rules_of(engine.host, number)]
         labels += [] if number % 10 else [f"--label=tulle.publish={8000 + number}:80"]
         engine.run(name_of(engine.host, number), options=["--network", "tulle", *labels])
+
+    with ThreadPoolExecutor(_CONCURRENT_STARTS) as pool:
+        list(pool.map(start, numbers))
 
 
 def _time_commands(engine: Engine, remote: Host) -> dict[str, Any]:
@@ -121,9 +127,10 @@ def _time_restarts(engine: Engine, remote: Host, hosts: int, containers: int) ->
     host, restarts, pictures = engine.host, [], []
     with Browser(["nsenter", f"--net={host.path}"]) as browser:
         for _ in range(RESTARTS):
-            pictures.append(_map_seconds(host, browser, hosts * containers))
+            population.wait_calm()  # for the map, all hosts still measure their traffic and report it
             restarts.append(restart_seconds(engine, name_of(host, 1), name_of(remote, 1)))
             population.settle(host, hosts, containers)
+            pictures.append(_map_seconds(host, browser, hosts * containers))
     return {
         "map_s": round(statistics.median(pictures), 2),
         "restart_s": round(statistics.median(restarts), 2),

@@ -5,18 +5,18 @@ import time
 from pathlib import Path
 
 MAX_CORES = 0.15
-_SECONDS, _ATTEMPTS = 3, 10
 
 
-def is_idle(max_cores: float = MAX_CORES) -> bool:
-    """It tries again, because the kernel takes some seconds to remove the namespaces of a lab."""
-    return any(_busy_cores() <= max_cores for _ in range(_ATTEMPTS))
+def is_idle(max_cores: float = MAX_CORES, seconds: float = 3, attempts: int = 20) -> bool:
+    """Whether the load is low for ``seconds``. It retries, because the kernel takes some time to remove the
+    namespaces of a lab."""
+    return any(_busy_cores(seconds) <= max_cores for _ in range(attempts))
 
 
-def _busy_cores() -> float:
+def _busy_cores(seconds: float) -> float:
     before = _busy_seconds()
-    time.sleep(_SECONDS)
-    return (_busy_seconds() - before) / _SECONDS
+    time.sleep(seconds)
+    return (_busy_seconds() - before) / seconds
 
 
 def _busy_seconds() -> float:

@@ -65,8 +65,7 @@ def _time_commands(first: Debian, second: Debian, package: str, hosts: int, coun
 
 def _attach(machine: Debian, numbers: range) -> None:
     machine.sh("\n".join(f"ip netns add c{number}" for number in numbers))
-    for number in numbers:
-        population.attach(machine.host, number, f"netns:c{number}")
+    population.attach(machine.host, {number: f"netns:c{number}" for number in numbers})
 
 
 def _seconds(machine: Debian, command: str) -> float:

@@ -4,7 +4,7 @@ These hosts have real daemons, but no engine: their containers are network names
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any
@@ -16,9 +16,11 @@ from lab import Host, Lab, wait_until
 HOSTS = effort((2, 20), (3,))
 CONTAINERS = effort((3, 30), (2, 5))
 """On each host: as many as a small Compose project has, and ten times as many."""
-_CALM_CORES = 0.5
+_CALM_CORES = 0.75
 """The CPU load below which the daemons have finished the gossip and the rules that follow a change."""
+_CALM_SECONDS, _CALM_ATTEMPTS = 1, 10
 _CONCURRENT_HOSTS = 6
+_CONCURRENT_ATTACHES = 15
 
 
 def name_of(host: Host, number: int) -> str:
@@ -51,15 +53,22 @@ def add_hosts(lab: Lab, first: Host, count: int) -> list[Host]:
     return hosts
 
 
-def attach(host: Host, number: int, reference: str) -> None:
-    rules = {"allow": allow} if (allow := rules_of(host, number)) else {}
-    request(host, "POST", "/attach", {"container": reference, "hostname": name_of(host, number)} | rules)
+def attach(host: Host, references: Mapping[int, str]) -> None:
+    """Attach these containers, by number. All hosts process each gossip message, and concurrent attaches of
+    one host share their messages."""
+
+    def attach_one(number: int) -> None:
+        body = {"container": references[number], "hostname": name_of(host, number)}
+        rules = {"allow": allow} if (allow := rules_of(host, number)) else {}
+        request(host, "POST", "/attach", body | rules)
+
+    with ThreadPoolExecutor(_CONCURRENT_ATTACHES) as pool:
+        list(pool.map(attach_one, references))
 
 
 def add_containers(hosts: Sequence[Host], numbers: range) -> None:
     def fill(host: Host) -> None:
-        for number in numbers:
-            attach(host, number, host.container(str(number)).reference)
+        attach(host, {number: host.container(str(number)).reference for number in numbers})
 
     with ThreadPoolExecutor(_CONCURRENT_HOSTS) as pool:
         list(pool.map(fill, hosts))
@@ -77,10 +86,12 @@ def wait_complete(observer: Host, hosts: int, containers: int) -> None:
     wait_until(is_complete, 40, f"{hosts} hosts with {containers} containers each", interval=0.5)
 
 
+def wait_calm() -> None:
+    """Wait briefly for the CPU load to fall. Daemons that stay busy are part of the result."""
+    if not SMOKE and not is_idle(_CALM_CORES, _CALM_SECONDS, _CALM_ATTEMPTS):
+        print("bench: the daemons stay busy", flush=True)
+
+
 def settle(observer: Host, hosts: int, containers: int) -> None:
-    """Like ``wait_complete``, and then wait for calm. Daemons that stay busy are part of the result."""
     wait_complete(observer, hosts, containers)
-    if not SMOKE and not is_idle(_CALM_CORES):
-        print(
-            f"bench: the daemons stay busy among {hosts} hosts with {containers} containers each", flush=True
-        )
+    wait_calm()
