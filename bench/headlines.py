@@ -21,7 +21,7 @@ def with_headlines(readme: str, entries: Entries) -> str:
         raise SystemExit(f"bench: README.md lacks the markers {BEGIN} and {END}; add both")
     before, after = readme[: readme.index(BEGIN)], readme[readme.index(END) :]
     measured = figures(entries)
-    topics = _one_host, _between_hosts, _through_the_host, _other_costs, _fallback
+    topics = _one_host, _between_hosts, _through_the_host, _localhost, _compose, _fallback
     texts = (" ".join(topic(measured)) for topic in topics)
     items = [
         textwrap.fill(f"- {text}", WIDTH, subsequent_indent="  ", break_on_hyphens=False)
@@ -34,7 +34,8 @@ def with_headlines(readme: str, entries: Entries) -> str:
 def _one_host(measured: Figures) -> Iterator[str]:
     if applications := measured.get("applications"):
         redis, opening = (_compared(applications["bridge"][name]) for name in ("redis", "nginx_connections"))
-        yield f"**On one host**, Redis is {redis} on Docker's bridge. New connections are {opening} there."
+        yield f"**On one host**, Redis is {redis} on Docker's bridge."
+        yield f"New connections are {opening} on the bridge."
 
 
 def _between_hosts(measured: Figures) -> Iterator[str]:
@@ -63,15 +64,18 @@ def _through_the_host(measured: Figures) -> Iterator[str]:
         yield f"Peak throughput is up to {100 * (1 - ratio):.0f} % lower, at {megabytes * 8e-3:.0f} Gbit/s."
 
 
-def _other_costs(measured: Figures) -> Iterator[str]:
+def _localhost(measured: Figures) -> Iterator[str]:
     if host := measured.get("one_host"):
         added = added_microseconds(host["loopback"]["round_trips"]).median
         loss = 100 * (1 - host["loopback"]["stream"]["ratio"].median)
-        yield f"**All localhost traffic** costs {added:.0f} µs more per request,"
-        yield f"and loses {loss:.0f} % of its peak throughput, because it passes tulle's nftables chains too."
+        yield f"**The host's localhost traffic** costs {added:.0f} µs more per request,"
+        yield f"and loses {loss:.0f} % of its peak throughput, because it passes tulle's nftables chains."
+
+
+def _compose(measured: Figures) -> Iterator[str]:
     if projects := measured.get("compose", {}).get("projects"):
         worst = max(each[host]["up"]["ratio"].median for each in projects for host in ("creating", "joining"))
-        yield f"`docker compose up` takes about {100 * (worst - 1):.0f} % longer."
+        yield f"**`docker compose up`** takes about {100 * (worst - 1):.0f} % longer."
 
 
 def _fallback(measured: Figures) -> Iterator[str]:

@@ -50,7 +50,7 @@ def test_a_part_without_a_result_is_marked(part: str) -> None:
     assert f"`{part}`" not in recorded
     assert f"`{part}`" in unrecorded
     assert not re.search(r"\| +\|", text)
-    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (3, 4, 5)
+    assert with_headlines(f"{BEGIN}\n{END}", entries).count("\n- ") in (4, 5, 6)
 
 
 @pytest.mark.parametrize("part", PARTS)
