@@ -34,8 +34,10 @@ OWN = (
 STAND_INS = {
     "apt install": "ls",
     "scp": "true",
+    "mkdir": "true",
+    "cd": "true",
 }
-"""What begins with these needs a whole system, or SSH. `ls` fails if the package is not there."""
+"""What begins with these needs a whole system, SSH or a home. `ls` fails if the package is not there."""
 IMAGES = {"nginx": 80, "alpine": 80, "postgres:17": 5432, "adminer": 8080}
 """With the port on which the stand-in listens."""
 REFUSED = "tulle trace web db:22"
