@@ -138,7 +138,9 @@ def test_frames_leave_encrypted_or_not_at_all(lab: Lab) -> None:
 
         one.run("ip", "link", "delete", "tulle-wg")
         speak(here, addresses[0], marker)
-        wait_until(lambda: all(here.pings(address) for address in addresses), what="a device that is back")
+        wait_until(lambda: one.run("ip", "link", "show", "tulle-wg"), what="a device that is back")
+        wait_until(lambda: transports(one) == {"wireguard"})
+        wait_until(lambda: all(here.pings(address) for address in addresses), what="pings through it")
 
         one.kill()
         one.ip(f"route add default via {two.address}", "route flush table 6784")
