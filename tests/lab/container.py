@@ -136,6 +136,11 @@ class PingStream:
         sent, answered = count_replies(self._log.read_text())
         return sent - answered
 
+    def describe_losses(self) -> str:
+        """For a failure's message: when the unanswered pings were sent, counted in pings from the start."""
+        answered = set(map(int, _ANSWER.findall(self._log.read_text())))
+        return f"of {max(answered)} pings, these were lost: {sorted({*range(1, max(answered))} - answered)}"
+
     def stop(self) -> "tuple[int, int]":
         """How many were sent, and how many of them were answered.
 

@@ -121,7 +121,7 @@ def losing_no_ping(client: Namespace, address: object, lab: Lab) -> Iterator[Non
     stream = PingStream(client, address, lab.directory / "pings")
     yield
     sent, answered = stream.stop()
-    assert answered == sent
+    assert answered == sent, stream.describe_losses()
 
 
 def wait_healthy(host: Host) -> None:
