@@ -13,11 +13,17 @@ def previous_hosts(lab: Lab, count: int) -> list[ReleasedHost]:
     return [released_host(lab, PREVIOUS_RELEASE) for _ in range(count)]
 
 
+def previous_engine(lab: Lab) -> Engine:
+    """Neither its engine nor its daemon has started."""
+    engine = Engine(lab, kind=_ReleasedEngineHost)
+    unpack_release(engine.host, PREVIOUS_RELEASE)
+    return engine
+
+
 def previous_engines(lab: Lab, count: int) -> list[Engine]:
     """Like ``joined_engines``."""
-    engines = [Engine(lab, kind=_ReleasedEngineHost) for _ in range(count)]
+    engines = [previous_engine(lab) for _ in range(count)]
     for engine in engines:
-        unpack_release(engine.host, PREVIOUS_RELEASE)
         engine.start()
     lab.form_cluster([engine.host for engine in engines])
     for engine in engines:

@@ -1,6 +1,7 @@
 """A Docker host with what a small Compose project creates, on a tulle network or on a bridge."""
 
 from bench.load import PORT
+from bench.previous import previous_engine
 from bench.swarm import DockerContainer
 from lab.engines import Engine
 from lab.lab import Lab
@@ -15,8 +16,8 @@ class Project:
     The host begins without ``br_netfilter``, like a stock Debian.
     """
 
-    def __init__(self, lab: Lab, driver: str) -> None:
-        self._engine = engine = Engine(lab)
+    def __init__(self, lab: Lab, driver: str, is_previous_release: bool = False) -> None:
+        self._engine = engine = previous_engine(lab) if is_previous_release else Engine(lab)
         self.host = engine.host
         self.host.run("sysctl", "-qw", *(f"{setting}=0" for setting in _BRIDGE_FILTERS))
         engine.start()

@@ -9,6 +9,7 @@ from bench.wire import WAN
 from tulle.sim.promises import FAILOVER, WAN_FAILOVER
 
 AGAINST_PREVIOUS = {
+    "one_host": ("previous_egress", "previous_ports", "previous_loopback"),
     "published": ("previous",),
     "host_traffic": ("previous_containers", "previous_forwarding"),
 }
