@@ -8,15 +8,35 @@ from typing import Any
 import pytest
 
 from lab import Lab, wait_until
-from lab.engines import Engine
+from lab.engines import Engine, EngineHost
 from lab.namespace import run
 from lab.saved_firewall import assert_loads_at_boot
 from testlib.boxes import Box, exchange, start
+from tulle.runtimes.docker.client import TIMEOUT
 from tulle.runtimes.docker.plugin.containers.gwbridge import JOIN_TIME, LABEL
 
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 OPTION = "com.docker.network.bridge."
 GATEWAY = "172.16.212.1"
+SLOW_IPTABLES = f"""#!/bin/sh
+case "$*" in *docker_gwbridge*) mkdir "$0.delayed" 2>/dev/null && sleep {TIMEOUT + 3} ;; esac
+PATH=${{PATH#*:}} exec iptables "$@"
+"""
+
+
+class OverloadedHost(EngineHost):
+    """Docker's first rule for the bridge takes longer than a small request may."""
+
+    def create(self) -> None:
+        super().create()
+        self.iptables = self.directory / "slow" / "iptables"
+        self.iptables.parent.mkdir()
+        self.iptables.write_text(SLOW_IPTABLES)
+        self.iptables.chmod(0o755)
+
+    def environment(self) -> dict[str, str]:
+        kept = super().environment()
+        return kept | {"PATH": f"{self.directory / 'slow'}:{kept['PATH']}"}
 
 
 def stock_engine(lab: Lab) -> Engine:
@@ -179,6 +199,16 @@ def test_the_bridge_is_not_replaced_while_docker_is_about_to_use_it(lab: Lab) ->
         former = gwbridge(engine)["Id"]
         engine.run("user", options=["--network", "docker_gwbridge"])
     assert gwbridge(engine)["Id"] == former
+
+
+def test_the_first_container_with_ports_waits_for_a_slow_creation_of_the_bridge(lab: Lab) -> None:
+    engine = Engine(lab, kind=OverloadedHost)
+    engine.start()
+    launch(engine)
+    box = start(engine, "tulle", "-p", "80")
+    assert engine.host.iptables.with_suffix(".delayed").exists()
+    assert has_rules(engine)
+    wait_until(lambda: box.sees(engine.host))
 
 
 def test_the_bridge_of_an_administrator_gets_no_rules(lab: Lab) -> None:
