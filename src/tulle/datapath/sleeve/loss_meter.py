@@ -66,7 +66,9 @@ class LossMeter:
         sent, arrived = expected - self._expected, received - self._received
         is_out_of_order = sent < 0 or arrived < 0
         if is_out_of_order or self._reports_to_skip:
-            if arrived and self._reports_to_skip:
+            if excused != self._excused:  # the other end's counters may not show those probes yet
+                self.skip_outage()
+            elif arrived and self._reports_to_skip:
                 self._reports_to_skip -= 1
             self._start_sample(received, expected, excused, now)
             return False

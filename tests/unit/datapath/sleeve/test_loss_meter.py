@@ -89,6 +89,22 @@ def test_oversized_probes_are_no_loss_if_the_peer_counts_them_later() -> None:
     assert meter.loss == 0
 
 
+@pytest.mark.parametrize("oversized", [0, 1])
+def test_the_mtu_search_of_a_new_path_is_no_loss(oversized: int) -> None:
+    """Its last probe leaves after the peer has read its counters, and is then answered or too large."""
+    meter = LossMeter(0)
+    meter.skip_outage()
+    meter.report(received=2, expected=2, excused=0, now=0.1)
+    meter.report(received=4, expected=4, excused=1, now=0.2)
+    losses = set()
+    for second in range(1, 30):
+        meter.report(
+            received=4 + 3 * second, expected=4 + 3 * second + oversized, excused=oversized, now=second
+        )
+        losses.add(meter.loss)
+    assert losses == {None, 0}
+
+
 def test_counters_that_go_back_restart_the_measurement() -> None:
     path = Path()
     path.send(0.0, 2)
