@@ -13,7 +13,7 @@ from lab.namespace import run
 from lab.released import released_source
 from systems.install.rpm_host import rpm_version, switch_to_rpm
 from systems.install.two_hosts import Pings, connect_containers
-from systems.install.wheels import dependencies, make_version, released_wheel
+from systems.install.wheels import dependencies, install_python, make_version, released_wheel
 from systems.release.build import documented_steps, released_package
 from tulle import __version__
 from tulle.deploy.package import convert, read
@@ -55,7 +55,8 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
     by_pip = RebootableDebian(lab, "bookworm", packages=["python3-venv", "libbpf1"], files=NO_WATCHDOG)
     machines = by_apt, by_pip
     before = [kernel_objects(machine) for machine in machines]
-    by_pip.put(dependencies("bookworm", tmp_path))
+    dependencies(tmp_path, "typing-extensions", python="3.11")  # Debian 12's, for the previous release
+    by_pip.put(dependencies(tmp_path))
     by_apt.sh(f"dpkg --install {by_apt.put(old_package)}; tulle init --container-ipv6 on-request")
     by_pip.sh(f"python3 -m venv /opt/tulle; {PIP} {by_pip.put(old_wheel)}")
     by_pip.sh("ln -s /opt/tulle/bin/tulle /usr/local/bin/")
@@ -66,7 +67,12 @@ def test_the_package_and_the_wheel_upgrade_reboot_downgrade_and_uninstall(
     by_apt.sh(f"tulle host upgrade {by_apt.put(debian_packages[1])}")
     assert by_apt.sh(DAEMON).stdout != daemon
     wait_healthy(*machines)
-    by_pip.sh(f"{PIP} {by_pip.put(new_wheel)}")  # without `tulle up`, so the old release's units stay
+    upgrade = f"{PIP} {by_pip.put(new_wheel)}"
+    assert "requires a different Python" in by_pip.sh(upgrade, check=False).stderr
+    assert running_version(by_pip) == PREVIOUS
+    install_python(by_pip)
+    # Without `tulle up`, so the old release's units stay.
+    by_pip.sh(f"rm -r /opt/tulle; python3 -m venv /opt/tulle; {upgrade}")
 
     for machine in machines:
         machine.sh("systemctl reboot", check=False)

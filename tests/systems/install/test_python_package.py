@@ -10,18 +10,18 @@ import pytest
 from lab import Lab
 from lab.debian import Debian
 from systems.install.two_hosts import Pings, connect_containers, documented
-from systems.install.wheels import dependencies, make_version
+from systems.install.wheels import dependencies, install_python, make_version
 from testlib.health import assert_healthy
 from tulle import __version__
 
-PACKAGES = ("python3-venv", "libbpf1", "pipx", "git")
+PACKAGES = ("libbpf1", "git")
 OFFLINE = """
 mkdir -p /etc/uv
 printf '[global]\\nno-index = true\\nfind-links = /mnt/packages\\n' >/etc/pip.conf
 printf 'no-index = true\\nfind-links = ["/mnt/packages"]\\n' >/etc/uv/uv.toml
-python3 -m venv /opt/get-uv
-/opt/get-uv/bin/pip install uv
-ln -s /opt/get-uv/bin/uv /usr/local/bin/
+python3 -m venv /opt/installers
+/opt/installers/bin/pip install pipx uv
+ln -s /opt/installers/bin/pipx /opt/installers/bin/uv /usr/local/bin/
 """
 INSTALL, COLLECT, WITHOUT_INTERNET = documented("Python package")
 (UNINSTALL,) = documented("Uninstall")
@@ -53,10 +53,11 @@ def test_from_the_package_to_a_ping_by_name(
     tmp_path: Path,
 ) -> None:
     """``ways``: for each machine how it is installed, how it is upgraded, and from what."""
-    packages = dependencies(suite, tmp_path)
+    packages = dependencies(tmp_path, "pipx", "uv")
     with Lab() as lab:
         machines = one, two = [Debian(lab, suite, packages=PACKAGES) for _ in ways]
         for machine in machines:
+            install_python(machine)
             machine.put(packages)
             machine.sh(OFFLINE)
 

@@ -5,11 +5,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-from lab.debian import REPOSITORY
+from lab.debian import REPOSITORY, Debian
 from lab.namespace import run
+from systems.release.build import NATIVE
 from tulle import __version__
 
-PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
+PYTHON = (REPOSITORY / ".python-version").read_text().strip()
 
 
 def make_version(place: Path, more: str) -> Path:
@@ -33,11 +34,20 @@ def pip(*words: str | Path) -> None:
     subprocess.run([sys.executable, "-m", "pip", "-q", "--disable-pip-version-check", *words], check=True)
 
 
-def dependencies(suite: str, place: Path) -> Path:
-    """What pip and uv would get from the internet."""
-    wanted = ["--dest", place / "packages", "--only-binary=:all:", "--python-version", PYTHON[suite]]
+def install_python(machine: Debian) -> None:
+    """Make ``python3`` the version that tulle needs, as on a newer distribution."""
+    python = Path(run([REPOSITORY / "scripts/conda-python", NATIVE], timeout=900).stdout.strip())
+    machine.sh(f"mv {machine.put(python)} /opt/python")
+    # Not a link: a virtual environment would look for the standard library beside it.
+    script = '#!/bin/sh\nexec /opt/python/bin/python3 "$@"'
+    machine.sh(f"echo '{script}' | install /dev/stdin /usr/local/bin/python3")
+
+
+def dependencies(place: Path, *more: str, python: str = PYTHON) -> Path:
+    """What pip and uv would get from the internet, with the packages ``more``."""
+    wanted = ["--dest", place / "packages", "--only-binary=:all:", "--python-version", python]
     pip("download", *wanted, "--no-deps", "-r", REPOSITORY / "requirements.lock")
-    pip("download", *wanted, "--no-deps", "pip", "setuptools", "wheel", "uv")
+    pip("download", *wanted, "pip", "setuptools", "wheel", *more)
     return place / "packages"
 
 

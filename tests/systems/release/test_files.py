@@ -21,12 +21,12 @@ pytestmark = pytest.mark.timeout(3600)
 IMAGE = f"{REGISTRY}/tulle:{__version__}"
 MODULES = "usr/lib/tulle/lib/python3/dist-packages"
 USE_LIBRARIES = """
-import ctypes, math, platform, sqlite3, ssl, zlib
+import _decimal, ctypes, platform, sqlite3, ssl, zlib
 import aiohttp._http_parser, msgspec, nacl.secret
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 ctypes.CDLL("libbpf.so.1")
 AESGCM(bytes(32)).encrypt(bytes(12), b"text", None)
-print(platform.machine(), math.hypot(3, 4))
+print(platform.machine(), *sqlite3.connect(":memory:").execute("SELECT 2 + 3").fetchone())
 """
 
 
@@ -107,7 +107,7 @@ def test_the_package_of_the_other_architecture_runs_in_emulation(
     run(["diff", "--recursive", "--exclude=package", *installed], timeout=300)
     emulator = [f"qemu-{MACHINES[FOREIGN]}", "-L", image_roots[FOREIGN]]
     python = [*emulator, image_roots[FOREIGN] / "usr/lib/tulle/bin/python3", "-P"]
-    assert run([*python, "-c", USE_LIBRARIES], timeout=300).stdout == f"{MACHINES[FOREIGN]} 5.0\n"
+    assert run([*python, "-c", USE_LIBRARIES], timeout=300).stdout == f"{MACHINES[FOREIGN]} 5\n"
     assert __version__ in run([*python, tmp_path / "usr/bin/tulle", "--version"], timeout=300).stdout
 
 
@@ -205,7 +205,7 @@ def test_the_bill_of_materials_lists_what_is_shipped(
     assert 'VERSION_ID="12"' in (image_roots[architecture] / "etc/os-release").read_text()
     database = {file.name for file in (image_roots[architecture] / "var/lib/dpkg/status.d").iterdir()}
     assert database == {components[ref]["name"] for ref in image & contents["debian"]}
-    assert {"libssl3", "python3.11-minimal", "libbpf1"} <= {components[ref]["name"] for ref in package}
+    assert {"openssl", "python", "libbpf1"} <= {components[ref]["name"] for ref in package}
     assert {"libc6", "iptables"} <= {components[ref]["name"] for ref in image - package}
     assert all(f"arch={architecture}&" in ref for ref in image if ref.startswith("pkg:deb/"))
     shipped = {path.stem for path in (image_roots[architecture] / MODULES).glob("*.dist-info")}
