@@ -100,7 +100,7 @@ def _postgresql(client: DockerContainer, server: DockerContainer) -> Client:
     return partial(_rate, client, command, r"tps = ([\d.]+)")
 
 
-def _stop_postgresql(postgres: "subprocess.Popen[str]") -> None:
+def _stop_postgresql(postgres: subprocess.Popen[str]) -> None:
     """The lab would kill it, which leaves its shared memory behind."""
     postgres.send_signal(signal.SIGQUIT)
     postgres.wait()

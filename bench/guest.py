@@ -56,7 +56,7 @@ def kernel_version() -> str:
     return platform.release().split("+")[0].split("-")[0]
 
 
-def _follow(file: Path, writer: "subprocess.Popen[bytes]") -> Iterator[str]:
+def _follow(file: Path, writer: subprocess.Popen[bytes]) -> Iterator[str]:
     """Each complete line, until the writer has exited."""
     seen, is_running = 0, True
     while is_running:

@@ -22,7 +22,7 @@ _SOCKET = Path(f"/run/docker/plugins/{DRIVER}.sock")
 _gateways: dict[str, IPv4Interface] = {}
 
 
-def start(engine: "Engine") -> None:
+def start(engine: Engine) -> None:
     """The plugin runs until the lab ends. Docker waits for its socket."""
     engine.host.start(sys.executable, "-P", __file__)
 

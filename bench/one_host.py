@@ -32,10 +32,10 @@ def run() -> dict[str, Comparison]:
         def compare(prefix: str, ours: _Paths, theirs: _Paths) -> dict[str, Comparison]:
             return {prefix + case: turns.compare(ours[case], theirs[case]) for case in ours}
 
-        ours, theirs = map(_own_paths, projects, outsiders)
+        ours, theirs = map(_own_paths, projects, outsiders, strict=True)
         pause_firewall_check([projects[0].host, previous.host])
         found = compare("", ours, theirs) | compare("previous_", ours, _own_paths(previous, lab.host()))
-        ours, theirs = map(_bystander_paths, projects, outsiders)
+        ours, theirs = map(_bystander_paths, projects, outsiders, strict=True)
         pause_firewall_check([projects[0].host])
         return found | compare("bystander_", ours, theirs)
 

@@ -7,12 +7,10 @@ the bench.
 import itertools
 import time
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from lab.host import Host
 from lab.wait import wait_until
-
-T = TypeVar("T")
 
 TIMEOUT = 3.0
 """Seconds after which an operation counts as failed."""
@@ -49,7 +47,7 @@ class Times:
     def __init__(self) -> None:
         self.of: dict[str, list[float | None]] = {operation: [] for operation in OPERATIONS}
 
-    def measure(self, operation: str, act: Callable[[], T]) -> T | None:
+    def measure[T](self, operation: str, act: Callable[[], T]) -> T | None:
         """The result of ``act()``, None if it failed."""
         began = time.monotonic()
         try:

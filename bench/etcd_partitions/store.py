@@ -41,7 +41,7 @@ def members(hosts: list[Host]) -> Iterator[None]:
             process.wait()
 
 
-def _start(host: Host, cluster: str) -> "subprocess.Popen[str]":
+def _start(host: Host, cluster: str) -> subprocess.Popen[str]:
     return host.start(
         "etcd", "--name", host.short, "--data-dir", str(Path(host.directory) / "etcd"),
         "--listen-client-urls", f"http://{host.address}:2379",
@@ -110,7 +110,7 @@ class StoreClient:
                     raise Unavailable(what)
                 try:
                     return _post(member, f"/v3/kv/{what}", json.dumps(body), left)
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     member.close()
                     time.sleep(min(0.05, max(0.0, until - time.monotonic())))
 

@@ -13,6 +13,6 @@ class Instant(NamedTuple):
     mono: float
     wall: float
 
-    def later(self, seconds: float) -> "Instant":
+    def later(self, seconds: float) -> Instant:
         """This moment plus ``seconds`` on both clocks."""
         return Instant(self.mono + seconds, self.wall + seconds)

@@ -49,7 +49,7 @@ class Browser:
         for domain in ("Page", "Runtime", "Log"):
             self.do(f"{domain}.enable")
 
-    def __enter__(self) -> "Browser":
+    def __enter__(self) -> Browser:
         return self
 
     def __exit__(self, *_: object) -> None:

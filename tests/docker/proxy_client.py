@@ -25,7 +25,7 @@ class Client:
 
     def start(
         self, *words: object, stdin: int = subprocess.DEVNULL, url: str | None = None
-    ) -> "subprocess.Popen[str]":
+    ) -> subprocess.Popen[str]:
         """Start it and go on; ``url`` is where to, if not to the proxy."""
         process = subprocess.Popen(
             [*self.engine.host._enter(), CLIENT, *map(str, words)],
@@ -75,7 +75,7 @@ def proxied(*arguments: object) -> Generator[Client]:
             client.close()
 
 
-def ended(process: "subprocess.Popen[str]") -> tuple[int, str, str]:
+def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     """Status and output; without the command line's own worries, which come or do not, and without what only
     some engines put around their reason."""
     out, err = process.communicate(timeout=TIMEOUT)

@@ -35,7 +35,7 @@ class Tap:
         self._socket = host.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(EVERYTHING))
         self._socket.bind((TUNNEL, EVERYTHING))
 
-    def __enter__(self) -> "Tap":
+    def __enter__(self) -> Tap:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -34,5 +34,5 @@ class WeaveHost:
             raise CommandFailed(done)
         return done.stdout.strip()
 
-    def tried(self, line: str, **variables: str) -> "subprocess.CompletedProcess[str]":
+    def tried(self, line: str, **variables: str) -> subprocess.CompletedProcess[str]:
         return self.host.run(str(WEAVE), *shlex.split(line), env={**self.variables, **variables}, check=False)

@@ -110,7 +110,7 @@ class Container(Namespace):
         """Of its interface."""
         return self.inside(lambda: socket.if_nametoindex(INTERFACE))
 
-    def ping_stream(self, address: object, log: Path, marker: bytes = b"") -> "PingStream":
+    def ping_stream(self, address: object, log: Path, marker: bytes = b"") -> PingStream:
         """``marker``: up to 16 bytes that each ping contains."""
         return PingStream(self, address, log, marker)
 
@@ -141,7 +141,7 @@ class PingStream:
         answered = set(map(int, _ANSWER.findall(self._log.read_text())))
         return f"of {max(answered)} pings, these were lost: {sorted({*range(1, max(answered))} - answered)}"
 
-    def stop(self) -> "tuple[int, int]":
+    def stop(self) -> tuple[int, int]:
         """How many were sent, and how many of them were answered.
 
         Waits for an answer, and leaves out what was sent after the last one: on a busy machine several pings

@@ -57,7 +57,7 @@ class Debian:
 
     def __init__(
         self,
-        lab: "Lab",
+        lab: Lab,
         suite: str,
         supervised: bool = True,
         packages: Sequence[str] = (),
@@ -111,11 +111,11 @@ class Debian:
         """Its files, as seen from the test."""
         return Path(f"/proc/{self._first}/root")
 
-    def sh(self, script: str, check: bool = True, timeout: float = 300) -> "subprocess.CompletedProcess[str]":
+    def sh(self, script: str, check: bool = True, timeout: float = 300) -> subprocess.CompletedProcess[str]:
         """Run a shell script as root on this machine."""
         return run(self.words("/bin/sh", "-ec", script), check=check, timeout=timeout)
 
-    def start(self, *command: str, log: Path) -> "subprocess.Popen[str]":
+    def start(self, *command: str, log: Path) -> subprocess.Popen[str]:
         """Start a command on this machine and go on."""
         with log.open("w") as output:
             return subprocess.Popen(self.words(*command), stdout=output, stderr=output, text=True)

@@ -10,12 +10,11 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from lab.namespace import Namespace
 from lab.wait import SLOWNESS
 
-K = TypeVar("K", bound=Hashable)
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 Attempt = tuple[Namespace, object, int, int]
 """Client, address, port, and TCP or UDP."""
@@ -103,7 +102,7 @@ def ask(client: Namespace, address: object, port: int, kind: int = TCP, size: in
         return greeting
 
 
-def answered(attempts: Mapping[K, Attempt], seconds: float = 1.0) -> set[K]:
+def answered[K: Hashable](attempts: Mapping[K, Attempt], seconds: float = 1.0) -> set[K]:
     """Those of these new connections that get a greeting. All are tried at the same time."""
     waiting: dict[int, tuple[K, socket.socket]] = {}
     poll, found = select.poll(), set()

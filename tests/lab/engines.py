@@ -81,7 +81,7 @@ def matching_client() -> str:
     return str(beside) if beside.exists() else CLIENT
 
 
-def engines(lab: "Lab", count: int) -> "list[Engine]":
+def engines(lab: Lab, count: int) -> list[Engine]:
     """So many hosts with engines that answer and have the image; no tulle runs on them yet."""
     made = [Engine(lab) for _ in range(count)]
     for engine in made:
@@ -91,7 +91,7 @@ def engines(lab: "Lab", count: int) -> "list[Engine]":
     return made
 
 
-def joined_engines(lab: "Lab", count: int, *arguments: object) -> "list[Engine]":
+def joined_engines(lab: Lab, count: int, *arguments: object) -> list[Engine]:
     """Engines whose hosts' daemons have joined one mesh; the arguments are for ``launch``."""
     made = engines(lab, count)
     lab.form_cluster([engine.host for engine in made], *arguments)
@@ -100,7 +100,7 @@ def joined_engines(lab: "Lab", count: int, *arguments: object) -> "list[Engine]"
     return made
 
 
-def swarm_managers(lab: "Lab", count: int) -> "list[Engine]":
+def swarm_managers(lab: Lab, count: int) -> list[Engine]:
     """Joined engines that also manage one swarm. The first is its leader."""
     first, *others = managers = joined_engines(lab, count)
     first.docker("swarm", "init", "--advertise-addr", first.host.address)
@@ -213,7 +213,7 @@ class Engine:
 
     image = IMAGE
 
-    def __init__(self, lab: "Lab", short: str | None = None, kind: type[EngineHost] = EngineHost) -> None:
+    def __init__(self, lab: Lab, short: str | None = None, kind: type[EngineHost] = EngineHost) -> None:
         self.host: EngineHost = lab.host(short, kind=kind)
         self.socket = self.host.docker_socket
         self.options: list[str] = []
@@ -298,7 +298,7 @@ class Engine:
     # --- using it -------------------------------------------------------------------------------------------
 
     def docker(self, *arguments: object, check: bool = True, text: str | None = None,
-               stdin: Any = None, timeout: float = 60) -> "subprocess.CompletedProcess[str]":  # fmt: skip
+               stdin: Any = None, timeout: float = 60) -> subprocess.CompletedProcess[str]:  # fmt: skip
         """Run the real command line on the host. CommandFailed if it fails and ``check``."""
         command = [*self.host._enter(), CLIENT, *map(str, arguments)]
         given: dict[str, Any] = {"stdin": stdin} if text is None else {"input": text}
@@ -315,7 +315,7 @@ class Engine:
             raise CommandFailed(done)
         return done
 
-    def start_docker(self, *arguments: object) -> "subprocess.Popen[str]":
+    def start_docker(self, *arguments: object) -> subprocess.Popen[str]:
         """Start the command line and go on; what it prints can be read from the process."""
         command = [CLIENT, *map(str, arguments)]
         return self.host.start(*command, output=subprocess.PIPE, env=self.host.environment())

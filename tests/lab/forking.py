@@ -102,7 +102,7 @@ class Fork:
             socket.send_fds(_server(self.host_number % _SERVERS), [json.dumps(request).encode()], descriptors)
         return ForkedProcess(argv, replies)
 
-    def run(self, arguments: Sequence[str], timeout: float) -> "subprocess.CompletedProcess[str]":
+    def run(self, arguments: Sequence[str], timeout: float) -> subprocess.CompletedProcess[str]:
         with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
             process = self.start(arguments, output, errors)
             try:

@@ -10,7 +10,6 @@ from http.client import HTTPException
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from types import TracebackType
-from typing import TypeVar
 
 from lab import machine
 from lab.container import Container
@@ -20,8 +19,6 @@ from lab.namespace import Namespace, run
 from lab.reaper import Reaper
 from lab.switch import Pair, Switch
 from lab.wait import Polling, wait_until
-
-H = TypeVar("H", bound=Host)
 
 WIREGUARD_PORT = 6786
 FAST_PATH = os.environ.get("LAB_FAST_PATH") != "off"
@@ -64,7 +61,7 @@ class Lab:
         cls.forks = os.environ.get("LAB_FORK") != "off"
         Polling.max_interval = 0.3
 
-    def __enter__(self) -> "Lab":
+    def __enter__(self) -> Lab:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
@@ -93,7 +90,7 @@ class Lab:
         """What a container engine on the host ``name`` starts must go when the lab goes."""
         self._reaper.remember("engine", name)
 
-    def host(
+    def host[H: Host](
         self,
         short: str | None = None,
         mtu: int = 1500,
@@ -210,7 +207,7 @@ class Lab:
         self._reaper.remember("mount", str(host.state))
         run(["mount", "-t", "tmpfs", "-o", f"size={kilobytes}k,mode=0700", "tulle-lab", host.state])
 
-    def router(self, short: str, outside: int, inside: str, nat: str = "", mtu: int = 1500) -> "Router":
+    def router(self, short: str, outside: int, inside: str, nat: str = "", mtu: int = 1500) -> Router:
         """A router with the outside address 10.99.0.``outside`` and a network of its own behind it."""
         router = Router(f"{self.prefix}{short}")
         self.adopt(router)

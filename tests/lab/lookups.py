@@ -25,7 +25,7 @@ DNSMASQ_WITH_EXTERNAL_NAME = (
 """A server that knows no other name."""
 
 
-def add_name_server(lab: "Lab") -> Namespace:
+def add_name_server(lab: Lab) -> Namespace:
     """The hosts' router at ``NAME_SERVER``."""
     router = lab.container("outside")
     lab.switch.plug(router, "eth0", "poutside")
@@ -62,7 +62,7 @@ class Outcomes:
         self.wrong: list[str] = []
         self.longest = 0.0
 
-    def update(self) -> "Outcomes":
+    def update(self) -> Outcomes:
         with self.log.open("rb") as file:
             file.seek(self._offset)
             complete = b"".join(file.read().rpartition(b"\n")[:2])

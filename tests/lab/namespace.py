@@ -9,12 +9,10 @@ import subprocess
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 from lab.forking import ForkedProcess
 from lab.wait import SLOWNESS
-
-T = TypeVar("T")
 
 NETNS_DIRECTORY = Path("/run/netns")
 NETNS_CONFIGURATION = Path("/etc/netns")
@@ -25,7 +23,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 class CommandFailed(AssertionError):
     """A command ended with another exit status than the test wanted; the text shows all it said."""
 
-    def __init__(self, done: "subprocess.CompletedProcess[str]") -> None:
+    def __init__(self, done: subprocess.CompletedProcess[str]) -> None:
         self.returncode = done.returncode
         self.stdout = done.stdout
         self.stderr = done.stderr
@@ -34,7 +32,7 @@ class CommandFailed(AssertionError):
 
 
 def run(argv: Sequence[str | Path], *, check: bool = True, text: str | None = None, timeout: float = 60,
-        env: Mapping[str, str] | None = None) -> "subprocess.CompletedProcess[str]":  # fmt: skip
+        env: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:  # fmt: skip
     """Run a command and capture what it prints; ``text`` is its standard input."""
     done = subprocess.run(
         [str(word) for word in argv],
@@ -98,12 +96,12 @@ class Namespace:
         return ["nsenter", f"--net={self.path}"]
 
     def run(self, *argv: str | Path, check: bool = True, text: str | None = None, timeout: float = 60,
-            env: Mapping[str, str] | None = None) -> "subprocess.CompletedProcess[str]":  # fmt: skip
+            env: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:  # fmt: skip
         """Run a command inside; everything but the network is the machine's."""
         return run([*self._enter(), *argv], check=check, text=text, timeout=timeout, env=env)
 
     def start(self, *argv: str | Path, output: IO[str] | int = subprocess.DEVNULL,
-              env: Mapping[str, str] | None = None) -> "subprocess.Popen[str]":  # fmt: skip
+              env: Mapping[str, str] | None = None) -> subprocess.Popen[str]:  # fmt: skip
         """Start a command inside and go on; the process is the command itself, so its pid can be killed."""
         command = [*self._enter(), *map(str, argv)]
         process = subprocess.Popen(
@@ -120,7 +118,7 @@ class Namespace:
             if process.stdout is not None:
                 process.stdout.close()
 
-    def inside(self, work: Callable[[], T]) -> T:
+    def inside[T](self, work: Callable[[], T]) -> T:
         """The result of ``work()``, done by a thread that has entered the namespace."""
         results: list[T] = []
         errors: list[BaseException] = []

@@ -49,7 +49,7 @@ class Nat(Namespace):
     """A router of one kind between two switches; ``behind`` is the one that it serves."""
 
     def __init__(self, lab: Lab, short: str, number: int, kind: Kind, hairpin: bool = False,
-                 upstream: "Nat | None" = None, lan: str = "") -> None:  # fmt: skip
+                 upstream: Nat | None = None, lan: str = "") -> None:  # fmt: skip
         """``number``, unique in the lab, gives it its addresses, unless it has the inside address ``lan``.
         ``upstream``: it is behind another."""
         super().__init__(f"{lab.prefix}{short}-nat")

@@ -81,7 +81,7 @@ class PodmanHost(PluginHost):
         kept = {name: value for name, value in super().environment().items() if name != "DOCKER_CONFIG"}
         return {**kept, "PODMAN_IGNORE_CGROUPSV1_WARNING": "1"}
 
-    def podman(self, *words: object, check: bool = True) -> "subprocess.CompletedProcess[str]":
+    def podman(self, *words: object, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a command of Podman."""
         command = ["podman", *map(str, words)]
         return self.run(*command, env=self.environment(), timeout=120, check=check)
@@ -149,7 +149,7 @@ class ContainerdHost(PluginHost):
         """The root file system for containers."""
         return self.directory / "image"
 
-    def ctr(self, *words: str | Path, check: bool = True) -> "subprocess.CompletedProcess[str]":
+    def ctr(self, *words: str | Path, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a command of containerd's client."""
         return self.run("ctr", *words, env=self.environment(), check=check)
 

@@ -35,7 +35,7 @@ class Echo:
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self._thread.start()
 
-    def __enter__(self) -> "Echo":
+    def __enter__(self) -> Echo:
         return self
 
     def __exit__(

@@ -21,7 +21,7 @@ _WIREGUARD_GO = str(Path(__file__).with_name("wireguard_go.py"))
 class GatewayHost(Host):
     """A host with WireGuard: that of the kernel, or else wireguard-go."""
 
-    def start(self, *argv: str | Path, **more: Any) -> "subprocess.Popen[str]":
+    def start(self, *argv: str | Path, **more: Any) -> subprocess.Popen[str]:
         if "daemon" in argv and not is_available():
             argv = (sys.executable, "-P", _WIREGUARD_GO, *argv[argv.index("daemon") :])
         return super().start(*argv, **more)

@@ -6,9 +6,6 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _MIN_INTERVAL = 0.05
 SLOWNESS = float(os.environ.get("LAB_SLOWNESS", "3"))
@@ -20,7 +17,7 @@ class Polling:
     """If set, the interval grows to a tenth of the time waited, up to these seconds."""
 
 
-def wait_until(predicate: Callable[[], T], timeout: float = 20, what: str = "", interval: float = 0) -> T:
+def wait_until[T](predicate: Callable[[], T], timeout: float = 20, what: str = "", interval: float = 0) -> T:
     """The first true value of ``predicate()``; an AssertionError after ``timeout`` seconds, with the last.
 
     An AssertionError (which a failed command is, too) and the TimeoutError of a socket count as "not yet".
@@ -45,7 +42,7 @@ def wait_until(predicate: Callable[[], T], timeout: float = 20, what: str = "", 
         time.sleep(interval or max(_MIN_INTERVAL, min(waited / 10, Polling.max_interval)))
 
 
-def freeze(process: "subprocess.Popen[str]") -> None:
+def freeze(process: subprocess.Popen[str]) -> None:
     """Stop a process. Its threads stop one after the other, and until the last has, one may still answer."""
     process.send_signal(signal.SIGSTOP)
     threads = Path(f"/proc/{process.pid}/task")
@@ -53,7 +50,7 @@ def freeze(process: "subprocess.Popen[str]") -> None:
     def stopped() -> bool:
         try:
             states = [(one / "stat").read_bytes().rpartition(b") ")[2][:1] for one in threads.iterdir()]
-        except (FileNotFoundError, ProcessLookupError):  # one has just ended
+        except FileNotFoundError, ProcessLookupError:  # one has just ended
             return False
         return all(state == b"T" for state in states)
 

@@ -33,7 +33,7 @@ def _directory() -> Path:
 class UserSpaceSocket:
     """See ``WireguardSocket``."""
 
-    def __enter__(self) -> "UserSpaceSocket":
+    def __enter__(self) -> UserSpaceSocket:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -42,7 +42,7 @@ class UserSpaceSocket:
     def read(self, name: str) -> Device | None:
         try:
             lines = _ask(name, "get=1")
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         parts: list[dict[str, str]] = [{}]
         for key, _, value in (line.partition("=") for line in lines):

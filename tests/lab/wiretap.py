@@ -26,7 +26,7 @@ class Wiretap:
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._listen, daemon=True)
 
-    def __enter__(self) -> "Wiretap":
+    def __enter__(self) -> Wiretap:
         self._thread.start()
         return self
 

@@ -8,7 +8,7 @@ import asyncio
 import itertools
 import os
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -20,7 +20,6 @@ from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge
 from tulle.host.containers.veth import VethConfig
 from tulle.host.firewall.foreign import legacy_iptables
 
-Result = TypeVar("Result")
 _numbers = itertools.count(1)
 
 
@@ -68,7 +67,7 @@ def host() -> Iterator[Namespace]:
 def run(host: Namespace) -> Run:
     """Runs a coroutine in the host."""
 
-    def run_in_host(work: Coroutine[Any, Any, Result]) -> Result:
+    def run_in_host[Result](work: Coroutine[Any, Any, Result]) -> Result:
         return host.inside(lambda: asyncio.run(work))
 
     return run_in_host

@@ -3,12 +3,10 @@
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from netns.vxlan_lab import BRIDGE, MTU, PORT, Node, opened
 from tulle.host.vxlan.device import KernelPath
-
-Result = TypeVar("Result")
 
 
 class Living:
@@ -22,7 +20,7 @@ class Living:
         self._thread.start()
         self.open(bypass=bypass)
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Do ``work`` in the loop."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(60)
 

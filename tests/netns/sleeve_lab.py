@@ -4,7 +4,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from lab import Lab
 from lab.container import PATIENCE
@@ -24,7 +24,6 @@ from tulle.datapath.sleeve.commands import (
 from tulle.host.sleeve.sleeve import Sleeve
 from tulle.mesh.peername import PeerName
 
-Result = TypeVar("Result")
 PORT = 6783
 SIZE = 1472
 
@@ -58,7 +57,7 @@ class SleeveLab:
         self._thread.start()
         self.inside(lambda: self._start(group))
 
-    def __enter__(self) -> "SleeveLab":
+    def __enter__(self) -> SleeveLab:
         return self
 
     def __exit__(self, *what: object) -> None:
@@ -67,7 +66,7 @@ class SleeveLab:
         self._thread.join()
         self._loop.close()
 
-    def inside(self, work: Callable[[], Result]) -> Result:
+    def inside[Result](self, work: Callable[[], Result]) -> Result:
         """The result of ``work()``, done where the sleeves live."""
 
         async def visit() -> Result:
@@ -113,7 +112,7 @@ class Eavesdropper:
         self._tap.settimeout(PATIENCE)
         self._out = node.host.socket()
 
-    def __enter__(self) -> "Eavesdropper":
+    def __enter__(self) -> Eavesdropper:
         return self
 
     def __exit__(self, *what: object) -> None:

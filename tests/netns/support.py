@@ -3,12 +3,10 @@
 import json
 import struct
 from collections.abc import Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from lab.namespace import Namespace
 from lab.wait import wait_until
-
-Result = TypeVar("Result")
 
 MAC = "02:00:00:00:00:01"
 """Of the bridge of the host under test."""
@@ -17,7 +15,7 @@ MAC = "02:00:00:00:00:01"
 class Run(Protocol):
     """Runs a coroutine in an event loop that lives in the host under test."""
 
-    def __call__(self, work: Coroutine[Any, Any, Result]) -> Result: ...
+    def __call__[Result](self, work: Coroutine[Any, Any, Result]) -> Result: ...
 
 
 def shown(space: Namespace, *what: str) -> Any:

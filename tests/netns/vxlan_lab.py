@@ -55,7 +55,7 @@ class Node:
         """What the daemons of others see as the source of its frames."""
         return stand_in(self.id) if ":" in self.ip else self.ip
 
-    def hop_to(self, other: "Node", sleeves: Links = ()) -> Hop:
+    def hop_to(self, other: Node, sleeves: Links = ()) -> Hop:
         """The hop to a neighbour, by the sleeve if this pair is one of ``sleeves``."""
         if {self.number, other.number} in map(set, sleeves):
             return sleeve_hop(other.id)
@@ -225,7 +225,7 @@ class Postman:
             tap.on_data(lambda frames, number=number: self._carry(number, frames))  # type: ignore[misc]
         self._thread.start()
 
-    def __enter__(self) -> "Postman":
+    def __enter__(self) -> Postman:
         return self
 
     def __exit__(self, *what: object) -> None:

@@ -33,7 +33,7 @@ class EncryptedNode(Node):
     def ip(self) -> str:
         return inside_address(self.public)
 
-    def start(self, others: Sequence["EncryptedNode"], underlay: str) -> None:
+    def start(self, others: Sequence[EncryptedNode], underlay: str) -> None:
         """``underlay``: what the numbers of hosts are added to, to make their addresses outside."""
         self.device = Wireguard(BRIDGE, private_key(self.seed), 6783, MTU)
         peers = {

@@ -6,14 +6,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import TypeVar
 
 from lab import wait_until
 from lab.engines import Engine
 from lab.namespace import Namespace
 from tulle.host.containers.namespace import enter
 
-T = TypeVar("T")
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 LARGE = bytes(4000)
 """More than each MTU on the path."""
@@ -26,7 +24,7 @@ class Box:
     engine: Engine
     name: str
 
-    def inside(self, work: Callable[[], T]) -> T:
+    def inside[T](self, work: Callable[[], T]) -> T:
         with open(f"/proc/{self.engine.pid(self.name)}/ns/net") as file, ThreadPoolExecutor(1) as thread:
             thread.submit(enter, file.fileno()).result()
             return thread.submit(work).result()
@@ -68,7 +66,7 @@ class Box:
         return int(ports[f"{port}/{'tcp' if kind == TCP else 'udp'}"][0]["HostPort"])
 
     def sees(
-        self, client: "Namespace | Box", port: int = 80, kind: int = TCP, at: str = "", on: str = ""
+        self, client: Namespace | Box, port: int = 80, kind: int = TCP, at: str = "", on: str = ""
     ) -> str:
         """See ``exchange``. Over TCP, the server binds its address ``on`` a network; over UDP, none."""
         target = at or str(self.engine.host.address), self.published(port, kind)

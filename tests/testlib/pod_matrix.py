@@ -31,7 +31,7 @@ class Party(NamedTuple):
     secondary: tuple[IpAddress, ...] = ()
 
     @classmethod
-    def of(cls, place: Namespace, node: str, official: Iterable[object], pod: Json | None = None) -> "Party":
+    def of(cls, place: Namespace, node: str, official: Iterable[object], pod: Json | None = None) -> Party:
         """``pod``: the Pod object, which needs no status."""
         ips = tuple(ip_address(str(address)) for address in official)
         if pod is not None:

@@ -135,7 +135,7 @@ class Client:
             probe.settimeout(TIMEOUT)
             try:
                 probe.connect(self.path)
-            except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError):
+            except FileNotFoundError, ConnectionRefusedError, NotADirectoryError:
                 return None
             except OSError as error:
                 raise self._unreachable(error) from None

@@ -143,7 +143,7 @@ class _Connection(asyncio.Protocol):
     """Adds timeouts and the limit on clients to aiohttp's protocol."""
 
     def __init__(
-        self, inner: asyncio.Protocol, limit: ClientLimit, connections: "dict[object, _Connection]"
+        self, inner: asyncio.Protocol, limit: ClientLimit, connections: dict[object, _Connection]
     ) -> None:
         self._inner = inner
         self._limit = limit

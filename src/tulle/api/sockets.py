@@ -81,7 +81,7 @@ def is_listening(path: str) -> bool:
         probe.settimeout(2)
         try:
             probe.connect(path)
-        except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError):
+        except FileNotFoundError, ConnectionRefusedError, NotADirectoryError:
             return False
         except OSError as error:  # a listener with a full backlog causes these two
             return isinstance(error, BlockingIOError | TimeoutError)

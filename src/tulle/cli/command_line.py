@@ -40,7 +40,7 @@ def run(personality: Personality, arguments: Sequence[str]) -> int:
         return _fail(where, f"{_one_line(explained(error))} (see `{where} --help`)", MISUSED)
     except (UserError, StorageError) as error:
         return _fail(name, _one_line(str(error)), CANNOT)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return _fail(name, "interrupted", INTERRUPTED)
     except click.ClickException as error:
         return _fail(name, _one_line(error.format_message()), CANNOT)

@@ -61,7 +61,7 @@ def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str
             raise
 
 
-def _interrupt(child: "subprocess.Popen[bytes]") -> None:
+def _interrupt(child: subprocess.Popen[bytes]) -> None:
     """Stop the daemon after ``launch`` was interrupted. It undoes what it has done so far."""
     child.send_signal(signal.SIGINT)
     try:
@@ -111,7 +111,7 @@ def _open_log(path: str) -> Any:
         raise UserError(f"cannot write to the state directory {directory}: {reason}{hint}") from None
 
 
-def _wait_ready(child: "subprocess.Popen[bytes]", client: Client, log: str) -> None:
+def _wait_ready(child: subprocess.Popen[bytes], client: Client, log: str) -> None:
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         if child.poll() is not None:
@@ -133,12 +133,12 @@ def _wait_ready(child: "subprocess.Popen[bytes]", client: Client, log: str) -> N
     )
 
 
-def _detach(child: "subprocess.Popen[bytes]") -> None:
+def _detach(child: subprocess.Popen[bytes]) -> None:
     """Let the daemon outlive this process. A return code keeps ``subprocess`` from warning about that."""
     child.returncode = 0
 
 
-def _final_message(child: "subprocess.Popen[bytes]", log: str) -> str:
+def _final_message(child: subprocess.Popen[bytes], log: str) -> str:
     assert child.stdout is not None
     words = child.stdout.read().decode(errors="replace").strip()
     return words or f"the daemon exited with status {child.returncode}; its log is {log}"

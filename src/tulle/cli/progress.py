@@ -46,6 +46,6 @@ def _reason(client: Client) -> str:
 
     try:
         reason = waiting_for(msgspec.json.decode(client.get("report"), type=Report))
-    except (UserError, msgspec.MsgspecError):
+    except UserError, msgspec.MsgspecError:
         return ""
     return f": {reason}" if reason else ""

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stdout
 from dataclasses import dataclass
-from typing import Any, TextIO, TypeVar
+from typing import Any, TextIO
 
 import click
 
@@ -22,7 +22,6 @@ from tulle.errors import UserError
 DEFAULT_STATE_DIR = "/var/lib/tulle"
 JOIN_TOKEN = re.compile(r"tulle1[A-Za-z0-9_-]{30,}")
 """A join token, or its beginning. No message may repeat one, because output ends up in logs."""
-Parsed = TypeVar("Parsed")
 
 
 @dataclass(slots=True)
@@ -83,7 +82,7 @@ class HostName(CheckedText):
         return name if "." in name[:-1] else name.removesuffix(".")
 
 
-def checked(check: Callable[[str], Parsed], text: str, ctx: click.Context | None = None) -> Parsed:
+def checked[Parsed](check: Callable[[str], Parsed], text: str, ctx: click.Context | None = None) -> Parsed:
     """Return the parsed text. Converts UserError to a usage error (exit status 2)."""
     try:
         return check(text)
@@ -118,7 +117,7 @@ def inform(text: str) -> None:
     """Print what a command has done. The command succeeds even if the output cannot be written."""
     try:
         say(text)
-    except (UserError, OSError):
+    except UserError, OSError:
         if sys.stdout is not None:
             discard(sys.stdout)
 
@@ -132,7 +131,7 @@ def say_table(rows: Sequence[Sequence[str]]) -> None:
     """Print rows in aligned columns; the first row is the header."""
     rows = [list(map(escape_line, row)) for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    say("\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows))
+    say("\n".join("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows))
 
 
 def say_json(value: Any) -> None:

@@ -160,7 +160,7 @@ def group(text: str) -> int:
         return whole_number(text, 0, _MAX_GROUP_ID, "a group id")
     try:
         return grp.getgrnam(text).gr_gid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         # The package's libraries can keep a name service module from loading, but a number needs no lookup.
         raise UserError(
             f"cannot find the group {text[:40]!r}; create it with `groupadd`, or specify its number"

@@ -81,7 +81,7 @@ class WireguardUse:
     has_device: bool
     """A device exists, will be created, or existed when a previous daemon wrote its nftables tables."""
 
-    def without(self, reason: str) -> "WireguardUse":
+    def without(self, reason: str) -> WireguardUse:
         """A copy for a host that cannot use WireGuard for this reason."""
         return replace(self, key=None, reason=reason) if self.key is not None else self
 
@@ -94,7 +94,7 @@ class Kernel:
 
     def __init__(
         self,
-        plan: "Plan",
+        plan: Plan,
         bridge: Bridge,
         path: DataPath,
         firewall: Firewall,
@@ -162,7 +162,7 @@ class Kernel:
         self._tasks.spawn(upkeep.run(immediately=False))
 
     @classmethod
-    async def open(cls, plan: "Plan", missing: tuple[str, ...] = ()) -> "Kernel":
+    async def open(cls, plan: Plan, missing: tuple[str, ...] = ()) -> Kernel:
         """Create everything, or take over what a previous daemon left. Raises UserError.
 
         ``missing``: the kernel features that the kernel data path lacks. The firewall starts before the data

@@ -13,7 +13,7 @@ def is_journal(stream: TextIO) -> bool:
     """Whether systemd connected this stream to the journal (see JOURNAL_STREAM in systemd.exec(5))."""
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 

@@ -38,7 +38,7 @@ def main() -> int:
     try:
         launch: dict[str, Any] = json.load(sys.stdin)
         background, flags = bool(launch["background"]), launch["flags"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return _report_to_launcher("this is the daemon itself; start it with `tulle up`", 2)
     try:
         options = parse_options(flags)

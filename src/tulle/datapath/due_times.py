@@ -2,15 +2,12 @@
 
 import heapq
 import math
-from typing import Generic, TypeVar
-
-Key = TypeVar("Key", bound=int)
 
 _SLACK = 16
 """Outdated heap entries that are tolerated, besides one for each key."""
 
 
-class DueTimes(Generic[Key]):
+class DueTimes[Key: int]:
     """A priority queue that tells which keys, such as paths to probe, are due.
 
     Times are monotonic seconds; infinity means never.

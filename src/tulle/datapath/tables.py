@@ -123,7 +123,7 @@ class Tables:
         addresses |= {hop.remote_ip for tree in self.trees.values() for _, hop in tree.children}
         return addresses | {tree.parent for tree in self.trees.values() if isinstance(tree.parent, str)}
 
-    def translated(self, convert: Callable[[Hop], Hop | None]) -> "Tables":
+    def translated(self, convert: Callable[[Hop], Hop | None]) -> Tables:
         """These tables with each hop and parent converted. Entries that convert to None are dropped."""
         trees = {}
         for source, tree in self.trees.items():
@@ -143,7 +143,7 @@ class Tables:
         )
         return Tables(self.self_id, direct, routes, trees)
 
-    def without_unencrypted(self, allowed: Callable[[str], bool]) -> "Tables":
+    def without_unencrypted(self, allowed: Callable[[str], bool]) -> Tables:
         """These tables without unencrypted tunnels, except tunnels to addresses that are ``allowed``."""
         return self.translated(lambda hop: hop if hop.may_pass(allowed) else None)
 

@@ -39,7 +39,7 @@ class Package:
     format: Format = "deb"
     build_directory: Path | None = None
     """Where a Debian package may be converted to an RPM."""
-    source: "Package | None" = None
+    source: Package | None = None
     """The Debian package from which this RPM is converted."""
 
     @property
@@ -51,7 +51,7 @@ class Package:
         """The file name of this version's package for the architecture that ``uname -m`` prints."""
         return file_name(self.version, _ARCHITECTURES.get(machine, machine), format)
 
-    def for_host(self, machine: str, format: Format) -> "Package":
+    def for_host(self, machine: str, format: Format) -> Package:
         """The package that fits such a host, if there is one; otherwise this package.
 
         A release's RPM is signed, so it takes precedence over a converted Debian package.
@@ -64,7 +64,7 @@ class Package:
         path = self.build_directory / self.name_for(machine, "rpm")
         return replace(source, path=path, format="rpm", source=source)
 
-    def _find(self, machine: str, format: Format) -> "Package | None":
+    def _find(self, machine: str, format: Format) -> Package | None:
         """This package, or another one in its directory."""
         if (machine, format) == (self.machine, self.format):
             return self
@@ -129,7 +129,7 @@ def convert(source: Package, target: Path, compression: int = deb.FAST_COMPRESSI
 def _user_errors(path: Path, action: str) -> Generator[None]:
     try:
         yield
-    except (ValueError, KeyError, EOFError, tarfile.TarError, zlib.error):
+    except ValueError, KeyError, EOFError, tarfile.TarError, zlib.error:
         raise UserError(f"{path} is not a package that this version can install") from None
     except OSError as error:
         raise UserError(f"cannot {action} {path}: {(error.strerror or str(error)).lower()}") from None

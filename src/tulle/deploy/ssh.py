@@ -79,7 +79,7 @@ class Shell:
         if done.returncode:
             raise self._failure(done, started=True)
 
-    def _execute(self, command: str, data: IO[bytes]) -> "subprocess.CompletedProcess[bytes]":
+    def _execute(self, command: str, data: IO[bytes]) -> subprocess.CompletedProcess[bytes]:
         words = self._command_line(command)
         # In a session of its own, so that Ctrl-C does not interrupt a step in the middle.
         options: Any = {"start_new_session": True, **self._process_options()}
@@ -101,7 +101,7 @@ class Shell:
     def _process_options(self) -> dict[str, Any]:
         return {}
 
-    def _failure(self, done: "subprocess.CompletedProcess[bytes]", started: bool) -> Failed:
+    def _failure(self, done: subprocess.CompletedProcess[bytes], started: bool) -> Failed:
         stderr_lines = done.stderr.decode(errors="replace").strip().splitlines()
         lines = [line.strip() for line in stderr_lines if not line.startswith(_NO_REASON)]
         full = [line for line in lines if _DISK_FULL in line]  # a full disk explains all later errors
@@ -111,7 +111,7 @@ class Shell:
 class SshShell(Shell):
     """Runs scripts as root on another host. ``control``: where the socket of the connection is made."""
 
-    def __init__(self, name: str, control: str, caller: "Caller") -> None:
+    def __init__(self, name: str, control: str, caller: Caller) -> None:
         self.name = name
         self._control = control
         self._caller = caller
@@ -170,7 +170,7 @@ class SshShell(Shell):
         options += ["ServerAliveInterval=15", "ServerAliveCountMax=3"]
         return ["ssh", "-T", f"-S{self._control}", *(f"-o{option}" for option in options)]
 
-    def _failure(self, done: "subprocess.CompletedProcess[bytes]", started: bool) -> Failed:
+    def _failure(self, done: subprocess.CompletedProcess[bytes], started: bool) -> Failed:
         failed = super()._failure(done, started)
         if done.returncode == _SSH_FAILED:
             return Lost(f"the connection broke ({failed})")
@@ -195,7 +195,7 @@ class Caller(NamedTuple):
     """The socket of the agent that has this user's keys. ``sudo`` removes it from the environment."""
 
     @classmethod
-    def find(cls, environment: Mapping[str, str] = os.environ) -> "Caller":
+    def find(cls, environment: Mapping[str, str] = os.environ) -> Caller:
         """Inside a shell that sudo started, the caller is root."""
         agent = environment.get(_AGENT) or _inherited_agent(os.getppid())
         name = environment.get("SUDO_USER", "root")

@@ -58,7 +58,7 @@ class Vote:
     value: tuple[PeerName, ...] = ()
     origin: Proposal = NO_PROPOSAL
 
-    def merged(self, other: "Vote") -> "Vote":
+    def merged(self, other: Vote) -> Vote:
         """Merge two states of the same acceptor: the later promise and the later accepted value."""
         latest = other if other.accepted > self.accepted else self
         return replace(latest, promise=max(self.promise, other.promise))

@@ -43,7 +43,7 @@ class Range(NamedTuple):
     def __str__(self) -> str:
         return f"{IPv4Address(self.start)}-{IPv4Address(self.end - 1)}"
 
-    def clip(self, other: "Range") -> "Range":
+    def clip(self, other: Range) -> Range:
         """The part inside ``other``; its size is <= 0 if there is none."""
         return Range(max(self.start, other.start), min(self.end, other.end))
 
@@ -57,7 +57,7 @@ class Entry:
     version: int
     free: int
 
-    def raised(self, by: int = 1) -> "Entry":
+    def raised(self, by: int = 1) -> Entry:
         """The same entry with a higher version, to mark a change."""
         return replace(self, version=min(self.version + by, MAX_VERSION))
 
@@ -208,16 +208,16 @@ class Ring:
                 report[arc.entry.peer] = report.get(arc.entry.peer, 0) + arc.entry.free
         return report
 
-    def with_entries(self, entries: Iterable[Entry]) -> "Ring":
+    def with_entries(self, entries: Iterable[Entry]) -> Ring:
         return replace(self, entries=tuple(entries))
 
-    def divide(self, peers: Iterable[PeerName]) -> "Ring":
+    def divide(self, peers: Iterable[PeerName]) -> Ring:
         """The first ring: halve the range and the sorted peers recursively until each peer has a part."""
         names = tuple(sorted(set(peers)))
         pieces = _halve(self.range, names)
         return replace(self, entries=tuple(pieces), seeds=names)
 
-    def grant(self, given: Range, to: PeerName) -> "Ring":
+    def grant(self, given: Range, to: PeerName) -> Ring:
         """Make ``to`` the owner of ``given``, which must lie inside arcs of one owner, the caller.
 
         Changed entries get a higher version; new tokens start at version 0. The giver keeps the rest of its
@@ -239,21 +239,21 @@ class Ring:
             entries[self.start] = Entry(self.start, giver, 0, self.end)
         return self.with_entries(entries[token] for token in sorted(entries)).clamped()
 
-    def transfer(self, source: PeerName, to: PeerName) -> "Ring":
+    def transfer(self, source: PeerName, to: PeerName) -> Ring:
         """Give everything of ``source`` to ``to``, with versions above whatever ``source`` may have used."""
         return self.with_entries(
             replace(entry, peer=to).raised(TAKEOVER_STEP) if entry.peer == source else entry
             for entry in self.entries
         )
 
-    def clamped(self) -> "Ring":
+    def clamped(self) -> Ring:
         """Lower free counts that exceed their arcs, for example after a split."""
         return self.with_entries(
             replace(entry, free=self.distance(index)) if entry.free > self.distance(index) else entry
             for index, entry in enumerate(self.entries)
         )
 
-    def report_free(self, peer: PeerName, count: Callable[[Range], int]) -> "Ring":
+    def report_free(self, peer: PeerName, count: Callable[[Range], int]) -> Ring:
         """Correct the peer's free counts; changed entries get a higher version."""
         entries = list(self.entries)
         for arc in self.arcs(peer):

@@ -33,7 +33,7 @@ class HostKey:
         self.public, self._secret = crypto_sign_seed_keypair(seed)
 
     @classmethod
-    def from_seed(cls, seed: bytes) -> "HostKey":
+    def from_seed(cls, seed: bytes) -> HostKey:
         """The key of these 32 random bytes. Raises ValueError for another size."""
         if len(seed) != SEED_SIZE:
             raise ValueError(f"a host key has {SEED_SIZE} bytes, not {len(seed)}")
@@ -51,7 +51,7 @@ class HostKey:
                 crypto_sign_ed25519_sk_to_curve25519(self._secret),
                 crypto_sign_ed25519_pk_to_curve25519(public),
             )
-        except (CryptoError, ValueError, TypeError):
+        except CryptoError, ValueError, TypeError:
             return None
 
     def __repr__(self) -> str:

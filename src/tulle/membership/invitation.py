@@ -49,7 +49,7 @@ class Invitation:
     is_ephemeral: bool = False
 
     @property
-    def proof(self) -> "HostKey":
+    def proof(self) -> HostKey:
         """The key pair that proves the join token."""
         # Imported here, because `launch` only checks the text, and should start quickly.
         from tulle.membership.host_key import HostKey
@@ -81,7 +81,7 @@ def parse_invitation(text: str) -> Invitation:
     """Parse the text of a join token. Raises UserError."""
     try:
         data = urlsafe_b64decode(bare_token(text).removeprefix(_PREFIX))
-    except (Error, ValueError):
+    except Error, ValueError:
         data = b""
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))
     suffix = data[_SIZE - _CHECK_SIZE : -_CHECK_SIZE]

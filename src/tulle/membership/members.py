@@ -36,7 +36,6 @@ from tulle.membership.statement_contents import (
     Password,
     Removal,
     Revocation,
-    T,
     known_revocations,
     mark,
     marks,
@@ -138,7 +137,9 @@ class View(msgspec.Struct, frozen=True):
         return self.present - informed if self.changes else frozenset()
 
 
-def contents(statements: Statements, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
+def contents[T: msgspec.Struct](
+    statements: Statements, kind: int, content: type[T]
+) -> list[tuple[Statement, T]]:
     """The statements of a kind with their decoded contents, without invalid statements."""
     return [
         (statement, decoded)

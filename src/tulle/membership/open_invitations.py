@@ -18,6 +18,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+import msgspec
+
 from tulle.instant import Instant
 from tulle.membership.invitation import SECRET_SIZE, Invitation
 from tulle.membership.members import contents
@@ -30,7 +32,7 @@ from tulle.membership.statement import (
     Statement,
     StatementId,
 )
-from tulle.membership.statement_contents import Admission, Offer, T, TokenEnd, known_revocations, marks, write
+from tulle.membership.statement_contents import Admission, Offer, TokenEnd, known_revocations, marks, write
 from tulle.membership.statement_store import StatementStore
 from tulle.mesh.peername import PeerName
 
@@ -203,7 +205,7 @@ class OpenInvitations:
     def _cancelled(self) -> set[bytes]:
         return {end.public for _, end in self._by_members(TOKEN_END, TokenEnd) if not end.used_by}
 
-    def _by_members(self, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
+    def _by_members[T: msgspec.Struct](self, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
         """The statements of this kind that members have signed. Leaving out a revoked host's statements
         reopens no token, because its revocation has voided all older tokens."""
         members = self._store.sets.members

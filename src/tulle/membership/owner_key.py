@@ -24,14 +24,14 @@ def owner_key_text(seed: bytes) -> str:
     return "-".join(text[start : start + _GROUP] for start in range(0, len(text), _GROUP))
 
 
-def parse_owner_key(text: str) -> "HostKey":
+def parse_owner_key(text: str) -> HostKey:
     """The key in a text, however it was typed. Raises UserError."""
     from tulle.membership.host_key import HostKey  # imported here, because commands should start quickly
 
     letters = "".join(filter(str.isalnum, text)).upper()
     try:
         data = b32decode(letters)
-    except (Error, ValueError):
+    except Error, ValueError:
         data = b""
     seed = data[:_SEED]
     if len(data) != _SEED + _CHECK or _check(seed) != data[_SEED:]:

@@ -65,7 +65,7 @@ class Passwords:
             return None
         try:
             password: bytes = crypto_secretbox_open(content.sealed, _NONCE, key)
-        except (CryptoError, ValueError):
+        except CryptoError, ValueError:
             return None
         self._keys[content.ident] = key
         return password

@@ -189,7 +189,7 @@ class Seniority:
         """Adopt the join times from a member that has admitted this host."""
         try:
             received = msgspec.msgpack.decode(memory, type=Memory)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             return
         clock_offset = int(wall * 1000) - received.at if received.at else 0
         for key, when in received.joined.items():

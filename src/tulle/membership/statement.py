@@ -133,7 +133,7 @@ class Statements:
         removals = self._removal_bytes_of[statement.signer]
         return removals if statement.kind == REMOVAL else self.bytes_of.get(statement.signer, 0) - removals
 
-    def without(self, statement_ids: Set[StatementId]) -> "Statements":
+    def without(self, statement_ids: Set[StatementId]) -> Statements:
         """A copy without these."""
         copy = Statements()
         for statement_id, statement in self.all.items():

@@ -8,7 +8,6 @@ Lists of hosts are concatenated marks. It is infeasible to create another key wi
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
-from typing import TypeVar
 
 import msgspec
 
@@ -29,7 +28,6 @@ MAX_INVITATION = MAX_HOURS * 3600
 """Seconds."""
 
 Marks = frozenset[bytes]
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 class Host(msgspec.Struct, frozen=True, array_like=True):
@@ -187,7 +185,7 @@ def write(content: msgspec.Struct) -> bytes:
     return msgspec.msgpack.encode(content)
 
 
-def read(statement: Statement, kind: type[T]) -> T | None:
+def read[T: msgspec.Struct](statement: Statement, kind: type[T]) -> T | None:
     """Decode the body of a statement; None if it is invalid, or unknown to this version.
 
     An admission applies even with an invalid body. Otherwise, if A has admitted B and B revokes A, then A
@@ -203,7 +201,7 @@ def read(statement: Statement, kind: type[T]) -> T | None:
 def _decoded(statement: Statement, kind: type[msgspec.Struct]) -> msgspec.Struct | None:
     try:
         content = msgspec.msgpack.decode(statement.body, type=kind)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None
     return _without_impossible_time(content) if _is_valid(content, statement) else None
 

@@ -24,7 +24,6 @@ its paths.
 """
 
 import math
-from typing import Generic, TypeVar
 
 from tulle.mesh.peername import PeerName
 
@@ -35,10 +34,8 @@ SILENCE = 60.0
 ABSENCE = 300.0
 SEARCH = 3600.0
 
-V = TypeVar("V")
 
-
-class Kept(Generic[V]):
+class Kept[V]:
     """One value for each host, which expires after a fixed number of seconds. Times are monotonic."""
 
     def __init__(self, seconds: float) -> None:

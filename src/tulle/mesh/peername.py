@@ -3,10 +3,9 @@
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import NewType, TypeVar
+from typing import NewType
 
 PeerName = NewType("PeerName", int)
-Host = TypeVar("Host")
 
 UNKNOWN_PEER = PeerName(0)
 _FINGERPRINT = re.compile(r"[a-z2-7]{4}(-[a-z2-7]{4}){7}")
@@ -49,7 +48,7 @@ def parse_name(text: str) -> PeerName:
     return name
 
 
-def called(text: str, hosts: Mapping[Host, Sequence[str]]) -> list[Host]:
+def called[Host](text: str, hosts: Mapping[Host, Sequence[str]]) -> list[Host]:
     """The hosts that a user means by ``text``. Each value of ``hosts`` is (host name, peer ID, fingerprint).
 
     A compromised host can choose any host name. So a peer ID takes precedence, and a fingerprint is never

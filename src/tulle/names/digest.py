@@ -28,7 +28,7 @@ class NamesDigest:
         """Add this entry to its bucket, or remove it."""
         self._buckets[_bucket(entry.key)] ^= _entry_hash(entry)
 
-    def without(self, entries: Iterable[Entry]) -> "NamesDigest":
+    def without(self, entries: Iterable[Entry]) -> NamesDigest:
         """A copy from which these entries are removed."""
         digest = NamesDigest()
         digest._buckets = self._buckets.copy()

@@ -43,6 +43,6 @@ class Entry(msgspec.Struct, frozen=True):
         """Whether the name exists and resolves."""
         return self.tombstone == 0
 
-    def replaces(self, other: "Entry") -> bool:
+    def replaces(self, other: Entry) -> bool:
         """Whether this entry is newer than ``other``: a total order on the states of a key."""
         return (self.version, self.tombstone) > (other.version, other.tombstone)

@@ -29,7 +29,7 @@ class Project(msgspec.Struct, frozen=True):
     members: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, entries: Collection[str]) -> "Project":
+    def of(cls, entries: Collection[str]) -> Project:
         members = {entry for entry in entries if entry.startswith(_MEMBER)}
         return cls(frozenset(entries) - members, frozenset(entry.removeprefix(_MEMBER) for entry in members))
 

@@ -8,15 +8,12 @@ their hash, which neighbours compare.
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address
-from typing import TypeVar
 
 from tulle.mesh.peername import PeerName
 from tulle.names.digest import NamesDigest
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
 from tulle.names.hostname import UNHEALTHY
-
-Group = TypeVar("Group", PeerName, str)
 
 
 class RecordTable:
@@ -98,7 +95,7 @@ class RecordTable:
             self.not_ready.pop(key, None)
 
 
-def _take_out(groups: dict[Group, dict[Key, None]], group: Group, key: Key) -> None:
+def _take_out[Group: (PeerName, str)](groups: dict[Group, dict[Key, None]], group: Group, key: Key) -> None:
     """Remove a key from its group, and the group when it is empty."""
     members = groups.get(group)
     if members is not None:

@@ -41,5 +41,5 @@ def restore_domain(value: bytes) -> str | None:
     """The domain of a stored record; None if damaged."""
     try:
         return parse_domain(value.decode())
-    except (UnicodeDecodeError, UserError):
+    except UnicodeDecodeError, UserError:
         return None

@@ -47,7 +47,7 @@ class Window(msgspec.Struct, frozen=True):
     first: int
 
     @classmethod
-    def of(cls, network: Network, allocation_range: IPv4Network) -> "Window":
+    def of(cls, network: Network, allocation_range: IPv4Network) -> Window:
         """The window of a network. Small networks use different parts of the reserve, so that they do not
         compete for addresses.
 
@@ -91,7 +91,7 @@ class Shares(msgspec.Struct, frozen=True):
     count: int
 
     @classmethod
-    def of(cls, network: Network, allocation_range: IPv4Network) -> "Shares":
+    def of(cls, network: Network, allocation_range: IPv4Network) -> Shares:
         quarter, reserve = network.pool.num_addresses // 4, reserve_of(allocation_range)
         inside = network.range.subnet_of(allocation_range)
         count = 0 if inside else min(quarter, reserve.num_addresses // MIN_PIECE_SIZE)

@@ -77,7 +77,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         """The entry with the greatest order is valid."""
         return self.version, not self.removed, self.pruned
 
-    def merged(self, other: "Entry") -> "Entry":
+    def merged(self, other: Entry) -> Entry:
         latest = max(self, other, key=lambda entry: entry.order)
         return msgspec.structs.replace(latest, renumbered=max(self.renumbered, other.renumbered))
 

@@ -84,7 +84,7 @@ class Container:
         has_engine_id = self.id not in (self.namespace, self.reference)
         return self.name or (self.id[:12] if has_engine_id else self.reference)
 
-    def may_share(self, other: "Container") -> bool:
+    def may_share(self, other: Container) -> bool:
         """Whether both can be in one network namespace, whose id may not be known yet."""
         return "" in (self.namespace, other.namespace) or self.namespace == other.namespace
 
@@ -110,6 +110,10 @@ class Endpoint:
     def ipv6_addresses(self) -> tuple[IPv6Interface, ...]:
         """The IPv6 addresses that follow from ``addresses``, if the container has them."""
         return tuple(map(interface_with_prefix, self.addresses)) if self.ipv6 else ()
+
+    @property
+    def all_addresses(self) -> tuple[IPv4Interface | IPv6Interface, ...]:
+        return *self.addresses, *self.ipv6_addresses
 
     @property
     def ips(self) -> tuple[IPv4Address | IPv6Address, ...]:

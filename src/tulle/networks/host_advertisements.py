@@ -53,7 +53,7 @@ class Advertisement(msgspec.Struct, frozen=True, array_like=True):
     bits: bytes = b""
 
     @property
-    def key(self) -> "AdvertisementKey":
+    def key(self) -> AdvertisementKey:
         return AdvertisementKey(PeerName(self.peer), self.number)
 
     @property

@@ -117,7 +117,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
         except UserError:
             return True
 
-    def with_ipv6_default(self, default: bool) -> "Network":
+    def with_ipv6_default(self, default: bool) -> Network:
         """This new network, which keeps ``default`` for good unless its user has turned IPv6 on or off."""
         if default or IPV6_LABEL in self.labels or chosen_options.specifies_ipv6(self.options):
             return self
@@ -128,7 +128,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
         """The subnet from which Docker gives containers a second IPv6 address on the host ``engine``."""
         try:
             return IPv6Network(self.labels[ENGINE_IPV6_SUBNET])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return None
 
     @cached_property
@@ -136,7 +136,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
         """The address in the subnet at which each container reaches its own host; None if there is none."""
         try:
             address = IPv4Address(self.labels[HOST_ADDRESS])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return None
         return address if self.routed and address in self.range else None
 
@@ -145,7 +145,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
         """Docker's ``--ip-range``; None if there is none. See ``pool``."""
         try:
             return IPv4Network(self.labels[IP_RANGE])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return None
 
     @cached_property

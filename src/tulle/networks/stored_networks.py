@@ -26,7 +26,7 @@ def restored_networks(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Ent
             entry = msgspec.msgpack.decode(value, type=Entry)
             if not entry.removed:  # parsing all tombstones would double the start time; the ID is a checksum
                 parse_body(entry.body)
-        except (msgspec.MsgspecError, BadMessage):
+        except msgspec.MsgspecError, BadMessage:
             continue
         if id_of(entry.body) == key:
             yield entry

@@ -91,7 +91,7 @@ class DirectPaths:
             mesh.add_channel(self._rendezvous)
 
     @classmethod
-    def turned_off(cls, mesh: Mesh, sleeve: SleeveTransport) -> "DirectPaths":
+    def turned_off(cls, mesh: Mesh, sleeve: SleeveTransport) -> DirectPaths:
         """An instance that learns of no peer, and so does nothing."""
         return cls(mesh, sleeve, None, Random(0), is_on=False)
 

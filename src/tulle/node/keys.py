@@ -170,5 +170,5 @@ class PublicKeys(PeerValues):
         me, other = End(self._me, public_key(private)), End(peer, key)
         try:
             return common_secret(private, me, other, None, _PURPOSE)
-        except (BadMessage, ValueError):
+        except BadMessage, ValueError:
             return None

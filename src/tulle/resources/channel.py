@@ -12,7 +12,7 @@ changes take effect together, or ``saved`` raises and none does. ``node.write_ah
 
 from collections.abc import Iterable, Sequence
 from functools import cached_property, lru_cache
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -102,7 +102,6 @@ class Drain(msgspec.Struct, frozen=True, tag="drain", array_like=True, order=Tru
 
 
 Setting = PublishedPort | ExtendedPort | Gateway | Client | Drain
-S = TypeVar("S", bound=Setting)
 
 
 class _Message(NamedTuple):
@@ -155,7 +154,7 @@ class SettingsChannel:
             )
         return self._sorted
 
-    def of_kind(self, kind: type[S]) -> list[S]:
+    def of_kind[S: Setting](self, kind: type[S]) -> list[S]:
         return [setting for setting in self.all() if isinstance(setting, kind)]
 
     def add(self, ident: bytes, setting: Setting) -> None:

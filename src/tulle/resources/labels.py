@@ -54,7 +54,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     directory: str = ""
 
     @classmethod
-    def unread(cls, merged: Mapping[str, str]) -> "Labels":
+    def unread(cls, merged: Mapping[str, str]) -> Labels:
         """The labels before the image is read. It need not be, unless a label could matter to tulle."""
         declared = _declarations(merged)
         if not declared and not any(key.startswith((_COMPOSE, _SWARM)) for key in merged):
@@ -62,14 +62,14 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return cls(undecided=declared, pending=True)
 
     @classmethod
-    def without_image(cls, merged: Mapping[str, str], error: str) -> "Labels":
+    def without_image(cls, merged: Mapping[str, str], error: str) -> Labels:
         """The image cannot be read, so no label applies. That is an error only if a label was meant to
         apply."""
         declared = _declarations(merged)
         return cls(undecided=declared, error=error if declared else "")
 
     @classmethod
-    def of(cls, merged: Mapping[str, str], of_image: Iterable[tuple[str, str]]) -> "Labels":
+    def of(cls, merged: Mapping[str, str], of_image: Iterable[tuple[str, str]]) -> Labels:
         """Separate the labels that a runtime shows from the image's labels.
 
         Compose also writes the service into the images that it builds. So the service applies if any Compose
@@ -90,7 +90,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return msgspec.structs.replace(labels, service=merged.get(f"{_SWARM}service.name", ""))
         return labels
 
-    def with_directory(self, merged: Mapping[str, str]) -> "Labels":
+    def with_directory(self, merged: Mapping[str, str]) -> Labels:
         """Add the project's directory, which the labels that 0.15 has stored lack."""
         return msgspec.structs.replace(self, directory=merged.get(f"{PROJECT}.working_dir", ""))
 

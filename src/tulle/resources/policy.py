@@ -194,7 +194,7 @@ def port_access(rules: Rules, published: PortRanges) -> PortAccess | None:
 
 def permits(
     rules: Rules,
-    endpoint: "Endpoint",
+    endpoint: Endpoint,
     addresses: Callable[[str], Iterable[int]],
     is_outside: Callable[[int], bool] = lambda _: False,
 ) -> tuple[set[Permit], list[Rule]]:
@@ -235,7 +235,7 @@ def accepts(
 
 
 def _senders(
-    rule: Rule, endpoint: "Endpoint", addresses: Callable[[str], Iterable[int]]
+    rule: Rule, endpoint: Endpoint, addresses: Callable[[str], Iterable[int]]
 ) -> Iterator[tuple[bool, int, int]]:
     """The senders of a rule, each as (is outside, first address, prefix length).
 

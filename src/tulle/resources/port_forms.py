@@ -62,7 +62,7 @@ class Port(NamedTuple):
     def is_open_at(self, address: str) -> bool:
         return self.address in ("", address, _ALL_OF_FAMILY[":" in address])
 
-    def overlaps(self, other: "Port") -> bool:
+    def overlaps(self, other: Port) -> bool:
         """Whether a connection could be for both."""
         return (
             self.protocol == other.protocol

@@ -98,7 +98,7 @@ def _compiled(expression: str) -> _Test:
     try:
         tree = ast.parse(" ".join(map(_as_python, _TOKEN.findall(expression))), mode="eval")
         return _test(tree.body)
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         raise UserError(f"{expression[:200]!r} is not a valid expression; {_FORM}") from None
 
 

@@ -46,7 +46,7 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
         """The ID under which its address and DNS name are registered, in place of a container id."""
         return holder_of(self.key)
 
-    def signed(self, by: HostKey) -> "Client":
+    def signed(self, by: HostKey) -> Client:
         """The same, added by this host."""
         added = msgspec.structs.replace(self, added_by=by.public)
         return msgspec.structs.replace(added, signature=by.sign(_CONTEXT, added._content()))

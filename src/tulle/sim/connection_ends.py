@@ -70,7 +70,7 @@ class End:
     connection: int
     host: Host
     ip: str
-    peer: "End | None" = None
+    peer: End | None = None
     open: bool = True
     inbox: list[bytes | None] = field(default_factory=list)  # held while the path is cut; None: end of stream
     arrival: float = 0.0  # when the last data sent to this end arrives

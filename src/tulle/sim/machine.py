@@ -38,7 +38,7 @@ class Machine:
     """Outlives its daemons, and records what they acknowledged, so that ``invariants`` can check it."""
 
     def __init__(
-        self, number: int, settings: Settings, network: Network, rng: Random, watcher: "Watcher[Machine]"
+        self, number: int, settings: Settings, network: Network, rng: Random, watcher: Watcher[Machine]
     ) -> None:
         self.number = number
         self.addresses = settings.addresses(number)
@@ -261,7 +261,7 @@ class Machine:
         """``tulle cluster rotate --force`` here; whether it was done."""
         return self._change_members(lambda members: members.commands.rotate(password))
 
-    def revoke(self, victim: "Machine", password: bytes) -> bool:
+    def revoke(self, victim: Machine, password: bytes) -> bool:
         """``tulle host revoke --force`` here; whether it was done. Hosts that the victim admitted stay."""
         key = HostKey.from_seed(victim.host_key()).public
         return self._change_members(lambda members: members.commands.revoke(key, password, since=math.inf))

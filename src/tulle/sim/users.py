@@ -4,11 +4,10 @@ the invariants observe them.
 
 from dataclasses import dataclass, field
 from ipaddress import IPv4Interface
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from tulle.ipam.allocator_events import Done, Failed
 
-M = TypeVar("M", contravariant=True)
 """A machine."""
 
 
@@ -33,7 +32,7 @@ class UserRequest:
     """Number of IPAM messages that the daemon had sent before."""
 
 
-class Watcher(Protocol[M]):
+class Watcher[M](Protocol):
     """Receives the events on all machines."""
 
     def assigned(self, machine: M, ident: str, interface: IPv4Interface) -> None:

@@ -22,7 +22,7 @@ def create_network(project: str, first: Engine, *others: Engine) -> None:
 
 def try_service(
     engine: Engine, project: str, service: str, *options: str, directory: str = ""
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Replace its container. The server replies to each line with the name of its host."""
     name, serve = f"{project}-{service}-1", f"while read line; do echo {engine.host.short}; done"
     engine.docker("rm", "--force", name, check=False)
@@ -41,7 +41,7 @@ def try_service(
     )
 
 
-def try_db(engine: Engine, project: str, *options: str) -> "subprocess.CompletedProcess[str]":
+def try_db(engine: Engine, project: str, *options: str) -> subprocess.CompletedProcess[str]:
     return try_service(engine, project, "db", "--volume", f"{project}_data:/data", *options)
 
 

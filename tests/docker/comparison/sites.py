@@ -19,7 +19,7 @@ class Cli:
     host: Host
     executable: str
 
-    def __call__(self, *words: object, check: bool = True) -> "subprocess.CompletedProcess[str]":
+    def __call__(self, *words: object, check: bool = True) -> subprocess.CompletedProcess[str]:
         command = self.executable, *map(str, words)
         return self.host.run(*command, env=self.host.environment(), timeout=120, check=check)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import TypeVar
 
 import pytest
 
@@ -11,10 +10,8 @@ from lab.engines import Engine, engines
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
 from tulle.runtimes.docker.events_and_restarts import EngineWatcher
 
-Found = TypeVar("Found")
 
-
-async def until(look: Callable[[], Found]) -> Found:
+async def until[Found](look: Callable[[], Found]) -> Found:
     """The first true thing that ``look`` finds, in this loop and without holding it up."""
     async with asyncio.timeout(60):
         while True:
@@ -23,7 +20,7 @@ async def until(look: Callable[[], Found]) -> Found:
             await asyncio.sleep(0.02)
 
 
-def _at_least(count: int, things: list[Found]) -> list[Found]:
+def _at_least[Found](count: int, things: list[Found]) -> list[Found]:
     return things if len(things) >= count else []
 
 

@@ -37,7 +37,7 @@ def admitted(host: Host, port: int, certificates: Path) -> set[str]:
             try:
                 connection.request("GET", "/containers/json")
                 return connection.getresponse().status == 200
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return False
 
     return host.inside(lambda: set(filter(may_list, ("plaintext", "anonymous", "certificate"))))

@@ -15,7 +15,7 @@ from tulle.problems import Code
 READY_FILE = ["--health-cmd=test -e /ready", "--health-interval=200ms"]
 
 
-def try_start(engine: Engine, project: str, port: int, *options: str) -> "subprocess.CompletedProcess[str]":
+def try_start(engine: Engine, project: str, port: int, *options: str) -> subprocess.CompletedProcess[str]:
     """Start the project's ``web``, which replies to each line with the name of the project."""
     compose = f"com.docker.compose.project={project}", "com.docker.compose.service=web"
     labels = [f"--label={label}" for label in (*compose, f"tulle.publish={port}:80")]

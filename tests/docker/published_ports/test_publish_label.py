@@ -40,7 +40,7 @@ def read(client: Host, host: Host, port: int) -> str:
         try:
             connection.request("GET", "/index.html")
             return connection.getresponse().read().decode().strip()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return ""
         finally:
             connection.close()

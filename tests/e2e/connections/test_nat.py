@@ -286,7 +286,7 @@ class Echo:
         self._client.sendall(sent)
         assert self._client.recv(1000) == sent
 
-    def __enter__(self) -> "Echo":
+    def __enter__(self) -> Echo:
         self.exchange()
         return self
 

@@ -9,7 +9,7 @@ from lab import Host, Lab, service, wait_until
 from lab.host import tulle_program
 
 
-def start_service(host: Host, file: Path, **settings: str) -> "subprocess.CompletedProcess[str]":
+def start_service(host: Host, file: Path, **settings: str) -> subprocess.CompletedProcess[str]:
     """Start the daemon as the systemd unit does, and expect it to exit."""
     command, variables = service.prepare_start(file, settings)
     return host.run(*tulle_program(), *command, env=host.environment() | variables, check=False)

@@ -27,7 +27,7 @@ def are_closed(hosts: list[Host]) -> bool:
             encrypted >= len(hosts) - 1
             and len({(host.state / "password").read_text() for host in hosts}) == 1
         )
-    except (OSError, HTTPException, AssertionError):  # a daemon starts again
+    except OSError, HTTPException, AssertionError:  # a daemon starts again
         return False
 
 
@@ -142,7 +142,7 @@ def test_a_host_that_is_killed_just_after_it_has_joined_follows(lab: Lab) -> Non
 def are_open(hosts: list[Host]) -> bool:
     try:
         return all(host.kernel_transports().count("fastdp") == len(hosts) - 1 for host in hosts)
-    except (OSError, HTTPException):  # a daemon starts again
+    except OSError, HTTPException:  # a daemon starts again
         return False
 
 

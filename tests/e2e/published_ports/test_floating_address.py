@@ -31,7 +31,7 @@ table bridge floating {
 """
 
 
-def start_keepalived(host: Host) -> "subprocess.Popen[str]":
+def start_keepalived(host: Host) -> subprocess.Popen[str]:
     """With the guide's file and sysctl."""
     (sysctl,) = re.findall(r"net\.netfilter\.\w+=1", (DOCS / "published-ports.md").read_text())
     host.run("sysctl", "-qw", sysctl)
@@ -47,7 +47,7 @@ def start_keepalived(host: Host) -> "subprocess.Popen[str]":
         )
 
 
-def stop(keepalived: "subprocess.Popen[str]") -> None:
+def stop(keepalived: subprocess.Popen[str]) -> None:
     keepalived.terminate()
     keepalived.wait(PATIENCE)
 

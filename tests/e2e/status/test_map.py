@@ -15,7 +15,7 @@ RECOVERY = 180
 """Seconds until no problem is left: an overload, such as the browser's start, is reported for a minute."""
 
 
-def begin_map(host: Host, **variables: str) -> tuple[str, list[str], "subprocess.Popen[str]"]:
+def begin_map(host: Host, **variables: str) -> tuple[str, list[str], subprocess.Popen[str]]:
     """Start the command; its link, what else it prints, and its process."""
     process = host.start(*tulle_program(), "map", output=subprocess.PIPE, env=host.environment() | variables)
     assert process.stdout is not None

@@ -72,7 +72,7 @@ def test_a_group_has_read_only_access(lab: Lab) -> None:
     lab.directory.chmod(0o711)
     host = lab.host()
 
-    def as_nobody(*words: str) -> "subprocess.CompletedProcess[str]":
+    def as_nobody(*words: str) -> subprocess.CompletedProcess[str]:
         return host.run(*AS_NOBODY, *tulle_program(), *words, env=host.environment(), check=False)
 
     host.launch()

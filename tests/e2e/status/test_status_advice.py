@@ -233,7 +233,7 @@ class PatchedHost(Host):
     patch = ""
     """Python code that runs in the daemon before it starts."""
 
-    def start(self, *argv: str | Path, **options: Any) -> "subprocess.Popen[str]":
+    def start(self, *argv: str | Path, **options: Any) -> subprocess.Popen[str]:
         daemon = f"{self.patch}\nfrom tulle.daemon.main import main; main()"
         script = (  # `launch` replaces its process by the daemon
             "import sys; from tulle.cli import daemon_process, main;"

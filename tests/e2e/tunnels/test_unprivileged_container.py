@@ -14,7 +14,7 @@ from testlib.problem_codes import provoked
 from tulle.problems import Code
 
 
-def create_namespace(namespace: Namespace, unshare: Sequence[str]) -> "subprocess.Popen[str]":
+def create_namespace(namespace: Namespace, unshare: Sequence[str]) -> subprocess.Popen[str]:
     """Give the lab's name to a network namespace that this command creates. Returns a process in it."""
     process = subprocess.Popen([*unshare, "--net", "sleep", "infinity"], text=True)
     wait_until(lambda: Path(f"/proc/{process.pid}/comm").read_text() == "sleep\n")

@@ -222,7 +222,7 @@ class Duel:
         """Hosts that were refused several times try again when one of them has heard news."""
         pair, known = (one.number, other.number), (one.members.view, other.members.view)
         before, tries = self.tries.get(pair, (known, 0))
-        tries = tries + 1 if all(map(is_, before, known)) else 1
+        tries = tries + 1 if all(map(is_, before, known, strict=True)) else 1
         self.tries[pair] = known, tries
         return tries <= MAX_TRIES and not (one.is_stolen and other.is_stolen)
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
-from typing import TypeVar
 
 from tulle.mesh.channel import Channel
 from tulle.mesh.handshakes import SessionFactory
@@ -28,7 +27,6 @@ from tulle.sim.network import Host, Network
 from tulle.sim.paths import Quality
 from tulle.sim.settings import ip_of
 
-Result = TypeVar("Result")
 Establish = Callable[[PeerName], float | None]
 PORT = 6783
 
@@ -113,7 +111,7 @@ class MeshHost:
 
     # -- what the mesh wants -----------------------------------------------------------------------------
 
-    def run(self, call: Callable[[], Result]) -> Result:
+    def run[Result](self, call: Callable[[], Result]) -> Result:
         """Call the mesh and do what it then asks for."""
         result = call()
         while events := self.mesh.collect():

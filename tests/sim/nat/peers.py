@@ -150,7 +150,7 @@ class Host:
         known = {peer: short_id(peer) for peer in (self.name, *self.mesh.others)}
         self.direct_paths.topology_changed(known, self._clock())
 
-    def link(self, other: "Host", outbound: bool) -> None:
+    def link(self, other: Host, outbound: bool) -> None:
         """A TCP connection to a neighbour."""
         number = LinkId(len(self._links) + 1)
         self._links[number] = other.name

@@ -95,7 +95,7 @@ class Cluster:
     hosts: list[FaultyHost] = field(default_factory=list)
     boxes: list[Box] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
-    _numbers: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
+    _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     @property
     def site(self) -> list[FaultyHost]:
@@ -136,7 +136,7 @@ class Cluster:
                 self.detach(self.rng.choice(mine))
             else:
                 self.end(self.rng.choice(mine))
-        except (CommandFailed, subprocess.TimeoutExpired):
+        except CommandFailed, subprocess.TimeoutExpired:
             return
 
     def add(self, host: FaultyHost, patience: float = TIMEOUT) -> None:

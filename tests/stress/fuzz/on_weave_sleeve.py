@@ -45,7 +45,7 @@ class _World:
     # in the place of the sleeve
 
     @property
-    def socket(self) -> "_World":
+    def socket(self) -> _World:
         return self
 
     @property

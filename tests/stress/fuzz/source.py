@@ -1,9 +1,6 @@
 """The bytes of a fuzzing input as a source of decisions; when they run out it gives zeros."""
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
 class Source:
@@ -27,11 +24,11 @@ class Source:
         """A number of ``size`` bytes."""
         return int.from_bytes(self.take(size), "big")
 
-    def pick(self, items: Sequence[Item]) -> Item:
+    def pick[Item](self, items: Sequence[Item]) -> Item:
         """One of these."""
         return items[self.number() % len(items)]
 
-    def some(self, items: Sequence[Item], most: int) -> list[Item]:
+    def some[Item](self, items: Sequence[Item], most: int) -> list[Item]:
         """Up to ``most`` of these, with repetitions."""
         return [self.pick(items) for _ in range(self.number() % (most + 1))]
 

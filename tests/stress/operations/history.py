@@ -27,7 +27,7 @@ class History:
     steps: tuple[str, ...]
 
     @classmethod
-    def parse(cls, text: str) -> "History":
+    def parse(cls, text: str) -> History:
         lines = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("#")]
         header = lines[0].split() if lines else []
         if header[:1] != ["cluster"] or not set(header[1:]) <= set(ALL_VARIANTS):

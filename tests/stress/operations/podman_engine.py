@@ -39,7 +39,7 @@ class PodmanEngine(Engine):
     def wait_ready(self) -> None:
         wait_until(self.answers, what=f"Podman's API on {self.host.short}")
 
-    def docker(self, *arguments: object, check: bool = True, **_: Any) -> "subprocess.CompletedProcess[str]":
+    def docker(self, *arguments: object, check: bool = True, **_: Any) -> subprocess.CompletedProcess[str]:
         words = ["podman" if word == "bridge" else word for word in arguments]
         if words[:2] == ["rm", "-f"]:
             words += ["--depend", "--time=0"]

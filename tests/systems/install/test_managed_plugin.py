@@ -202,7 +202,7 @@ def test_stacks_find_their_services_and_do_not_hear_each_other(swarm: list[Engin
     assert_healthy(swarm)
 
 
-def python(engine: Engine, container: str, script: str, *words: str) -> "subprocess.Popen[str]":
+def python(engine: Engine, container: str, script: str, *words: str) -> subprocess.Popen[str]:
     """This machine's Python in the network of a container."""
     inside = ["nsenter", "-t", str(engine.pid(container)), "-n", sys.executable, "-c", script, *words]
     return subprocess.Popen(inside, stdout=subprocess.PIPE, text=True)

@@ -43,7 +43,7 @@ class Lan(Namespace):
         lab.adopt(self)
         self.ip("link add lan up type bridge", "address add 192.0.2.254/24 dev lan")
 
-    def machine(self, address: str) -> "Machine":
+    def machine(self, address: str) -> Machine:
         """A new machine, which is turned off."""
         self.machines.append(Machine(self, len(self.machines) + 1, address))
         self.restart_dhcp()
@@ -106,7 +106,7 @@ class Machine:
         self._qemu.wait()
         self._lan.run(*self._ssh("-Oexit"), check=False)
 
-    def copy_disk_from(self, other: "Machine") -> None:
+    def copy_disk_from(self, other: Machine) -> None:
         assert not other.is_on
         shutil.copy(other._disk, self._disk)
 
@@ -121,7 +121,7 @@ class Machine:
 
     def sh(
         self, script: str, check: bool = True, timeout: float = TIMEOUT
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         """Run a shell script in root's home directory."""
         return self._lan.run(*self._ssh(), f"set -e\n{script}", check=check, text="", timeout=timeout)
 

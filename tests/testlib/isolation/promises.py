@@ -41,11 +41,11 @@ class Place:
     name: str
     kind: Kind
     namespace: Namespace
-    host: "Place | None" = None
+    host: Place | None = None
     networks: set[str] = field(default_factory=set)
     allowed: set[str] | None = None
     published: int | None = None
-    egress_gateway: "Place | None" = None
+    egress_gateway: Place | None = None
     addresses: list[IpAddress] = field(default_factory=list)
     """Of a host: those at which the other hosts know it."""
     is_exposed: bool = False

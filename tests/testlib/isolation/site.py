@@ -148,7 +148,7 @@ class Site:
             host.ip(*(entry.format(address, neighbours[address]) for address in missing))
 
     @contextmanager
-    def matrix(self) -> Iterator["Matrix"]:
+    def matrix(self) -> Iterator[Matrix]:
         """Start the services of all places."""
         wait_until(self._has_all_addresses, what="duplicate address detection has ended")
         self._fill_neighbour_tables()

@@ -31,7 +31,7 @@ def test_the_executables_name_selects_the_personality(program: str, personality:
     assert personality_of(program) is personality
 
 
-def process(code: str, *words: str, **options: object) -> "subprocess.CompletedProcess[str]":
+def process(code: str, *words: str, **options: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(  # type: ignore[call-overload, no-any-return]
         [sys.executable, "-c", code, *words], capture_output=True, text=True, check=False, **options
     )

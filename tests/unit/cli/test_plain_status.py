@@ -18,7 +18,7 @@ finally:
 """
 
 
-def started(*words: str) -> "subprocess.CompletedProcess[str]":
+def started(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", RUN, *words], capture_output=True, text=True, check=False)
 
 

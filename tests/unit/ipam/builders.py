@@ -126,5 +126,5 @@ class Desk:
         self.settle()
         return self.done.get(ticket)
 
-    def restarted(self, conf: IpamConfig | None = None) -> "Desk":
+    def restarted(self, conf: IpamConfig | None = None) -> Desk:
         return Desk(conf or config(uid=78), dict(self.disk))

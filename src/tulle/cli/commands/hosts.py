@@ -142,7 +142,7 @@ def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
 
 
 @contextmanager
-def _connected(hosts: Sequence[str]) -> Generator[list["Shell"]]:
+def _connected(hosts: Sequence[str]) -> Generator[list[Shell]]:
     """Shells on these hosts, except the hosts to which ``ssh`` cannot connect.
 
     They are opened one after the other, because ``ssh`` may ask for passwords.
@@ -167,7 +167,7 @@ def _connected(hosts: Sequence[str]) -> Generator[list["Shell"]]:
 
 
 @contextmanager
-def _package(file: Path | None) -> Generator["Package"]:
+def _package(file: Path | None) -> Generator[Package]:
     """The package to install. Raises UserError."""
     from tulle.deploy import package
 
@@ -195,7 +195,7 @@ def _catch_signals(what_happens_next: str) -> threading.Event:
     return cancelled
 
 
-def _steps_of(shell: "Shell") -> Callable[[str], None]:
+def _steps_of(shell: Shell) -> Callable[[str], None]:
     """A function that prints a host's current step."""
     return lambda text: note(f"{shell.name}: {text}")
 
@@ -212,7 +212,7 @@ class _Results:
     def all_succeeded(self) -> bool:
         return all(ok for ok, _ in self._results.values())
 
-    def succeeded(self, host: str, outcome: "Outcome") -> None:
+    def succeeded(self, host: str, outcome: Outcome) -> None:
         self._results[host] = True, outcome.text
         if outcome.modified:
             self._modified.add(host)

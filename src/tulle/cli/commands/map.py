@@ -46,7 +46,7 @@ async def _serve(path: str) -> None:
         await asyncio.Event().wait()
 
 
-def open_browser(address: str) -> "subprocess.Popen[bytes] | None":
+def open_browser(address: str) -> subprocess.Popen[bytes] | None:
     """Open a page on the user's desktop, even under ``sudo``. Returns None if there is none."""
     opener = shutil.which("xdg-open")
     has_desktop = os.environ.get("WAYLAND_DISPLAY") or os.environ.get("DISPLAY", "").startswith(":")

@@ -127,7 +127,7 @@ def owner_key(session: Session, as_json: bool) -> None:
             say_result(True, {"owner_key": text})
         else:
             say(text)
-    except (OSError, UserError):
+    except OSError, UserError:
         note(text)  # the cluster accepts no second key
         raise
 
@@ -162,7 +162,7 @@ def _parse_time(text: str) -> float:
         return time.time() - seconds
     try:
         return datetime.fromisoformat(text).timestamp()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise UserError(
             f"{text!r} is no time: use 2026-01-31, 2026-01-31T14:00, or 30m, 2h, 7d ago"
         ) from None

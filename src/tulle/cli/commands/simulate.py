@@ -128,7 +128,7 @@ def simulate(
         raise UserError("the simulation failed, see above")
 
 
-def _custom_cluster(peers: int, given: dict[str, float]) -> "CustomCluster":
+def _custom_cluster(peers: int, given: dict[str, float]) -> CustomCluster:
     from tulle.sim.custom_cluster import CustomCluster
 
     links = given.pop("links", None)

@@ -79,5 +79,5 @@ def _last_error() -> str:
     return properties("StatusText").get("StatusText", "").removesuffix(".")
 
 
-def run(*words: str) -> "subprocess.CompletedProcess[str]":
+def run(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)

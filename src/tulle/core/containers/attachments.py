@@ -60,7 +60,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     project: str = ""
 
     @classmethod
-    def of(cls, endpoint: Endpoint) -> "Attachment":
+    def of(cls, endpoint: Endpoint) -> Attachment:
         """A record for a connected container whose own record was lost."""
         return cls(
             container=endpoint.container,
@@ -78,8 +78,8 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         container: Container,
         network: Network,
         addresses: Iterable[IPv4Interface],
-        before: "Attachment | None",
-    ) -> "Attachment":
+        before: Attachment | None,
+    ) -> Attachment:
         """The record after this request, for which the container gets these addresses."""
         known = before or cls(container=container)
         own_name = (request.container.hostname,) if request.container.hostname is not None else ()
@@ -165,7 +165,7 @@ class Attachments:
                 if kind == _KIND:
                     found = msgspec.json.decode(value, type=Attachment, dec_hook=lambda to, text: to(text))
                     self._known.setdefault(found.container.id, {})[found.network] = found
-            except (msgspec.MsgspecError, ValueError):
+            except msgspec.MsgspecError, ValueError:
                 keep(Save(kind, key, None))  # the kernel still describes the container
 
     def __iter__(self) -> Iterator[Attachment]:

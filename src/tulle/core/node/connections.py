@@ -153,7 +153,7 @@ class Links:
 
     # called by connections
 
-    def opened(self, connection: "_Link", remote: Address, local: Address) -> bool:
+    def opened(self, connection: _Link, remote: Address, local: Address) -> bool:
         """Register an established connection; False rejects it."""
         self._open[connection.number] = connection
         if connection.target is not None:
@@ -164,12 +164,12 @@ class Links:
             self._open.pop(connection.number, None)
         return accepted
 
-    def failed_immediately(self, connection: "_Link") -> None:
+    def failed_immediately(self, connection: _Link) -> None:
         """The other end reset a connection before its addresses could be read."""
         if connection.target is not None:
             self._handler.link_dial_failed(connection.target, _RESET, DialFailure.SILENT)
 
-    def lost(self, connection: "_Link", reason: str) -> None:
+    def lost(self, connection: _Link, reason: str) -> None:
         """The other end or the network closed a connection."""
         self._closing.discard(connection)
         self._any_lost.set()
@@ -272,7 +272,7 @@ class _Link(asyncio.Protocol):
 async def _connect(target: Address) -> socket.socket:
     """Raises OSError."""
     family = socket.AF_INET6 if is_ipv6(target[0]) else socket.AF_INET
-    # Without the protocol, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.11).
+    # Without the protocol, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.14).
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         sock.setblocking(False)

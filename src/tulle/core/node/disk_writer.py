@@ -91,7 +91,7 @@ class DiskWriter:
         self._thread.close()
 
 
-def _error_of(done: "asyncio.Future[None]") -> StorageError | None:
+def _error_of(done: asyncio.Future[None]) -> StorageError | None:
     if done.cancelled():
         return StorageError("the daemon is ending")
     error = done.exception()

@@ -7,7 +7,6 @@ take ``MAX_SECONDS``.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -18,16 +17,13 @@ from tulle.host.concurrency.waiting import wait_until
 from tulle.mesh.peername import PeerName
 from tulle.node.rpc_channel import RpcRequest
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
-
 TIMEOUT = 3.0
 MAX_SECONDS = 10.0
 GOSSIP_WAIT, _PAUSE = 2.0, 0.02
 """Seconds that a handler waits for gossip that its request has overtaken, and between two checks."""
 
 
-class Subject(msgspec.Struct, Generic[Request, Response], frozen=True):
+class Subject[Request, Response](msgspec.Struct, frozen=True):
     """A kind of request: its name on the wire, the types of both bodies, and the caller's default timeout.
 
     Bodies that arrive are checked against these types. ``NoneType`` stands for no body.
@@ -50,7 +46,7 @@ class Rpc:
         self._handlers: dict[str, Callable[[object], Awaitable[object]]] = {}
         runner.subscribe(RpcRequest, lambda request: runner.spawn(self._respond(request)))
 
-    def serve(
+    def serve[Request, Response](
         self,
         subject: Subject[Request, Response],
         handler: Callable[[Request], Awaitable[Response]],
@@ -65,7 +61,7 @@ class Rpc:
 
         self._handlers[subject.name] = handle
 
-    async def call(
+    async def call[Request, Response](
         self,
         peer: PeerName,
         subject: Subject[Request, Response],
@@ -85,7 +81,7 @@ class Rpc:
         except msgspec.ValidationError as error:
             raise UserError(f"the response of another host cannot be read: {error}", 503) from None
 
-    async def call_each(
+    async def call_each[Request, Response](
         self, peers: Iterable[PeerName], subject: Subject[Request, Response], request: Request
     ) -> dict[PeerName, Response | UserError]:
         """Call these peers concurrently. Returns the response of each, or why there is none."""
@@ -98,13 +94,13 @@ class Rpc:
 
         return dict(await asyncio.gather(*map(attempt, peers)))
 
-    async def call_others(
+    async def call_others[Request, Response](
         self, subject: Subject[Request, Response], request: Request
     ) -> dict[PeerName, Response | UserError]:
         """``call_each`` for all reachable hosts except this one, in the order of their peer IDs."""
         return await self.call_each(self._runner.node.hosts.others(), subject, request)
 
-    async def unconfirmed(
+    async def unconfirmed[Request](
         self,
         peers: Iterable[PeerName],
         subject: Subject[Request, bool],

@@ -91,7 +91,7 @@ def _password_file(options: LaunchOptions) -> bytes | None:
     path = Path(options.state_dir, PASSWORD_FILE)
     try:
         password = decode(path.read_bytes()).partition("\n")[0]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, ValueError) as error:
         raise UserError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from None

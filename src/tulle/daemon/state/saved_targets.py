@@ -8,7 +8,6 @@ and ``host forget b``, a start with ``a b c`` has the targets ``c a``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -19,8 +18,6 @@ from tulle.host.state.store import Record
 from tulle.membership.records import was_encrypted
 from tulle.mesh.peer_addresses import parse_target
 from tulle.node.records import saved_values
-
-Value = TypeVar("Value")
 
 
 def targets_records(preferences: Mapping[str, int]) -> list[Record]:
@@ -103,7 +100,7 @@ def _with_launch_peers(
     return dict.fromkeys(front) | {target: targets[target] for target in targets if target not in dropped}
 
 
-def _decoded(records: Sequence[Record], name: tuple[str, str], kind: type[Value]) -> Value | None:
+def _decoded[Value](records: Sequence[Record], name: tuple[str, str], kind: type[Value]) -> Value | None:
     try:
         return msgspec.json.decode(next(saved_values(records, *name), b""), type=kind)
     except msgspec.MsgspecError:

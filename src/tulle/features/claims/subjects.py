@@ -33,7 +33,7 @@ class Subject(NamedTuple):
     name: str = ""
 
     @classmethod
-    def of(cls, claim: Claim) -> "Subject":
+    def of(cls, claim: Claim) -> Subject:
         return cls(claim.kind, claim.project, claim.subject)
 
     @property

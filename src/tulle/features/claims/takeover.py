@@ -108,7 +108,7 @@ class Takeovers:
             for claim in claims:
                 channel.claim(claim)
             await self._runner.saved()
-        except (UserError, StorageError):
+        except UserError, StorageError:
             for claim in claims:
                 if (old := before[Subject.of(claim)]) is not None:
                     channel.claim(old)

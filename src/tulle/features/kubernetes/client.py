@@ -19,7 +19,6 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Mapping, Set
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import aiohttp
 import msgspec
@@ -29,7 +28,6 @@ from tulle.host.concurrency.tasks import log_error
 from tulle.resources.kubernetes import KeyValues, Object
 
 log = logging.getLogger(__name__)
-T = TypeVar("T", bound=Object)
 
 ACCOUNT = Path("/run/secrets/kubernetes.io/serviceaccount")
 NODES = "/api/v1/nodes"
@@ -105,12 +103,12 @@ class Client:
         self._session = aiohttp.ClientSession(connector=connector)
 
     @classmethod
-    def in_cluster(cls) -> "Client":
+    def in_cluster(cls) -> Client:
         """Raises UserError outside of a pod."""
         try:
             host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
             return cls(f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}", ACCOUNT)
-        except (KeyError, OSError):
+        except KeyError, OSError:
             raise UserError(
                 "--kubernetes works only in a pod with a service account; install tulle with"
                 " `kubectl apply -f tulle.yaml`"
@@ -123,7 +121,7 @@ class Client:
         """The path of the "secrets" or "configmaps" in the daemon's namespace."""
         return f"/api/v1/namespaces/{self.namespace}/{resource}"
 
-    async def get(self, path: str, kind: type[T]) -> T | None:
+    async def get[T: Object](self, path: str, kind: type[T]) -> T | None:
         """None if there is no such object."""
         try:
             async with self._request("GET", path) as response:
@@ -145,7 +143,7 @@ class Client:
             return False
         return True
 
-    async def pages(
+    async def pages[T: Object](
         self, path: str, kind: type[T], query: Mapping[str, str]
     ) -> AsyncIterator[tuple[list[T], str]]:
         """The objects of each page of a list, and the version of the list."""
@@ -287,7 +285,7 @@ def _is_older(version: str, other: str) -> bool:
     return version.isdecimal() and other.isdecimal() and int(version) < int(other)
 
 
-class Watch(Generic[T]):
+class Watch[T: Object]:
     """A local cache, like client-go's informer, of all objects of a kind or of the one with this ``name``. It
     stays while the server is away.
 

@@ -95,7 +95,7 @@ async def _is_of_former_node(client: Client, name: str, records: Sequence[Record
         async with asyncio.timeout(API_TIMEOUT):
             node = await client.get(f"{NODES}/{name}", Node)
             config_map = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues)
-    except (ApiError, TimeoutError):  # ``_ask_cluster`` logs the reason
+    except ApiError, TimeoutError:  # ``_ask_cluster`` logs the reason
         return False
     return node is not None and config_map is not None and registration.has_ended(node, config_map)
 

@@ -101,7 +101,7 @@ def weave_nodes(config_map: KeyValues) -> dict[PeerName, str]:
     try:
         listed = msgspec.json.decode(config_map.metadata.annotations.weave_peers, type=_WeavePeers)
         return {parse_name(peer.peer_name): peer.node_name for peer in listed.peers}
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return {}
 
 

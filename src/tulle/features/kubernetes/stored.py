@@ -1,15 +1,12 @@
 """The feature's records in the state file, with which a daemon starts while the API server is unreachable."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 import msgspec
 
 from tulle.events import Save
 from tulle.host.state.store import Record
 from tulle.node.records import saved_values
-
-T = TypeVar("T")
 
 _KIND = "kubernetes"
 PEERS = "peers"
@@ -32,7 +29,7 @@ def record(key: str, value: object) -> Save:
     return Save(_KIND, key, msgspec.json.encode(value))
 
 
-def read(records: Iterable[Record], key: str, kind: type[T]) -> T | None:
+def read[T](records: Iterable[Record], key: str, kind: type[T]) -> T | None:
     """None if there is no valid record."""
     try:
         return msgspec.json.decode(next(saved_values(records, _KIND, key), b""), type=kind)

@@ -109,7 +109,7 @@ class PortFilters:
             if endpoint.container.namespace in self._written:
                 try:
                     await self._write(endpoint.container)
-                except (UserError, OSError):
+                except UserError, OSError:
                     self.refresh(endpoint)
 
     def access_at(self, endpoint: Endpoint, planned: Rules | Reset | None = None) -> PortAccess | None:

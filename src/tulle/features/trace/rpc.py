@@ -1,16 +1,12 @@
 """Calls the RPC subjects of a trace on other hosts."""
 
 from ipaddress import IPv4Address, IPv6Address
-from typing import TypeVar
 
 from tulle.core.node.rpc import Rpc, Subject
 from tulle.errors import UserError
 from tulle.mesh.peername import parse_name
 from tulle.node.node import Node
 from tulle.resources.containers.record import ContainerRecord
-
-Request = TypeVar("Request")
-T = TypeVar("T")
 
 QUERY_TIMEOUT = 1.5
 """Seconds for a response for which the host sends no probe packets."""
@@ -36,13 +32,13 @@ class TraceRpc:
         networks = self._node.networks
         return networks is not None and any(address in subnet for subnet in networks.subnets)
 
-    async def call(
+    async def call[Request, T](
         self, peer: str, subject: Subject[Request, T], request: Request, seconds: float = QUERY_TIMEOUT
     ) -> T:
         """The response of a host. Raises UserError if there is none, with the reason."""
         return await self._rpc.call(parse_name(peer), subject, request, seconds)
 
-    async def try_call(
+    async def try_call[Request, T](
         self, peer: str, subject: Subject[Request, T], request: Request, seconds: float = QUERY_TIMEOUT
     ) -> tuple[T | None, UserError | None]:
         """The response, or None and the error."""

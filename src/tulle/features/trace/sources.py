@@ -6,7 +6,6 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -27,8 +26,6 @@ from tulle.node.node import Node
 from tulle.resources.policy import ALLOW_ALL, PING, TCP, UDP, accepts, format_rules
 from tulle.trace.facts import Interface
 
-T = TypeVar("T")
-
 
 class Source(ABC):
     """The holder of one of this host's addresses on a container network."""
@@ -40,7 +37,7 @@ class Source(ABC):
     is_host: bool
 
     @abstractmethod
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run ``work`` in a thread, in the source's network namespace."""
 
     @abstractmethod
@@ -61,7 +58,7 @@ class HostSource(Source):
         self._bridge = kernel.bridge
         self.ranges, self.host_side = [address.network], kernel.bridge.name
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         return await run_in_new_thread(work)
 
     async def interface(self, query: InterfaceQuery) -> Interface:
@@ -82,7 +79,7 @@ class ContainerSource(Source):
         self._node, self._kernel, self._policy = node, kernel, policy
         self.ranges, self.host_side = [address.network for address in endpoint.addresses], endpoint.veth
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         return await netns_lookup.run_inside(self.endpoint.container, work)
 
     async def interface(self, query: InterfaceQuery) -> Interface:

@@ -30,12 +30,12 @@ def why_withheld(pid: int) -> str | None:
             try:
                 if _CONSTRAINTS.search(read_text(_on_host(process, name), os.O_NOFOLLOW)):
                     return f"its {name} has constraints"
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue
             except OSError as error:
                 return f"its {name} may have constraints, and cannot be read ({error.strerror})"
         (process / "root").stat()  # if it has exited meanwhile, all files seemed to be missing
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     except OSError as error:
         return f"its configuration may have constraints, and cannot be read ({error.strerror})"

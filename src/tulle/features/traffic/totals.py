@@ -34,13 +34,13 @@ class Volume(msgspec.Struct):
         self.received_packets += traffic.packets
         self.received_bytes += traffic.size
 
-    def since(self, earlier: "Volume") -> "Volume":
+    def since(self, earlier: Volume) -> Volume:
         """The growth of each counter; 0 for a counter that is lower, because it was reset."""
         return Volume(
             *(max(0, now - then) for now, then in zip(astuple(self), astuple(earlier), strict=True))
         )
 
-    def add(self, other: "Volume") -> None:
+    def add(self, other: Volume) -> None:
         self.sent_packets += other.sent_packets
         self.sent_bytes += other.sent_bytes
         self.received_packets += other.received_packets

@@ -68,7 +68,7 @@ def adapt_packet_functions(bpf_object: int) -> None:
         """Valid until a type is added."""
         return _Type.from_address(library.pointer("btf__type_by_id", btf, number))
 
-    def parameters(function: int) -> "ctypes.Array[_Parameter]":
+    def parameters(function: int) -> ctypes.Array[_Parameter]:
         prototype = type_of(type_of(function).type)
         end = ctypes.addressof(prototype) + ctypes.sizeof(prototype)
         return (_Parameter * int(prototype.vlen)).from_address(end)

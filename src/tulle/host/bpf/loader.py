@@ -15,7 +15,7 @@ import msgspec
 
 from tulle.host.bpf import btf
 from tulle.host.bpf.libbpf import BpfUnavailable, MapInfo, ProgramInfo, TestRun, libbpf
-from tulle.host.bpf.map import K, Layout, Map, PerCpuMap, RawMap, V
+from tulle.host.bpf.map import Layout, Map, PerCpuMap, RawMap
 
 _MAX_MAPS = 64
 _SHOWN_LOG_LINES = 4
@@ -56,7 +56,7 @@ class BpfObject:
         if not btf.is_in_kernel():
             btf.adapt_packet_functions(self._object)
 
-    def __enter__(self) -> "BpfObject":
+    def __enter__(self) -> BpfObject:
         return self
 
     def __exit__(self, *_error: object) -> None:
@@ -104,11 +104,11 @@ class BpfObject:
         self._lib.call("bpf_prog_test_run_opts", self.program(name), ctypes.byref(run))
         return int(run.retval)
 
-    def map(self, layout: Layout[K, V]) -> Map[K, V]:
+    def map[K, V](self, layout: Layout[K, V]) -> Map[K, V]:
         """A map with its own descriptor, which stays open when this object is closed."""
         return Map(os.dup(self.raw_map(layout.name).fd), layout)
 
-    def per_cpu_map(self, layout: Layout[K, V]) -> PerCpuMap[K, V]:
+    def per_cpu_map[K, V](self, layout: Layout[K, V]) -> PerCpuMap[K, V]:
         """Like ``map``, with one value per CPU."""
         return PerCpuMap(os.dup(self.raw_map(layout.name).fd), layout)
 

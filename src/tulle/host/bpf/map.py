@@ -8,14 +8,9 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from tulle.host.bpf.libbpf import libbpf
-
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
-Fields = TypeVar("Fields", bound=tuple[Any, ...])
 
 _BATCH, _BATCH_BYTES = 4096, 1 << 20
 """Limits for one batch lookup. Clearing a buffer for 4096 of the largest values would take 20 ms."""
@@ -26,7 +21,7 @@ _RETRY_PAUSE = 0.0003
 
 
 @dataclass(frozen=True)
-class Codec(Generic[T]):
+class Codec[T]:
     """Encodes keys or values in ``size`` bytes."""
 
     size: int
@@ -34,20 +29,20 @@ class Codec(Generic[T]):
     unpack: Callable[[bytes], T]
 
 
-def number(code: str, kind: Callable[[int], T]) -> Codec[T]:
+def number[T](code: str, kind: Callable[[int], T]) -> Codec[T]:
     """The codec for a number with this format code of ``struct``."""
     form = struct.Struct(f"={code}")
     return Codec(form.size, form.pack, lambda raw: kind(form.unpack(raw)[0]))
 
 
-def fields(codes: str, kind: Callable[..., Fields]) -> Codec[Fields]:
+def fields[Fields: tuple[Any, ...]](codes: str, kind: Callable[..., Fields]) -> Codec[Fields]:
     """The codec for a tuple whose items have these format codes of ``struct``."""
     form = struct.Struct(f"={codes}")
     return Codec(form.size, lambda value: form.pack(*value), lambda raw: kind(*form.unpack(raw)))
 
 
 @dataclass(frozen=True)
-class Layout(Generic[K, V]):
+class Layout[K, V]:
     """How the keys and values of the map ``name`` are encoded."""
 
     name: str
@@ -115,7 +110,7 @@ class RawMap:
             yield count.value, keys.raw, values.raw
 
 
-class Map(RawMap, Generic[K, V]):
+class Map[K, V](RawMap):
     """An open map with typed keys and values. Owns its file descriptor."""
 
     def __init__(self, fd: int, layout: Layout[K, V]) -> None:
@@ -174,7 +169,7 @@ class Map(RawMap, Generic[K, V]):
             yield self.layout.key.unpack(key.raw)
 
 
-class PerCpuMap(Map[K, V]):
+class PerCpuMap[K, V](Map[K, V]):
     """A map with one value per CPU: read it with ``per_cpu``."""
 
     def per_cpu(self, key: K) -> list[V]:

@@ -2,12 +2,9 @@
 
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import TypeVarTuple
 
 from tulle.host.concurrency.checks import Check
 from tulle.host.concurrency.tasks import Tasks
-
-About = TypeVarTuple("About")
 
 MAX_PAUSE = 60.0
 """The longest pause after errors, in seconds."""
@@ -28,7 +25,7 @@ class Rechecks:
         self._tasks = Tasks()
         self._stopped = False
 
-    def request(self, work: Callable[[*About], Awaitable[float | None]], *about: *About) -> None:
+    def request[*About](self, work: Callable[[*About], Awaitable[float | None]], *about: *About) -> None:
         """Call ``work(*about)`` in the background, and retry it with backoff after errors.
 
         ``work`` returns the seconds until its next call, or None when it is done. Equal requests share one

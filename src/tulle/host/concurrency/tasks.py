@@ -3,12 +3,11 @@
 import asyncio
 import logging
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from tulle.errors import StorageError, UserError
 
 log = logging.getLogger(__name__)
-Result = TypeVar("Result")
 
 
 class Tasks:
@@ -17,7 +16,7 @@ class Tasks:
     def __init__(self) -> None:
         self._running: set[asyncio.Task[None]] = set()
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
         task.add_done_callback(self._finished)
@@ -40,18 +39,18 @@ class Tasks:
         self.cancel()
         await self.finish()
 
-    def _finished(self, task: "asyncio.Task[None]") -> None:
+    def _finished(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
         log_failure(task)
 
 
-def log_failure(task: "asyncio.Future[Any]") -> None:
+def log_failure(task: asyncio.Future[Any]) -> None:
     """Log the error of a finished task that is not awaited."""
     if not task.cancelled() and (error := task.exception()) is not None:
         log_error("a background task failed", error)
 
 
-async def uncancelled(work: Coroutine[Any, Any, Result]) -> Result:
+async def uncancelled[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Await ``work``. If the caller is cancelled, it continues only after the end of ``work``.
 
     Changes in the kernel cannot be interrupted, and can only be undone when they are complete.

@@ -2,7 +2,7 @@
 threads.
 
 Python's own pools can lose a call then: the thread ends, or cannot tell the event loop, and the caller waits
-forever (``_worker`` and ``Future._invoke_callbacks`` in Python 3.11's ``concurrent.futures`` only log such
+forever (``_worker`` and ``Future._invoke_callbacks`` in Python 3.14's ``concurrent.futures`` only log such
 errors). Here, only the thread holds the ``_Call``, and the event loop has a weak reference to it. If that
 reference is dead and no outcome has arrived, the call was lost, and fails with ENOMEM.
 """
@@ -15,9 +15,8 @@ import time
 import weakref
 from _thread import start_new_thread
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-Result = TypeVar("Result")
 Outcome = tuple[Any, BaseException | None]
 """The result of a call, or its error."""
 
@@ -27,7 +26,7 @@ _PAUSE = 0.05
 """Seconds until the next attempt while there is no memory."""
 
 
-class _Call(Generic[Result]):
+class _Call[Result]:
     """A blocking call, and who gets its outcome."""
 
     __slots__ = ("__weakref__", "_deliver", "_work")
@@ -70,7 +69,7 @@ class Workers:
             self.close()
             raise
 
-    def run(self, work: Callable[[], Result]) -> "asyncio.Future[Result]":
+    def run[Result](self, work: Callable[[], Result]) -> asyncio.Future[Result]:
         return _PendingResult(work, self._calls.put).future
 
     def works(self) -> bool:
@@ -117,7 +116,7 @@ class Workers:
         return True
 
 
-def run_in_new_thread(work: Callable[[], Result]) -> "asyncio.Future[Result]":
+def run_in_new_thread[Result](work: Callable[[], Result]) -> asyncio.Future[Result]:
     """Run ``work`` in a thread of its own. Raises OSError if none can be started."""
     return _PendingResult(work, lambda call: _start(call.run)).future
 
@@ -133,7 +132,7 @@ def close_in_background(descriptor: int) -> None:
         os.close(descriptor)
 
 
-class _PendingResult(Generic[Result]):
+class _PendingResult[Result]:
     """Waits in the event loop for the outcome of a call."""
 
     __slots__ = ("_loop", "_timer", "_weak_call", "future")

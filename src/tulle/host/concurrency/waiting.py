@@ -4,17 +4,15 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager
-from typing import TypeVar, overload
+from typing import overload
 
 from tulle.errors import UserError
 
-T = TypeVar("T")
-
 
 @overload
-async def wait_until(look: Callable[[], Awaitable[T]], seconds: float, pause: float) -> T: ...
+async def wait_until[T](look: Callable[[], Awaitable[T]], seconds: float, pause: float) -> T: ...
 @overload
-async def wait_until(look: Callable[[], T], seconds: float, pause: float) -> T: ...
+async def wait_until[T](look: Callable[[], T], seconds: float, pause: float) -> T: ...
 async def wait_until(look: Callable[[], object], seconds: float, pause: float) -> object:
     """Call ``look`` until its result is true, or ``seconds`` have passed. Returns the last result.
 
@@ -31,7 +29,7 @@ async def wait_until(look: Callable[[], object], seconds: float, pause: float) -
         await asyncio.sleep(pause)
 
 
-async def within(seconds: float, work: Awaitable[T], message: str) -> T:
+async def within[T](seconds: float, work: Awaitable[T], message: str) -> T:
     """The result of ``work``. A timeout is a temporary UserError with this ``message``."""
     try:
         async with asyncio.timeout(seconds):

@@ -13,7 +13,7 @@ import socket
 from collections.abc import Callable, Collection
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,7 +31,6 @@ from tulle.host.netlink.values import Route
 ROUTES_TIMEOUT, PAUSE = 15.0, 0.02
 """Seconds to wait until Docker has added its routes, and between two checks."""
 
-Result = TypeVar("Result")
 log = logging.getLogger(__name__)
 
 
@@ -109,7 +108,7 @@ async def remove_conflicting_routes(
     return await _inside(sandbox, work, otherwise=None)
 
 
-async def _inside(sandbox: str, work: Callable[[Rtnl], Result], otherwise: Result) -> Result:
+async def _inside[Result](sandbox: str, work: Callable[[Rtnl], Result], otherwise: Result) -> Result:
     """Run ``work`` in a container; returns ``otherwise`` if the container does not run."""
 
     def enter_and_work() -> Result:

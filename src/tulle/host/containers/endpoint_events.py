@@ -5,13 +5,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from enum import IntEnum, auto
 from ipaddress import IPv4Address
-from typing import Generic, TypeVar
 
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.network import Network
 from tulle.networks.port_ranges import PortRanges
 
-Handler = TypeVar("Handler")
 Reserve = Callable[[Network, Sequence[IPv4Address]], AbstractAsyncContextManager[None]]
 
 
@@ -42,7 +40,7 @@ class Subscriber(IntEnum):
     DOCKER_PLUGIN = auto()
 
 
-class Event(Generic[Handler]):
+class Event[Handler]:
     """Iterating yields the handlers in the order of ``Subscriber``."""
 
     def __init__(self) -> None:

@@ -166,7 +166,7 @@ def is_deleted(location: Location) -> bool:
     for root in _ROOTS:
         try:
             os.lstat(root + location.path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except PermissionError:
             if root:  # without access to the first process, only the daemon's own view applies

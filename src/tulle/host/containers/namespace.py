@@ -5,31 +5,23 @@ and ends with the work. No descriptor of a namespace stays open after a call, be
 container's namespace alive.
 """
 
-import ctypes
 import errno
 import os
 import socket
 from functools import cache
 from pathlib import Path
 
-_CLONE_NEWNET = 0x40000000
 _SO_NETNS_COOKIE = 71
 
 
 def enter(descriptor: int) -> None:
     """Move the calling thread into the network namespace of this descriptor."""
-    _check(_libc().setns(descriptor, _CLONE_NEWNET))
+    os.setns(descriptor, os.CLONE_NEWNET)
 
 
 def enter_new() -> None:
     """Move the calling thread into a new network namespace, which is removed when the thread ends."""
-    _check(_libc().unshare(_CLONE_NEWNET))
-
-
-def _check(result: int) -> None:
-    if result != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+    os.unshare(os.CLONE_NEWNET)
 
 
 def identity_here() -> str:
@@ -51,8 +43,3 @@ def identity_here() -> str:
 @cache
 def _boot() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text().replace("-", "")[:8]
-
-
-@cache
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None, use_errno=True)

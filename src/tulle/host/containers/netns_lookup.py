@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from functools import lru_cache
 from http import HTTPStatus
 from pathlib import Path
-from typing import TypeVar
 
 from tulle.errors import UserError
 from tulle.host.concurrency.threads import run_in_new_thread
@@ -19,8 +18,6 @@ from tulle.host.containers import namespace, sandbox_files
 from tulle.host.netlink.requests import Rtnl
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Container
-
-Result = TypeVar("Result")
 
 _OWN = Path("/proc/thread-self/ns/net")
 _CANNOT_CHECK = 503
@@ -98,7 +95,7 @@ def inside(target: Container) -> Iterator[int]:
             raise gone_error(target)
 
 
-async def run_inside(target: Container, work: Callable[[], Result]) -> Result:
+async def run_inside[Result](target: Container, work: Callable[[], Result]) -> Result:
     """Run ``work`` in the namespace of ``target``, in a new thread. Raises UserError as ``inside``."""
 
     def entered() -> Result:
@@ -108,7 +105,7 @@ async def run_inside(target: Container, work: Callable[[], Result]) -> Result:
     return await run_in_new_thread(entered)
 
 
-async def run_with_netlink(target: Container, work: Callable[[Rtnl, Rtnl], Result]) -> Result:
+async def run_with_netlink[Result](target: Container, work: Callable[[Rtnl, Rtnl], Result]) -> Result:
     """Like ``run_inside``. ``work`` gets a socket on the host, and a socket in the container."""
 
     def entered() -> Result:
@@ -177,7 +174,7 @@ def _opened_other(path: Path, reference: str) -> Iterator[int]:
 def _opened(path: Path, reference: str) -> Iterator[int]:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except (FileNotFoundError, ProcessLookupError, NotADirectoryError):
+    except FileNotFoundError, ProcessLookupError, NotADirectoryError:
         raise UserError(f"{reference} does not exist (no {path}); start the container first", 404) from None
     except OSError as error:
         raise UserError(f"{reference} cannot be opened ({path}: {error.strerror})", _CANNOT_CHECK) from None

@@ -121,7 +121,7 @@ def _file_of(pid: str) -> list[ResolvConf | None]:
         # A link in a container's own file system could point to any file of this host.
         flags = 0 if _file_id(root) == _file_id("/") else os.O_NOFOLLOW
         text = read_text(f"{root}/etc/resolv.conf", flags)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
     except OSError:
         return [None]

@@ -35,7 +35,7 @@ class _Query(msgspec.Struct, eq=False):
     query: bytes
     send: Send
     forward: Callable[[], Coroutine[Any, Any, None]]
-    task: "asyncio.Task[None] | None" = None
+    task: asyncio.Task[None] | None = None
 
 
 class Refusals(NamedTuple):
@@ -136,7 +136,7 @@ class FairQueue:
         if self._waiting:
             asyncio.get_running_loop().call_soon(self._start_some)
 
-    def _finished(self, client: str, query: _Query, _task: "asyncio.Task[None]") -> None:
+    def _finished(self, client: str, query: _Query, _task: asyncio.Task[None]) -> None:
         self._remove(client, query)
 
     def _remove(self, client: str, query: _Query) -> None:

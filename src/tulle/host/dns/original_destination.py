@@ -132,7 +132,7 @@ class OriginalServers:
         try:
             sockets = await self._sockets_in((container, kind))
             flow = _original(sockets.conntrack, self._resolver, client, _PROTOCOLS[kind])
-        except (OSError, UserError):  # the container has exited, or does not track the flow
+        except OSError, UserError:  # the container has exited, or does not track the flow
             return None
         return None if flow.server == self._resolver else flow
 
@@ -169,7 +169,7 @@ class OriginalServers:
         try:
             async with self._threads:
                 return await netns_lookup.run_inside(endpoint.container, check)
-        except (OSError, UserError):  # a firewall in the container refuses the packet, or it has exited
+        except OSError, UserError:  # a firewall in the container refuses the packet, or it has exited
             return False
 
     async def stop(self) -> None:

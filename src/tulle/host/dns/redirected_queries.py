@@ -281,7 +281,7 @@ class RedirectedQueries:
         try:
             async with asyncio.timeout(TIMEOUT_IF_KNOWN):
                 reply = self._better_reply(await ask(query), ours)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             reply = ours
         yield reply
 

@@ -88,7 +88,7 @@ def _address(text: str) -> Iterator[str]:
     """The address of a server; none if it is invalid. Short forms (127.1) are valid, as in the C library."""
     try:
         yield socket.inet_ntoa(socket.inet_aton(text)) if ":" not in text else str(IPv6Address(text))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
 
 
@@ -168,7 +168,7 @@ def is_ours(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
     try:
         path = _path(name, directory)
         return path.exists() and _absent_or_ours(path)
-    except (OSError, UserError):
+    except OSError, UserError:
         return False
 
 

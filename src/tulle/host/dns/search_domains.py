@@ -16,7 +16,6 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 import dns.exception
 import dns.message
@@ -42,9 +41,7 @@ _MAX_KEPT = 1024
 AskUpstream = Callable[[bytes], Awaitable[bytes]]
 """Returns the reply of the server that the client may ask. Raises OSError and EOFError."""
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-_Cache = dict[Key, tuple[float, asyncio.Future[Value]]]
+type _Cache[Key, Value] = dict[Key, tuple[float, asyncio.Future[Value]]]
 """When each lookup began, and its result, which concurrent queries share."""
 
 
@@ -91,7 +88,9 @@ class SearchDomains:
         return domains
 
 
-async def _cached(cache: _Cache[Key, Value], key: Key, look_up: Callable[[], Awaitable[Value]]) -> Value:
+async def _cached[Key, Value](
+    cache: _Cache[Key, Value], key: Key, look_up: Callable[[], Awaitable[Value]]
+) -> Value:
     now = time.monotonic()
     began, result = cache.get(key, (0.0, None))
     if result is None or now - began >= _KEPT_FOR:

@@ -82,7 +82,7 @@ class TcpPort:
         for _ in range(count):
             try:
                 connection, client = self._socket.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return
             except OSError as error:  # for example no file descriptors: the socket stays readable
                 log.error("DNS clients over TCP have to wait: %s", error)
@@ -121,7 +121,7 @@ class TcpPort:
                     await _send(writer, reply)
                 else:
                     await self._send_forwarded(query, client, writer)
-        except (EOFError, OSError):  # includes TimeoutError; all are normal ends of a connection
+        except EOFError, OSError:  # includes TimeoutError; all are normal ends of a connection
             writer.transport.abort()
         finally:
             self._limit.leave(writer)

@@ -58,7 +58,6 @@ QUERIES_PER_TURN = 64
 """So many queries take less than a millisecond. Then the event loop does other work."""
 MAX_QUERY_SIZE = 4096
 """Longer queries are truncated."""
-_IP_PKTINFO = 8
 _CONTROL_SIZE = socket.CMSG_SPACE(20)
 _RECEIVE_BUFFER = 1 << 20
 """Bytes for queries that arrive while the event loop is busy, or while the daemon restarts."""
@@ -93,7 +92,7 @@ class UdpPort:
         if bound.family == socket.AF_INET6:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
-            bound.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            bound.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         self._socket = bound
         self._is_wildcard = bound.getsockname()[0] in ("0.0.0.0", "::")
         self._deferred_from = deferred_from

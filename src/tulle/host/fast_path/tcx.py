@@ -21,7 +21,7 @@ def is_available() -> bool:
     """Whether this kernel has TCX, and lets this process use it. Raises nothing."""
     try:
         hook_order.require_tcx()
-    except (OSError, BpfUnavailable):
+    except OSError, BpfUnavailable:
         return False
     return True
 

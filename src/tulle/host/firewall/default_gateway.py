@@ -71,7 +71,7 @@ class Routed:
     without: frozenset[IPv4Network] = frozenset()
 
     @classmethod
-    def of(cls, networks: Iterable[IPv4Network], without: Iterable[IPv4Network]) -> "Routed":
+    def of(cls, networks: Iterable[IPv4Network], without: Iterable[IPv4Network]) -> Routed:
         """For any networks, which may overlap."""
         return cls(frozenset(collapse_addresses(networks)), frozenset(collapse_addresses(without)))
 

@@ -30,7 +30,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -71,7 +71,6 @@ from tulle.resources.published_ports import Backend, reachable_over
 
 log = logging.getLogger(__name__)
 
-K = TypeVar("K")
 
 MIN_GROUP = 16
 _GROUP_COMMENT = "ports from "
@@ -280,7 +279,7 @@ class PublishedPortsTable:
         return any(address in network for network in self._firewall.routed.networks)
 
 
-def _changed(before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
+def _changed[K](before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
     return {key for key, _ in before.items() ^ after.items()}
 
 

@@ -53,7 +53,7 @@ class _Copy(NamedTuple):
     mark: int
 
     @classmethod
-    def of(cls, rule: RoutingRule, mark: int) -> "_Copy":
+    def of(cls, rule: RoutingRule, mark: int) -> _Copy:
         suppressed = rule.attributes.get("FRA_SUPPRESS_PREFIXLEN", _NOT_SUPPRESSED)
         return cls(rule.family, rule.priority, rule.table, suppressed, mark)
 

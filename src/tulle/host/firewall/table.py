@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from ipaddress import IPv4Network, collapse_addresses, ip_address
+from ipaddress import IPv4Network, IPv6Address, collapse_addresses, ip_address
 from typing import Any
 
 from tulle.errors import UserError
@@ -578,7 +578,7 @@ def _host_access_members(name: str) -> list[bytes]:
 def _plain(address: str) -> str:
     """The address in the format of nft: without a zone, and IPv4-mapped IPv6 addresses as IPv4."""
     parsed = ip_address(address.partition("%")[0])
-    return str((parsed.ipv4_mapped if parsed.version == 6 else None) or parsed)
+    return str((parsed.ipv4_mapped if isinstance(parsed, IPv6Address) else None) or parsed)
 
 
 @contextmanager

@@ -12,12 +12,12 @@ import errno
 import socket
 from collections.abc import Callable, Container, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
-from typing import Any, ClassVar, Generic, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
 from tulle.datapath.tables import SHORT_IDS, ShortId
-from tulle.host.bpf.map import Codec, K, Layout, Map, V, number
+from tulle.host.bpf.map import Codec, Layout, Map, number
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
@@ -102,7 +102,7 @@ SERVED = Layout("served", _DESTINATION, _NETWORK)
 """The prefixes for which eBPF answers this gateway's ARP requests, each with its network's number."""
 
 
-class Entries(Generic[K, V]):
+class Entries[K, V]:
     """One of these maps, open. ``written`` is at first the content that a previous daemon left."""
 
     def __init__(self, in_kernel: Map[K, V]) -> None:

@@ -47,7 +47,7 @@ class PairTraffic(NamedTuple):
     source_address: bytes
     target_address: bytes
 
-    def plus(self, earlier: "PairTraffic | None") -> "PairTraffic":
+    def plus(self, earlier: PairTraffic | None) -> PairTraffic:
         """Together with what was counted before."""
         if earlier is None:
             return self
@@ -59,7 +59,7 @@ class _Count(NamedTuple):
     size: int
     address: bytes
 
-    def plus(self, other: "_Count") -> "_Count":
+    def plus(self, other: _Count) -> _Count:
         address = self.address if any(self.address) else other.address
         return _Count(self.packets + other.packets, self.size + other.size, address)
 
@@ -77,7 +77,7 @@ class _Reading(msgspec.Struct, frozen=True):
         saved, cached = self.saved.get(key), self.cached.get(key, _NOTHING)
         return cached if saved is None else _Count(*_VALUE.unpack(saved)).plus(cached)
 
-    def revert(self, key: bytes, before: "_Reading") -> None:
+    def revert(self, key: bytes, before: _Reading) -> None:
         """Return to the values that a pair had before."""
         self.saved.pop(key, None)
         self.cached.pop(key, None)

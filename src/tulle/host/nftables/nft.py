@@ -303,7 +303,7 @@ class _Encoder:
             described = _described(members.kind, _ANONYMOUS | (_MAP if to else 0), ident, len(members.keys))
             if to is not None:
                 described += number(6, to.number) + number(7, to.length)
-                elements = map(bytes.__add__, elements, map(_value, members.values))
+                elements = map(bytes.__add__, elements, map(_value, members.values), strict=True)
             self._anonymous_sets.append(Message(NEWSET, family, name + described))
             the_set = name + number(4, ident)
             self._anonymous_sets += change_elements(NEWSETELEM, family, the_set, elements)

@@ -91,7 +91,7 @@ class FullTables:
         """The sum over all CPUs; 0 if this kernel or namespace has no such statistics."""
         try:
             header, *rows = (self._directory / table.statistics).read_text().splitlines()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
         totals = Counter[str]()
         for row in rows:

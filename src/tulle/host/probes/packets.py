@@ -89,7 +89,7 @@ def ping(target: IPv4Address | IPv6Address, mtu: int, seconds: float) -> Pinged:
             return Pinged(False, os.strerror(error.errno or 0))
 
 
-def _largest(raw: socket.socket, echo: "_Echo", mtu: int) -> int:
+def _largest(raw: socket.socket, echo: _Echo, mtu: int) -> int:
     """The size of the largest packet that passes, beginning with ``mtu``; 0 if none does."""
     for _ in range(_TRIES):
         if echo.repeat(mtu, REPEAT):
@@ -201,6 +201,6 @@ def look_up(server: str, name: str, seconds: float) -> list[str] | None:
     query = dns.message.make_query(name, dns.rdatatype.A, use_edns=0, payload=MAX_UDP_SIZE)
     try:
         reply, _ = udp_with_fallback(query, server, seconds, ignore_unexpected=True, ignore_errors=True)
-    except (OSError, dns.exception.DNSException):
+    except OSError, dns.exception.DNSException:
         return None
     return [str(rdata) for found in reply.answer if found.rdtype == dns.rdatatype.A for rdata in found]

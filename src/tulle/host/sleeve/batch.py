@@ -59,7 +59,7 @@ class Run(NamedTuple):
     size: int
 
     @classmethod
-    def alone(cls, datagram: memoryview) -> "Run":
+    def alone(cls, datagram: memoryview) -> Run:
         """A run of one datagram, which must be longer than a header."""
         header = bytes(datagram[: HEADER.size])
         path, sequence, kind, position, last, padding = HEADER.unpack(header)

@@ -11,7 +11,7 @@ from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.host.sockets.msghdr import CONTROL_HEAD
 from tulle.host.sockets.socket_addresses import for_socket, from_socket
 
-UDP_GRO, _UDP_SEGMENT, _IP_PKTINFO = 104, 103, 8
+UDP_GRO, _UDP_SEGMENT = 104, 103
 _SEGMENT, _STRIDE = struct.Struct("=H"), struct.Struct("=i")  # the segment size when sending, and receiving
 _INFO_4, _INFO_6 = struct.Struct("=4x4s4x"), struct.Struct("=16s4x")
 """``struct in_pktinfo`` and ``struct in6_pktinfo``, without an interface."""
@@ -40,7 +40,7 @@ def request_local_addresses(bound: socket.socket) -> None:
     if bound.family == socket.AF_INET6:
         bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     else:
-        bound.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        bound.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
 
 
 @lru_cache(maxsize=256)
@@ -49,7 +49,7 @@ def send_from(local: str, family: int) -> Control:
     packed = socket.inet_pton(family, for_socket((local, 0), family)[0])
     if family == socket.AF_INET6:
         return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _INFO_6.pack(packed)
-    return socket.IPPROTO_IP, _IP_PKTINFO, _INFO_4.pack(packed)
+    return socket.IPPROTO_IP, socket.IP_PKTINFO, _INFO_4.pack(packed)
 
 
 @lru_cache(maxsize=256)

@@ -14,13 +14,10 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from contextvars import Context
 from functools import partial
-from typing import TypeVar, TypeVarTuple
 
 from tulle.host.concurrency.tasks import log_error
 from tulle.host.concurrency.threads import Workers
 
-_Result = TypeVar("_Result")
-_Arguments = TypeVarTuple("_Arguments")
 _MAX_EVENTS = 8
 """Descriptors handled per call; further ones follow in the next call."""
 
@@ -92,11 +89,11 @@ class DirectLoop(asyncio.SelectorEventLoop):
         """The threads for blocking calls that specify no executor; None: asyncio's default executor."""
         super().__init__(self.direct)
 
-    def call_later(
+    def call_later[*Arguments](
         self,
         delay: float,
-        callback: Callable[[*_Arguments], object],
-        *args: *_Arguments,
+        callback: Callable[[*Arguments], object],
+        *args: *Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         """See ``asyncio.loop``. Timers of a second or more are coalesced to full seconds.
@@ -109,12 +106,12 @@ class DirectLoop(asyncio.SelectorEventLoop):
             when = math.ceil(when - _EARLIER)
         return self.call_at(when, callback, *args, context=context)
 
-    def run_in_executor(
+    def run_in_executor[Result, *Arguments](
         self,
         executor: Executor | None,
-        func: Callable[[*_Arguments], _Result],
-        *args: *_Arguments,
-    ) -> "asyncio.Future[_Result]":
+        func: Callable[[*Arguments], Result],
+        *args: *Arguments,
+    ) -> asyncio.Future[Result]:
         if executor is None and self.workers is not None:
             return self.workers.run(partial(func, *args))
         return super().run_in_executor(executor, func, *args)

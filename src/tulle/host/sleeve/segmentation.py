@@ -39,7 +39,7 @@ class Superframe(msgspec.Struct, frozen=True):
     gso_size: int
 
     @classmethod
-    def read(cls, frame: memoryview | bytearray) -> "Superframe | None":
+    def read(cls, frame: memoryview | bytearray) -> Superframe | None:
         """Parse a frame of the TAP device; None if it is no superframe that can be split.
 
         Containers may create such frames, and the kernel does not check more than this.

@@ -101,7 +101,7 @@ class UdpSocket:
         """Receive datagrams of one source that the kernel has combined; None if none wait."""
         try:
             size, control, _, name = self._socket.recvmsg_into([buffer], SPACE)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return None
         except OSError as error:
             if error.errno in _EARLIER_SEND_ERRORS:

@@ -56,7 +56,7 @@ class WeaveFormat:
     def __init__(self) -> None:
         self._paths: dict[PeerName, WeaveTraffic] = {}
 
-    def open(self, path: PathId, format: WeavePath, outputs: PathOutputs) -> "WeaveTraffic":
+    def open(self, path: PathId, format: WeavePath, outputs: PathOutputs) -> WeaveTraffic:
         """Open a path. It replaces an older one to the same peer."""
         made = WeaveTraffic(path, format, outputs, self._closed)
         self._paths[format.peer] = made
@@ -74,7 +74,7 @@ class WeaveFormat:
         path.take(data, source)
         return True
 
-    def _closed(self, peer: PeerName, path: "WeaveTraffic") -> None:
+    def _closed(self, peer: PeerName, path: WeaveTraffic) -> None:
         if self._paths.get(peer) is path:
             del self._paths[peer]
 
@@ -87,7 +87,7 @@ class WeaveTraffic:
         path: PathId,
         format: WeavePath,
         outputs: PathOutputs,
-        on_close: Callable[[PeerName, "WeaveTraffic"], None],
+        on_close: Callable[[PeerName, WeaveTraffic], None],
     ) -> None:
         self._path = path
         self._me, self._peer = format.me, format.peer

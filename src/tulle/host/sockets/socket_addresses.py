@@ -19,7 +19,6 @@ NAME_SIZE = _IPV6.size
 
 _MAPPED = "::ffff:"
 _BACKLOG = 128
-_IP_FREEBIND = 15
 
 
 def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.socket:
@@ -31,7 +30,7 @@ def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.soc
     if address in ("", "::"):
         family = socket.AF_INET6 if socket.has_dualstack_ipv6() else socket.AF_INET
         address = "::" if family == socket.AF_INET6 else "0.0.0.0"
-    # Without the protocol, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.11).
+    # Without the protocol, asyncio would not turn off Nagle's algorithm (its ``_set_nodelay``, Python 3.14).
     protocol = socket.IPPROTO_TCP if kind == socket.SOCK_STREAM else 0
     made = socket.socket(family, kind | socket.SOCK_CLOEXEC, protocol)
     try:
@@ -52,7 +51,7 @@ def bound_socket(kind: socket.SocketKind, address: str, port: int) -> socket.soc
 
 def allow_missing_address(unbound: socket.socket) -> None:
     """Let an IPv4 or IPv6 socket bind to an address that this host does not have yet."""
-    unbound.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+    unbound.setsockopt(socket.IPPROTO_IP, socket.IP_FREEBIND, 1)
 
 
 def is_own_address(address: str) -> bool:

@@ -1,7 +1,7 @@
 """Two-way byte streams with half-close, as Docker clients need them.
 
 asyncio's own streams close both directions of a TLS connection when the other side ends one
-(``_call_eof_received`` and ``can_write_eof`` in Python 3.11's asyncio/sslproto.py). ``docker run -i`` over
+(``_call_eof_received`` and ``can_write_eof`` in Python 3.14's asyncio/sslproto.py). ``docker run -i`` over
 TLS would lose its output.
 """
 
@@ -12,9 +12,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from fcntl import fcntl
-from typing import Protocol, TypeVar
-
-Result = TypeVar("Result")
+from typing import Protocol
 
 CHUNK = 1 << 16
 """Bytes per read."""
@@ -111,7 +109,7 @@ class TlsStream:
     def close(self) -> None:
         self._plain.close()
 
-    async def _until_done(self, step: Callable[[], Result]) -> Result:
+    async def _until_done[Result](self, step: Callable[[], Result]) -> Result:
         while True:
             try:
                 result = step()

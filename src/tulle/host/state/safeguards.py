@@ -45,7 +45,7 @@ def _is_of_service(state_dir: str) -> bool:
     """
     try:
         settings = _SETTINGS.read_bytes()
-    except (FileNotFoundError, PermissionError):  # only root runs a daemon
+    except FileNotFoundError, PermissionError:  # only root runs a daemon
         return False
     # TULLE_STATE_DIR=PATH, or --state-dir PATH among the options.
     setting = re.compile(rf"""state[-_]dir[=\s"']+{re.escape(state_dir)}/*(?![^\s"'])""", re.IGNORECASE)

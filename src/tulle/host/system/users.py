@@ -24,7 +24,7 @@ def find_user(name_or_uid: str) -> User:
         name, _, uid, gid, _, home, _ = _output("getent", "passwd", "--", name_or_uid).split(":")
         groups = tuple(map(int, _output("id", "-G", "--", name).split()))
         return User(name, int(uid), int(gid), home, groups)
-    except (OSError, subprocess.CalledProcessError, ValueError):
+    except OSError, subprocess.CalledProcessError, ValueError:
         raise UserError(
             f"`getent passwd` does not find the user {name_or_uid!r}; log in as root to run this command"
         ) from None

@@ -50,7 +50,7 @@ class UserSpacePath:
         self._switch = switch
 
     @classmethod
-    async def ensure(cls, bridge: str, mtu: int, reason: str) -> "UserSpacePath":
+    async def ensure(cls, bridge: str, mtu: int, reason: str) -> UserSpacePath:
         """Create the TAP device and add it to the bridge; removes an existing kernel path. Raises UserError.
 
         ``mtu`` is the containers' MTU.
@@ -141,7 +141,7 @@ class UserSpacePath:
         """The interfaces of this path that another process removed."""
         return [self.tap.name] if interfaces.name_of(self.tap.ifindex) is None else []
 
-    async def recreate(self, port: int, mtu: int) -> "UserSpacePath":
+    async def recreate(self, port: int, mtu: int) -> UserSpacePath:
         """Create a new path after another process removed the interface of this one. Raises UserError."""
         self.tap.close()
         path = await UserSpacePath.ensure(self.names.bridge, mtu, self.reason)

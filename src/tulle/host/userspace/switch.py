@@ -129,7 +129,7 @@ class Switch:
         found, self._pairs = self._pairs, {}
         return {Pair(macs[6:], macs[:6]): traffic for macs, traffic in found.items()}
 
-    def continue_counters(self, former: "Switch") -> None:
+    def continue_counters(self, former: Switch) -> None:
         self.counters, self._traffic = former.counters, former._traffic
 
     # -- inside --------------------------------------------------------------------------------------------

@@ -29,7 +29,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -62,8 +61,6 @@ _TTLS = 96, 97
 """Neither is a usual default, which the direct messages between the same two ports have."""
 REJECTION_LIFETIME = 600.0
 """Seconds for which a rejection is reported. Hosts that need the relay try it again within this time."""
-
-_Entry = TypeVar("_Entry", RelayedPath, RelayClient)
 
 
 class RelayRules:
@@ -212,7 +209,7 @@ def _alternate_ttl(family: str) -> list[Expression]:
     return [put(ttl, _TTLS[0]), every_other, put(ttl, _TTLS[1])]
 
 
-def _of_family(entries: Iterable[_Entry], family: str) -> list[_Entry]:
+def _of_family[Entry: (RelayedPath, RelayClient)](entries: Iterable[Entry], family: str) -> list[Entry]:
     return sorted(entry for entry in entries if is_ipv6(entry.ip) == (family == "ip6"))
 
 
@@ -220,7 +217,7 @@ def _comment(entry: RelayedPath | RelayClient) -> str:
     return " ".join([_LABELS[type(entry)], *map(str, msgspec.structs.astuple(entry))])
 
 
-def _parse(comments: Iterable[str], kind: type[_Entry]) -> frozenset[_Entry]:
+def _parse[Entry: (RelayedPath, RelayClient)](comments: Iterable[str], kind: type[Entry]) -> frozenset[Entry]:
     rows = [words[1:] for words in map(str.split, comments) if words[:1] == [_LABELS[kind]]]
     try:
         return frozenset(msgspec.convert(row, kind, strict=False) for row in rows)

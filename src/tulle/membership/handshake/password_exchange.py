@@ -37,10 +37,10 @@ class _Point:
     def __init__(self, data: bytes) -> None:
         self._data = data
 
-    def add(self, other: "_Point") -> "_Point":
+    def add(self, other: _Point) -> _Point:
         return _Point(crypto_core_ed25519_add(self._data, other._data))
 
-    def scalarmult(self, number: int) -> "_Point":
+    def scalarmult(self, number: int) -> _Point:
         return _Point(crypto_scalarmult_ed25519_noclamp(_scalar(number), self._data))
 
     def to_bytes(self) -> bytes:
@@ -95,6 +95,6 @@ class PasswordExchange:
             raise BadMessage("the password exchange is malformed")
         try:
             key: bytes = self._end.finish(message)
-        except (SPAKEError, CryptoError):
+        except SPAKEError, CryptoError:
             raise BadMessage("the password exchange is malformed") from None
         return key

@@ -48,7 +48,7 @@ _HIGHEST, _FLAG = len(weave.PREFIX) + 1, len(weave.PREFIX) + 2  # offsets of the
 _HELLO_SIZE = len(_HELLO) + KEY_SIZE
 
 
-def host_key_sessions(members: Membership, allows_weave_net: bool = True) -> Callable[..., "HostKeySession"]:
+def host_key_sessions(members: Membership, allows_weave_net: bool = True) -> Callable[..., HostKeySession]:
     """The function that creates the sessions of a ``Mesh`` with a password."""
 
     def make(

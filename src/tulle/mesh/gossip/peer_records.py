@@ -10,7 +10,7 @@ left out of the complete state.
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Keys, Merged, Outgoing
@@ -38,10 +38,7 @@ class Record(Protocol):
     def _replace(self, *, version: int) -> Self: ...
 
 
-R = TypeVar("R", bound=Record)
-
-
-class PeerRecords(ABC, Generic[R]):
+class PeerRecords[R: Record](ABC):
     """The base of such a channel. A subclass encodes records, sets ``_own`` and calls ``_announce``."""
 
     records_per_message = 1 << 32
@@ -111,7 +108,7 @@ class PeerRecords(ABC, Generic[R]):
         fresh = frozenset(name for name, record in records.items() if self._merge_one(name, record, now))
         return Merged(frozenset(name for name in records if name in self._records), fresh)
 
-    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:  # noqa: B027
         """Ignored: this channel sends nothing to single peers."""
 
     # -- internals ---------------------------------------------------------------------------------------

@@ -8,16 +8,12 @@ tombstone in reply (``Merged.outdated``).
 
 from collections.abc import Hashable, Iterator
 from itertools import islice
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 LATEST = 512
 """The number of tombstones in the complete state."""
 
 
-class RemovedRecords(Generic[K, V]):
+class RemovedRecords[K: Hashable, V]:
     """The tombstone of each removed record, in order of arrival."""
 
     def __init__(self, limit: int) -> None:

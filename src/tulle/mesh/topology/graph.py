@@ -83,7 +83,7 @@ class Graph:
         return bit is not None and self._established[bit] != self.mutual[bit]
 
     def contradicted(self) -> list[PeerName]:
-        return list(compress(self.names, map(ne, self._established, self.mutual)))
+        return list(compress(self.names, map(ne, self._established, self.mutual, strict=True)))
 
     def has_lost_half(self, name: PeerName) -> bool:
         """Whether at least half of the connections that this peer reports as established are not mutual."""

@@ -4,8 +4,6 @@ Without a signature, only the secret of both host keys authenticates them. Eithe
 relay with a host's stolen key could pose as any other host towards it.
 """
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from tulle.membership.channel import MembersChannel
@@ -14,7 +12,6 @@ from tulle.mesh.peername import PeerName, name_bytes
 from tulle.node.nat_traversal.path_offers import BOTH_FAMILIES, SIGNED, Answer, Offer, encode
 
 _CONTEXT = b"tulle rendezvous 3"
-_Message = TypeVar("_Message", Offer, Answer)
 
 
 class OfferSignatures:
@@ -32,7 +29,9 @@ class OfferSignatures:
         """The version of this host's offers."""
         return BOTH_FAMILIES if self._members is None else SIGNED
 
-    def sign(self, message: _Message, peer: PeerName, offered_key: bytes = b"") -> _Message:
+    def sign[Message: (Offer, Answer)](
+        self, message: Message, peer: PeerName, offered_key: bytes = b""
+    ) -> Message:
         """The message with a signature, if its version has one."""
         if message.version != SIGNED or self._members is None:
             return message

@@ -26,14 +26,14 @@ class Function(msgspec.Struct, frozen=True):
 class Fields(msgspec.Struct, frozen=True):
     """``base.A.B``."""
 
-    base: "Operand"
+    base: Operand
     path: tuple[str, ...]
 
 
 class Command(msgspec.Struct, frozen=True):
     """One stage of a pipeline: a function and its arguments, or a single value."""
 
-    words: tuple["Operand", ...]
+    words: tuple[Operand, ...]
     line: int
 
 
@@ -68,8 +68,8 @@ class Block(msgspec.Struct, frozen=True):
 
     kind: str
     pipeline: Pipeline
-    body: tuple["Node", ...]
-    otherwise: tuple["Node", ...]
+    body: tuple[Node, ...]
+    otherwise: tuple[Node, ...]
 
 
 Node = Text | Print | Block

@@ -215,7 +215,7 @@ class _PipelineParser:
                 raise self._error(f"unknown escape {escape[0]!r} in {text}")
         try:
             value = ast.literal_eval(text)
-        except (ValueError, SyntaxError):
+        except ValueError, SyntaxError:
             raise self._error(f"{text} is not a string") from None
         if token.kind == "string":
             return value

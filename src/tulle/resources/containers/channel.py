@@ -7,7 +7,6 @@ and passed on, but not returned.
 """
 
 from collections.abc import Callable, Iterable, Set
-from typing import TypeVar
 
 import msgspec
 from msgspec import structs
@@ -23,8 +22,6 @@ from tulle.resources.containers.replica import MAX_HOST_BYTES, MAX_KEY_LENGTH, R
 _HOST, _CONTAINER, _CLAIM = "h", "c", "o"
 MIN_TOMBSTONES = 64
 """A host raises its floor when it has more tombstones than this, and than other entries."""
-
-Value = TypeVar("Value", HostRecord, ContainerRecord, Claim)
 
 
 class ContainersChannel(Replica):
@@ -223,17 +220,19 @@ def _key_of(claim: Claim) -> str:
     return f"{_CLAIM}{claim.kind} {claim.project} {claim.subject}"
 
 
-def _encode(value: Value) -> bytes:
+def _encode[Value: (HostRecord, ContainerRecord, Claim)](value: Value) -> bytes:
     return msgspec.msgpack.encode(structs.replace(value, host=UNKNOWN_PEER))
 
 
-def _decode(host: PeerName, body: bytes, kind: type[Value]) -> Value | None:
+def _decode[Value: (HostRecord, ContainerRecord, Claim)](
+    host: PeerName, body: bytes, kind: type[Value]
+) -> Value | None:
     """None for a tombstone, and for what this version cannot read."""
     if not body:
         return None
     try:
         return structs.replace(msgspec.msgpack.decode(body, type=kind), host=host)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None
 
 

@@ -8,14 +8,11 @@ list belongs to neither.
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.resources.kubernetes import Pod
 from tulle.resources.network_policy.translation import Selection
-
-Key = TypeVar("Key")
-Member = TypeVar("Member")
 
 
 class Sandbox(NamedTuple):
@@ -152,7 +149,7 @@ def _ipv4_addresses(pod: Pod | None) -> set[int]:
     return {int(address) for address in parsed if isinstance(address, IPv4Address)}
 
 
-def _discard(index: dict[Key, set[Member]], key: Key, member: Member) -> None:
+def _discard[Key, Member](index: dict[Key, set[Member]], key: Key, member: Member) -> None:
     index[key].discard(member)
     if not index[key]:
         del index[key]

@@ -101,7 +101,7 @@ class Ruleset(NamedTuple):
         protocol: str,
         port: int,
         to_own_node: bool = False,
-    ) -> "Verdict":
+    ) -> Verdict:
         """What this node does with a new connection. ``to_own_node``: the destination is this node."""
         subject, peer = (destination, source) if direction == "Ingress" else (source, destination)
         if pod_number(subject) not in self.isolated[direction]:

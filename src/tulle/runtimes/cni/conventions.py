@@ -4,11 +4,9 @@ A runtime passes a part of ``runtimeConfig`` only if the configuration names tha
 passes takes effect or is refused, except for mere information such as ``cgroupPath``.
 """
 
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
-
-T = TypeVar("T")
 
 
 class RuntimeConfig(msgspec.Struct, rename="camel"):
@@ -65,6 +63,6 @@ class Arguments(msgspec.Struct):
     cni: ConventionalArguments = msgspec.field(default_factory=ConventionalArguments)
 
 
-def _any_case(fields: dict[str, T]) -> dict[str, T]:
+def _any_case[T](fields: dict[str, T]) -> dict[str, T]:
     """Runtimes differ in the case of the keys."""
     return {key.lower(): value for key, value in fields.items()}

@@ -226,7 +226,7 @@ def result(
     earlier_interfaces = before.get("interfaces", [])
     made = [{"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}, {"name": endpoint.veth}]
     ips, routes = [], {}
-    for address in (*endpoint.addresses, *endpoint.ipv6_addresses):
+    for address in endpoint.all_addresses:
         ip = {"address": str(address), "interface": len(earlier_interfaces)}
         if config.version.startswith("0."):
             ip["version"] = str(address.version)

@@ -10,7 +10,6 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import datetime
-from typing import TypeVar
 from urllib.parse import quote
 
 import aiohttp
@@ -20,7 +19,6 @@ from aiohttp.http_exceptions import LineTooLong
 from tulle.errors import Kind, UserError
 from tulle.host.system.socket_activation import SocketActivation, file_identity
 
-T = TypeVar("T")
 DEFAULT_SOCKET = "/var/run/docker.sock"
 TIMEOUT = 10.0
 """Seconds for a small request."""
@@ -88,7 +86,7 @@ class State(msgspec.Struct, frozen=True, rename="pascal"):
         """Before the first start, Docker reports Go's zero time."""
         return self.started_at != "" and not self.started_at.startswith("0001-")
 
-    def same_run(self, other: "State") -> bool:
+    def same_run(self, other: State) -> bool:
         """Whether both states are of the same run, between one start and its end."""
         return (self.pid, self.started_at) == (other.pid, other.started_at)
 
@@ -391,7 +389,7 @@ class DockerClient:
             async with asyncio.timeout(timeout), await self._send(method, path, query, body) as response:
                 return await response.read()
 
-    async def get(
+    async def get[T](
         self, path: str, kind: type[T], query: Mapping[str, str] | None = None, timeout: float = TIMEOUT
     ) -> T:
         """The decoded response. Raises EngineRefused, even if the response cannot be understood."""
@@ -542,7 +540,7 @@ class DockerClient:
             raise EngineUnreachable(self.socket, str(error) or type(error).__name__) from error
 
 
-async def unless_missing(request: Awaitable[T]) -> T | None:
+async def unless_missing[T](request: Awaitable[T]) -> T | None:
     """The response; None if the engine has no such object."""
     try:
         return await request
@@ -552,7 +550,7 @@ async def unless_missing(request: Awaitable[T]) -> T | None:
         raise
 
 
-def _decoded(data: bytes, kind: type[T]) -> T:
+def _decoded[T](data: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.MsgspecError, ValueError) as error:
@@ -563,6 +561,6 @@ def _message(data: bytes) -> str:
     """The text of an error: {"message": ...}, or plain text from old engines."""
     try:
         response = msgspec.json.decode(data)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return data.decode(errors="replace").strip() or "Docker refused without a reason"
     return str(response.get("message", response)) if isinstance(response, dict) else str(response)

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tulle.api.unix_http import peer_pid
 from tulle.errors import UserError
@@ -29,8 +29,6 @@ TLS_FILES = {"tlscacert": "ca.pem", "tlscert": "cert.pem", "tlskey": "key.pem"}
 _FALSE = ("0", "f", "false")
 _STATE, _PARENT, _START_TIME = 0, 1, 19
 """Indexes into the result of ``_stat``."""
-
-Setting = TypeVar("Setting")
 
 
 def find_engine(engine_socket: str) -> Path | None:
@@ -90,7 +88,7 @@ def _userland_proxy_of(process: Path) -> bool:
     return flag.lower() not in _FALSE and _config_of(process).get("userland-proxy") is not False
 
 
-def _read(engine_socket: str, setting_of: Callable[[Path], Setting], default: Setting) -> Setting:
+def _read[Setting](engine_socket: str, setting_of: Callable[[Path], Setting], default: Setting) -> Setting:
     if process := guess_engine(engine_socket):
         try:
             return setting_of(process)

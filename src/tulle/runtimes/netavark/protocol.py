@@ -153,7 +153,7 @@ def result(endpoint: Endpoint, gateways: Mapping[int, str]) -> dict[str, Any]:
     """The response to ``setup``. ``gateways``, by IP version: Podman shows them, and "<nil>" without one."""
     subnets = [
         {"ipnet": str(address), "gateway": gateways.get(address.version)}
-        for address in (*endpoint.addresses, *endpoint.ipv6_addresses)
+        for address in endpoint.all_addresses
     ]
     return {"interfaces": {endpoint.interface: {"mac_address": endpoint.mac, "subnets": subnets}}}
 

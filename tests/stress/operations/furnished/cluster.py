@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from lab import CommandFailed, Lab
 from lab.engines import Engine
@@ -18,7 +17,6 @@ from stress.operations.workloads import HOSTS
 HOST = HOSTS[-1]
 """The furnished host. It joins by token."""
 _EGRESS = "new connections from containers to external networks"
-T = TypeVar("T")
 
 
 class FurnishedCluster(Cluster):
@@ -117,7 +115,7 @@ class FurnishedCluster(Cluster):
             case _:
                 super().execute(command)
 
-    def _on_both(self, work: Callable[[Furniture], T]) -> tuple[T, T]:
+    def _on_both[T](self, work: Callable[[Furniture], T]) -> tuple[T, T]:
         """A command may fail on the tulle host only if it fails on the twin."""
         with ThreadPoolExecutor() as pool:
             own, twin = (pool.submit(work, furniture) for furniture in (self.own, self.twin))

@@ -52,7 +52,7 @@ class Machine:
         """The namespace of each container."""
         self.steps = 0
 
-    def copy(self) -> "Machine":
+    def copy(self) -> Machine:
         """Another one in the same state."""
         made = Machine(0)
         made.kernel, made.disk = dict(self.kernel), dict(self.disk)
@@ -265,7 +265,7 @@ class Session:
     async def attach(self, daemon: Daemon, request: AttachRequest, refused: set[str]) -> None:
         try:
             await daemon.containers.attach(request)
-        except (UserError, asyncio.CancelledError):
+        except UserError, asyncio.CancelledError:
             refused.add(request.allow or "")
             raise
         endpoint = daemon.containers.find(request.container.id)

@@ -21,7 +21,7 @@ SHOP = Network(name="shop", subnet="172.18.0.0/16")
 class Member:
     """A row of the table of hosts, and that host's end of the RPC."""
 
-    def __init__(self, cluster: list["Member"]) -> None:
+    def __init__(self, cluster: list[Member]) -> None:
         self.id, self._cluster = PeerName(len(cluster)), cluster
         self.role, self.version = Role.PERMANENT, "0.12.0"
         self.connected, self.responds, self.has_left = True, True, False

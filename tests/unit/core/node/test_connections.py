@@ -29,7 +29,7 @@ class Ear:
         self.to_send: dict[LinkId, list[bytes]] = {}
         self.news = asyncio.Event()
 
-    async def until(self, condition: "object") -> None:
+    async def until(self, condition: object) -> None:
         assert callable(condition)
         async with asyncio.timeout(20):
             while not condition():

@@ -14,7 +14,7 @@ class Desk:
         self.made: list[int] = []
         self.tickets = Tickets(self.withdrawn.append)
 
-    def ask(self) -> "asyncio.Task[object]":
+    def ask(self) -> asyncio.Task[object]:
         return asyncio.ensure_future(self.tickets.ask(self.made.append))
 
 

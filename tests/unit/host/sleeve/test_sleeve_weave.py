@@ -48,7 +48,7 @@ class Net:
         self.names: Mapping[ShortId, PeerName] = {number: name for name, number in IDS.items()}
 
     @property
-    def socket(self) -> "Net":
+    def socket(self) -> Net:
         return self
 
     def send(self, pieces: Sequence[Buffer], endpoint: UdpAddress, df: bool = True) -> int:

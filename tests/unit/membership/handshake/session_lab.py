@@ -70,7 +70,7 @@ class Wire:
         self.errors = ["", ""]
         self.sent = [b"", b""]
 
-    def run(self, change: tuple[Change, Change] = (bytes, bytes)) -> "Wire":
+    def run(self, change: tuple[Change, Change] = (bytes, bytes)) -> Wire:
         """Until both have nothing more to say. An end that has failed hears nothing more."""
         while any(self.said):
             for number, end in enumerate(self.ends):

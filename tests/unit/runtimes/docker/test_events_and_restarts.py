@@ -36,7 +36,7 @@ class FakeEngine:
         self.answers = asyncio.Event()
         self.answers.set()
 
-    async def __aenter__(self) -> "FakeEngine":
+    async def __aenter__(self) -> FakeEngine:
         app = web.Application()
         app.add_routes([web.get("/events", self.events), web.get("/containers/json", self.list)])
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)

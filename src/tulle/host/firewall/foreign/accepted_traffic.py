@@ -43,7 +43,7 @@ class AcceptedTraffic:
     egress_lists: frozenset[str] = frozenset()  # the forward chains whose allowlists decide about egress
 
     @classmethod
-    def of(cls, config: FirewallConfig, wanted: Wanted) -> "AcceptedTraffic":
+    def of(cls, config: FirewallConfig, wanted: Wanted) -> AcceptedTraffic:
         """The traffic that tulle's own table accepts."""
         networks = {exposed.address.network for exposed in wanted.exposed}
         forwards = bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients

@@ -74,7 +74,7 @@ class StackPath(NamedTuple):
     is_reply: bool = False
     version: int = 4
 
-    def over(self, version: int) -> "StackPath":
+    def over(self, version: int) -> StackPath:
         return self._replace(version=version)
 
     @property

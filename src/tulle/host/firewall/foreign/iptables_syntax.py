@@ -65,7 +65,7 @@ def _conditions(words: Sequence[str]) -> Iterator[Condition]:
             continue
         try:
             yield _condition(option, arguments, negated=index > 0 and words[index - 1] == "!")
-        except (ValueError, IndexError):  # such as a netmask that is no prefix
+        except ValueError, IndexError:  # such as a netmask that is no prefix
             yield UNKNOWN
 
 

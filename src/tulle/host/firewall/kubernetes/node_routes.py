@@ -119,7 +119,7 @@ class Selection(NamedTuple):
         replies = NodeRoutes(_REPLY_TABLE, self.bridge, {node: node for node in self.nodes}, self.internal_ip)
         return [Sysctl(_source_check(self.bridge), "1"), routes, _RULES, replies, _REPLY_RULES]
 
-    def without_public(self) -> "Selection":
+    def without_public(self) -> Selection:
         private = {address: self.next_hops[address] for address in self.next_hops.keys() - self.public}
         return self._replace(next_hops=private, public=set())
 

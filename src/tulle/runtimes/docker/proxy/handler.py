@@ -138,7 +138,7 @@ class Handler:
             container = quote(request.parameter("container"))
             found = await self.engine.request("GET", f"/containers/{container}/json")
             config = (_object(found) or {})["Config"]
-        except (EngineRefused, KeyError):
+        except EngineRefused, KeyError:
             config = {}
         if (words(config, "Entrypoint") or [""])[0] == HELPER:
             body = _encoded(rewritten_commit(_object(body), config), body)
@@ -248,7 +248,7 @@ def _object(body: bytes) -> dict[str, Any] | None:
     """The JSON object in a body; None if it is something else."""
     try:
         found = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else None
 

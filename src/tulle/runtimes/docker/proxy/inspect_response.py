@@ -13,7 +13,7 @@ def rewritten_inspection(body: bytes, containers: list[ContainerReport]) -> byte
         inspected = json.loads(body)
         settings: Json = inspected["NetworkSettings"]
         container_id = inspected["Id"]
-    except (ValueError, RecursionError, KeyError, TypeError):
+    except ValueError, RecursionError, KeyError, TypeError:
         return body
     attached = next((each for each in containers if each.container == container_id and each.addresses), None)
     if attached is None or not isinstance(settings, dict):

@@ -46,7 +46,7 @@ class Measured(bytes):
     left: int
 
     @classmethod
-    def of(cls, message: bytes) -> "Measured":
+    def of(cls, message: bytes) -> Measured:
         """The bytes of this message, with its limit."""
         measured = cls(message)
         measured.left = SPARE_ELEMENTS + len(message) // BYTES_PER_ELEMENT

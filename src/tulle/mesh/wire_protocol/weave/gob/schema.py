@@ -27,7 +27,7 @@ class Struct:
     """
 
     name: str
-    fields: tuple[tuple[str, "Type"], ...]
+    fields: tuple[tuple[str, Type], ...]
     _hash: int = field(init=False, repr=False, compare=False)
 
     def __hash__(self) -> int:
@@ -43,15 +43,15 @@ class Struct:
 class Slice(msgspec.Struct, frozen=True):
     """Any number of values of one type. ``name`` is empty unless Weave Net names the type."""
 
-    element: "Type"
+    element: Type
     name: str = ""
 
 
 class Map(msgspec.Struct, frozen=True):
     """Values by key. Keys are of a basic kind, or structs of basic kinds (as tuples)."""
 
-    key: "Basic | Struct"
-    value: "Type"
+    key: Basic | Struct
+    value: Type
     name: str = ""
 
     def __post_init__(self) -> None:
@@ -62,7 +62,7 @@ class Map(msgspec.Struct, frozen=True):
 class Optional(msgspec.Struct, frozen=True):
     """A field that may be absent (None)."""
 
-    inner: "Basic | Struct | Slice | Map"
+    inner: Basic | Struct | Slice | Map
 
 
 Type = Basic | Struct | Slice | Map | Optional

@@ -69,7 +69,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         service = _service(labels.get(PROJECT, ""), labels.get(SERVICE, ""), container.name)
         return self._is_successor(container.id, container.name, service, _published(labels))
 
-    def precedes(self, other: "Holder") -> bool:
+    def precedes(self, other: Holder) -> bool:
         """Like ``is_succeeded_by``, for a container that has the address already."""
         return self._is_successor(other.container_id, other.name, other.service, other.published)
 

@@ -18,7 +18,6 @@ import secrets
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import TypeVar
 
 from tulle.core.containers import Containers
 from tulle.core.dns.schema import NameRequest
@@ -40,8 +39,6 @@ from tulle.runtimes.docker.plugin.protocol.plugin_messages import (
     Response,
 )
 from tulle.runtimes.docker.plugin.protocol.pools import Pool, choose_pool, parse_pool
-
-T = TypeVar("T")
 
 CHOSEN = f"{DOCKER_HOLDER}chosen-"
 """The prefix of the idents of chosen addresses. A container keeps its ``--ip`` while it does not run."""
@@ -351,7 +348,7 @@ class Ipam:
         return wanted
 
 
-async def _in_time(allocation: Awaitable[T]) -> T:
+async def _in_time[T](allocation: Awaitable[T]) -> T:
     message = "no address could be had in time; `tulle status ipam` on this host tells what it waits for"
     return await within(TIMEOUT, allocation, message)
 

@@ -117,7 +117,7 @@ class Requester:
             return None
         try:
             await asyncio.wait_for(self._engine.startable_containers(), BOOT_TIMEOUT)
-        except (UserError, TimeoutError):  # the API is silent, so the engine is starting
+        except UserError, TimeoutError:  # the API is silent, so the engine is starting
             return next(holder for holder in holders if holder.container_id in restarted)
         return None
 
@@ -135,7 +135,7 @@ class Requester:
         return await self._engine.containers_among(mounted) if 0 < len(mounted) <= MAX_LISTED else []
 
     async def _possible_requesters(
-        self, network: Network, containers: Sequence[Summary], inspections: "_Inspections"
+        self, network: Network, containers: Sequence[Summary], inspections: _Inspections
     ) -> list[Summary]:
         """The containers that stay locked, of all that could request an address on this network."""
         veths = {endpoint.veth for endpoint in self._endpoints.on(network) if network.isolated}

@@ -129,5 +129,5 @@ def _declared(network: Network) -> _Declared:
     """
     try:
         return msgspec.json.decode(network.labels.get(DECLARED, "{}"), type=_Declared)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return _Declared()

@@ -79,7 +79,7 @@ def _image_directories(engine: Info) -> list[Path]:
 def _containerd_root() -> str:
     try:
         return str(tomllib.loads(CONTAINERD_CONFIG.read_text()).get("root") or _CONTAINERD_ROOT)
-    except (FileNotFoundError, ValueError):  # an invalid file is not in effect
+    except FileNotFoundError, ValueError:  # an invalid file is not in effect
         return _CONTAINERD_ROOT
 
 

@@ -58,7 +58,7 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         """Its first IPv6 subnet."""
         return next((config for config in self.ipam.config or () if ":" in config.subnet), None)
 
-    def without_ipv6_subnet(self) -> "ListedNetwork":
+    def without_ipv6_subnet(self) -> ListedNetwork:
         ipam = msgspec.structs.replace(self.ipam, config=list(self.ipv4_configs()))
         return msgspec.structs.replace(self, ipam=ipam)
 
@@ -71,7 +71,7 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         """Its IPv4 subnets, normalized. Older engines list a subnet as typed: 10.9.0.1/24."""
         return [IPv4Network(config.subnet, strict=False) for config in self.ipv4_configs()]
 
-    def overlaps(self, other: "ListedNetwork") -> bool:
+    def overlaps(self, other: ListedNetwork) -> bool:
         """Whether they have addresses in common."""
         return any(subnet.overlaps(another) for subnet in self.subnets() for another in other.subnets())
 

@@ -100,7 +100,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
         """The cluster-wide ID; empty unless the scope is ISOLATED."""
         return self.isolated if self.isolated and self.scope is Scope.ISOLATED else ""
 
-    def as_unknown(self) -> "NetworkRecord":
+    def as_unknown(self) -> NetworkRecord:
         return msgspec.structs.replace(self, isolated=_UNKNOWN)
 
     @property

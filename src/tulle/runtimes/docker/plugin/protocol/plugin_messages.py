@@ -6,7 +6,7 @@ Missing and null fields are the same. Unknown fields are ignored.
 import re
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -28,7 +28,6 @@ INTERFACE_NAME = "com.docker.network.endpoint.ifname"
 """The option of an endpoint for Compose's ``interface_name``. Docker does not apply it for remote drivers
 (``Join`` in moby's libnetwork/drivers/remote/driver.go, still in 29.7)."""
 
-T = TypeVar("T")
 
 Response = dict[str, Any]
 
@@ -122,7 +121,7 @@ class EndpointReference(msgspec.Struct, frozen=True, rename="pascal"):
     options: dict[str, Any] | None = None
 
 
-def decode(body: bytes, kind: type[T]) -> T:
+def decode[T](body: bytes, kind: type[T]) -> T:
     """The body of a request. Raises UserError if it is not one of this kind."""
     try:
         return msgspec.json.decode(body or b"{}", type=kind)
@@ -130,7 +129,7 @@ def decode(body: bytes, kind: type[T]) -> T:
         raise UserError(f"invalid request: {error}") from None
 
 
-def _parser(kind: Callable[[str], T], expected: str) -> Callable[[str], T]:
+def _parser[T](kind: Callable[[str], T], expected: str) -> Callable[[str], T]:
     """A function that parses one field of a request, and raises UserError."""
 
     def parse(text: str) -> T:

@@ -39,7 +39,7 @@ def exists(driver: str, directory: Path = DIRECTORY) -> bool:
     """Whether tulle has written the file. After a daemon has stopped, that means that Docker has networks."""
     try:
         return bool(json.loads((directory / f"{driver}.json").read_text())["Addr"].startswith(_NO_PROTOCOL))
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         return False  # there is none, or it describes a driver in another way
 
 
