@@ -154,6 +154,17 @@ def test_each_format_finds_the_other_in_its_directory(
     assert package.read(released).for_host("x86_64", "deb").path == debian_package.path
 
 
+def test_a_conversion_imports_nothing(debian_package: package.Package, tmp_path: Path) -> None:
+    """`host upgrade` converts after it has replaced this host's package, and with it the running Python."""
+    program = (
+        "import sys, tulle.deploy.upgrading; from pathlib import Path; from tulle.deploy import package;"
+        "source = package.read(Path(sys.argv[1])); sys.meta_path.clear();"
+        "package.convert(source, Path(sys.argv[2]))"
+    )
+    subprocess.run([sys.executable, "-c", program, debian_package.path, tmp_path / "made.rpm"], check=True)
+    assert package.read(tmp_path / "made.rpm").version == debian_package.version
+
+
 def test_a_truncated_package_is_not_converted(debian_package: package.Package) -> None:
     os.truncate(debian_package.path, debian_package.path.stat().st_size - 500)
     converted = debian_package.for_host("x86_64", "rpm")
