@@ -156,6 +156,10 @@ def test_all_users_can_read_the_files(release: Path, image_roots: dict[str, Path
     assert run(["find", release, image_roots[NATIVE] / "usr", "!", "-perm", "-o=r"]).stdout == ""
 
 
+def test_only_root_can_change_the_files(image_roots: dict[str, Path]) -> None:
+    assert run(["find", image_roots[NATIVE] / "usr", "!", "-type", "l", "-perm", "/go=w"]).stdout == ""
+
+
 def test_docker_loads_the_image(lab: Lab, release: Path) -> None:
     (engine,) = engines(lab, 1)
     with (release / "tulle-image.tar").open("rb") as archive:
