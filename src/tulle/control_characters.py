@@ -1,4 +1,4 @@
-"""Escapes control characters in text that is printed or logged.
+"""Finds control characters in text, and escapes them if it is printed or logged.
 
 Labels, names and the messages of other hosts can contain anything. In a terminal, their control characters
 could clear the screen or forge a line such as "no problems".
@@ -9,6 +9,18 @@ import re
 _CONTROLS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069"
 """Without tab and line feed; with Unicode's line separators, and the marks that reorder text."""
 _IN_LINE, _IN_LINES = re.compile(rf"[{_CONTROLS}\t\n]"), re.compile(f"[{_CONTROLS}]")
+_UNPRINTABLE = (
+    r"[\x00-\x1f\x7f-\xa0\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u1680\u180e\u2000-\u200f"
+    r"\u2028-\u202f\u205f-\u206f\u3000\ud800-\uf8ff\ufeff\ufff9-\ufffb\U000110bd\U000110cd\U00013430-\U00013438"
+    r"\U0001bca0-\U0001bca3\U0001d173-\U0001d17a\U000e0000-\U000e007f\U000f0000-\U0010ffff]"
+)
+"""The controls, format characters, spaces other than " ", surrogates and private characters of Unicode 14."""
+
+
+def is_printable(text: str) -> bool:
+    """For text that hosts exchange. ``str.isprintable`` refuses characters that are newer than the running
+    Python, so hosts would disagree on which messages are valid."""
+    return text.isprintable() or not re.search(_UNPRINTABLE, text)
 
 
 def escape_line(text: str) -> str:

@@ -8,10 +8,12 @@ from report.reports import recorded, with_problems
 
 from tulle.cli import session
 from tulle.cli.commands import trace
-from tulle.control_characters import escape_line, escape_lines
+from tulle.control_characters import escape_line, escape_lines, is_printable
 from tulle.daemon.journald import JournalFormatter, formatter_for
 from tulle.features.map.cluster_status import with_cluster
 from tulle.features.map.host_view import HostView
+from tulle.mesh.peer_summary import is_valid_nickname
+from tulle.networks.network import check_name
 from tulle.problems import Code, Problem
 from tulle.report import tables
 
@@ -56,3 +58,15 @@ def test_a_log_message_is_one_line_and_its_traceback_is_escaped(formatter: loggi
     assert message.endswith(ESCAPED)
     assert traceback
     assert all(line.isprintable() for line in traceback)
+
+
+def test_hosts_agree_on_printable_text_whatever_their_unicode_version() -> None:
+    """The heart is from Unicode 15, the face from 17, and the last character is still unassigned."""
+    for text in ("\U0001fa77", "\U0001faea", "\U0003fff0"):
+        assert is_valid_nickname(text)
+        check_name(text)
+    assert not any(map(is_printable, ("\n", "\x7f", "\xa0", "\u200b", "\u202e", "\ud800", "\U000e0041")))
+
+
+def test_all_that_python_can_print_is_printable() -> None:
+    assert is_printable("".join(filter(str.isprintable, map(chr, range(0x110000)))))

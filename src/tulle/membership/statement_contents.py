@@ -11,6 +11,7 @@ from hashlib import blake2b
 
 import msgspec
 
+from tulle.control_characters import is_printable
 from tulle.membership.host_key import PUBLIC_SIZE
 from tulle.membership.invitation import MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
 from tulle.membership.statement import EPHEMERAL_INVITATION, REMOVAL, Statement, StatementId
@@ -268,4 +269,4 @@ def _has_valid_times(offer: Offer, kind: int) -> bool:
 
 
 def _is_text(text: str) -> bool:
-    return len(text) <= MAX_TEXT and text.isprintable()
+    return len(text) <= MAX_TEXT and is_printable(text)

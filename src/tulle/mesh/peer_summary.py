@@ -2,13 +2,14 @@
 
 from dataclasses import dataclass
 
+from tulle.control_characters import is_printable
 from tulle.mesh.peername import PeerName
 
 MAX_NICKNAME = 255
 
 
 def is_valid_nickname(nickname: str) -> bool:
-    return len(nickname) <= MAX_NICKNAME and nickname.isprintable()
+    return len(nickname) <= MAX_NICKNAME and is_printable(nickname)
 
 
 @dataclass(frozen=True, slots=True)

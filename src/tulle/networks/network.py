@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 import msgspec
 
+from tulle.control_characters import is_printable
 from tulle.errors import BadMessage, UserError
 from tulle.networks import options as chosen_options
 from tulle.networks.mac_address import MIN_PREFIX_LENGTH, NetworkNumber
@@ -248,7 +249,7 @@ def check_size(subnet: IPv4Network) -> None:
 
 def check_name(name: str) -> None:
     """Raise UserError if the name is invalid."""
-    if not 0 < len(name) <= MAX_NAME_LENGTH or not name.isprintable() or name != name.strip() or "/" in name:
+    if not 0 < len(name) <= MAX_NAME_LENGTH or not is_printable(name) or name != name.strip() or "/" in name:
         raise UserError(
             f"{name[:60]!r} cannot be the name of a network: use at most "
             f"{MAX_NAME_LENGTH} printable characters"

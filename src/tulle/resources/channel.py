@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tulle.control_characters import is_printable
 from tulle.errors import BadMessage, StorageError, UserError
 from tulle.events import Save
 from tulle.instant import Instant
@@ -304,7 +305,7 @@ def _decode(body: bytes) -> Setting | None:
 def check(setting: Setting) -> None:
     """Raise UserError if a setting is not valid."""
     if isinstance(setting, Drain):
-        if not is_peer(setting.host) or not setting.nickname.isprintable():
+        if not is_peer(setting.host) or not is_printable(setting.nickname):
             raise UserError("a drain needs the peer name and the nickname of a host")
         return
     if isinstance(setting, Client):

@@ -8,6 +8,7 @@ they see, and correct them.
 from collections.abc import Container, Sequence
 from typing import NamedTuple
 
+from tulle.control_characters import is_printable
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast, Keys, Merged, Outgoing
 from tulle.mesh.gossip.numbers import is_peer, is_version, next_version
@@ -76,7 +77,7 @@ class GatewayReports:
 
     def _store(self, subject: str, report: Report) -> bool:
         """Store a report. Returns whether it is valid and new."""
-        is_text = max(len(subject), len(report.problem)) <= _MAX_TEXT_LENGTH and report.problem.isprintable()
+        is_text = max(len(subject), len(report.problem)) <= _MAX_TEXT_LENGTH and is_printable(report.problem)
         if not (is_text and is_version(report.version) and is_peer(report.host)):
             return False
         before = self._reports.get(subject)
