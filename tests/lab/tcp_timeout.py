@@ -6,6 +6,7 @@ import re
 import socket
 
 from lab.host import Host
+from tulle.host.system.system_calls import pidfd_open
 
 _PIDFD_GETFD = 438  # the same on all architectures; Python has no wrapper
 _HOUR_MS = 3_600_000
@@ -23,7 +24,7 @@ def lift_tcp_timeout(host: Host, peer: Host) -> bool:
 
 
 def _shared_socket(pid: int, descriptor: int) -> socket.socket:
-    process = os.pidfd_open(pid)
+    process = pidfd_open(pid)
     try:
         if (copy := _libc.syscall(_PIDFD_GETFD, process, descriptor, 0)) < 0:
             raise OSError(ctypes.get_errno(), f"cannot share descriptor {descriptor} of process {pid}")
