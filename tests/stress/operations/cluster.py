@@ -2,6 +2,7 @@
 
 import json
 import os
+import secrets
 import shlex
 import signal
 import subprocess
@@ -192,7 +193,12 @@ class Cluster:
 
     def compose(self, host: str, project: str, file: str, *arguments: str) -> None:
         engine = self.engines[host]
-        command = self._compose, "--progress=quiet", "--project-name", project, "--file=-", *arguments
+        source = ["--file=-"]
+        if isinstance(engine, PodmanEngine):  # there, tulle reads the file for the options that Podman drops
+            saved = engine.host.directory / f"compose-{secrets.token_hex(8)}.yaml"
+            saved.write_text(file)
+            source = [f"--file={saved}", "--project-directory=."]
+        command = self._compose, "--progress=quiet", "--project-name", project, *source, *arguments
         environment = engine.host.environment() | {"DOCKER_HOST": f"unix://{engine.socket}"}
         engine.host.run(*command, text=file, env=environment)
 
