@@ -177,7 +177,6 @@ def test_containers_of_podman_move_with_their_host(lab: Lab, kind: type[PodmanHo
         assert "restart it if it publishes ports" in said
         one.podman("restart", "--time", "0", "web")
     one.podman("exec", "-d", "web", "sh", "-c", "while true; do echo answer | nc -l -p 80; done")
-    # With a timeout: the port follows a moment later, and an earlier attempt stays with the former address.
     ask = "timeout", "5", "bash", "-c", f"exec 3<>/dev/tcp/{one.address}/8080; cat <&3"
     wait_until(lambda: "answer" in two.run(*ask, check=False).stdout, what="its port")
     assert far.pings("web")

@@ -219,12 +219,13 @@ class FakePublished:
 
     def __init__(self) -> None:
         self.there: dict[str, Sequence[Published]] = {}
+        self.targets: dict[str, IPv4Interface] = {}
 
     async def take_over(self, published: Mapping[str, Sequence[Published]]) -> None:
         self.there = dict(published)
 
     async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:
-        self.there[endpoint.veth] = ports
+        self.there[endpoint.veth], self.targets[endpoint.veth] = ports, endpoint.addresses[0]
 
     async def absent(self, veth: str) -> None:
         self.there.pop(veth, None)

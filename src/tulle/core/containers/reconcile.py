@@ -140,6 +140,8 @@ class AttachmentReconciler:
                 await self.veths.remove(endpoint)
             elif surplus := [address for address in endpoint.addresses if address not in kept]:
                 await self.veths.remove_addresses(endpoint, surplus)
+                if changed := self.endpoints.at(endpoint.veth):  # the ports lead to its first address
+                    await self.published.present(changed, wanted[key].published)
 
     async def _connect(self, record: Attachment, known: Endpoint | None) -> Endpoint:
         network = known.network if known is not None else self.networks.with_id(record.network)
