@@ -176,7 +176,7 @@ test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12, the newest and
 
 test-lifetimes: ## four daemons whose hours last seconds, under traffic and faults, ROUNDS=16 SEED=1 OLD_SOURCE=DIR (as root)
 	@scripts/setup test
-	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.lifetimes $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED)) \
+	@cd tests && PYTHONPATH=. "$(CURDIR)/$(VENV_PYTHON)" -m stress.lifetimes $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED)) \
 	  $(if $(OLD_SOURCE),--old-source $(abspath $(OLD_SOURCE)))
 
 test-faults-wireguard: ## faults of the underlay, under full-size traffic over kernel WireGuard, FAULTS=100 SEED=1 (as root)
@@ -187,7 +187,7 @@ test-faults-wireguard: ## faults of the underlay, under full-size traffic over k
 # Without PASSWORD, half of the runs are encrypted; with an empty one, none is.
 test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full; or REMEDIES=1 (as root)
 	@scripts/setup test
-	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m stress.faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
+	@cd tests && PYTHONPATH=. "$(CURDIR)/$(VENV_PYTHON)" -m stress.faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
 	  $(if $(MESH),--mesh $(MESH)) $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)') \
 	  $(if $(REMEDIES),--remedies)
 
@@ -263,11 +263,11 @@ docs: ## the documentation site, in site/
 
 openapi: ## docs/openapi.json, from the routes and docs/http-api.md
 	@scripts/setup test
-	@cd tests && PYTHONPATH=.:unit ../$(VENV_PYTHON) -m api.openapi
+	@cd tests && PYTHONPATH=.:unit "$(CURDIR)/$(VENV_PYTHON)" -m api.openapi
 
 screenshot: ## the picture of the map in the quick start
 	@scripts/setup test
-	@cd tests && PYTHONPATH=.:unit ../$(VENV_PYTHON) -m browser.screenshot ../docs/images/map.png
+	@cd tests && PYTHONPATH=.:unit "$(CURDIR)/$(VENV_PYTHON)" -m browser.screenshot ../docs/images/map.png
 
 bench: ## docs/measurements.md and the README's figures: one more run, in over an hour; it resumes. PARTS=sleeve SMOKE=1 (as root, on an idle machine)
 	@scripts/setup systems
