@@ -74,6 +74,7 @@ def test_replaced_connection_marks_and_a_rule_for_only_ipv6(site: HardenedSite) 
 
     rules = "fib saddr . iif oif missing drop; tcp dport 25 drop"
     host.nft(f"table ip6 admin {{ chain c {{ type filter hook prerouting priority raw; {rules}; }}; }}")
+    wait_until_seen(host)
     line = wait_until(lambda: site.working("tulle") and provoked(Code.PACKETS_LOST, host.report()), 60)
     assert re.search("over IPv6.*exempt the interface tulle.*ip6 admin c", line)
 
