@@ -4,7 +4,7 @@ The secret is the seed of a key pair. Other hosts receive only the public key, s
 token.
 """
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, urlsafe_b64encode
 from binascii import Error
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -80,7 +80,8 @@ def bare_token(text: str) -> str:
 def parse_invitation(text: str) -> Invitation:
     """Parse the text of a join token. Raises UserError."""
     try:
-        data = urlsafe_b64decode(bare_token(text).removeprefix(_PREFIX))
+        # Python 3.15's ``urlsafe_b64decode`` would print a warning for a wrong token with "+" or "/".
+        data = b64decode(bare_token(text).removeprefix(_PREFIX).replace("-", "+").replace("_", "/"))
     except Error, ValueError:
         data = b""
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))

@@ -141,8 +141,8 @@ def _mistakes_of_user(file: str) -> Iterator[None]:
             lines = [error.lineno] if os.path.basename(error.filename) == os.path.basename(file) else []
             text = error.msg
         else:
-            frames = traceback.extract_tb(error.__traceback__)
-            lines = [frame.lineno for frame in frames if frame.filename == file]
+            frames = traceback.walk_tb(error.__traceback__)
+            lines = [line for frame, line in frames if frame.f_code.co_filename == file]
             text = f"{type(error).__name__}: {error}"
         raise UserError(f"cannot run {file}{f', line {lines[-1]}' if lines else ''}: {text}") from None
 

@@ -1,7 +1,8 @@
 """Which client is closed when there are too many clients, or too few file descriptors."""
 
-import os
 import resource
+import subprocess
+import sys
 
 import pytest
 
@@ -60,12 +61,12 @@ def test_clients_leave_descriptors_for_the_daemon(monkeypatch: pytest.MonkeyPatc
 
 
 def test_the_limit_of_files_is_raised_as_far_as_is_allowed() -> None:
-    child = os.fork()
-    if child == 0:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (256, 2048))
-        raise_file_limit()
-        os._exit(resource.getrlimit(resource.RLIMIT_NOFILE) != (2048, 2048))
-    assert os.waitpid(child, 0)[1] == 0
+    program = (
+        f"import resource; from {raise_file_limit.__module__} import raise_file_limit;"
+        "resource.setrlimit(resource.RLIMIT_NOFILE, (256, 2048)); raise_file_limit();"
+        "print(*resource.getrlimit(resource.RLIMIT_NOFILE))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "2048 2048\n"
 
 
 def test_a_process_with_too_low_a_file_limit_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
