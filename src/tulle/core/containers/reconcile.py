@@ -140,7 +140,7 @@ class AttachmentReconciler:
                 await self.veths.remove(endpoint)
             elif surplus := [address for address in endpoint.addresses if address not in kept]:
                 await self.veths.remove_addresses(endpoint, surplus)
-                if changed := self.endpoints.at(endpoint.veth):  # the ports lead to its first address
+                if changed := self.endpoints.at(endpoint.veth):  # the ports forward to its first address
                     await self.published.present(changed, wanted[key].published)
 
     async def _connect(self, record: Attachment, known: Endpoint | None) -> Endpoint:
