@@ -14,6 +14,7 @@ from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import Run, link, shown
 from tulle.errors import UserError
+from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.host.containers.bridge_endpoints import Veths
 from tulle.host.containers.endpoint_events import Subscriber
 from tulle.host.containers.netns_lookup import find_container
@@ -245,6 +246,37 @@ def test_the_size_of_superframes_is_that_of_all_containers(
     one, two = make_container(), make_container()
     assert life(work) == []
     assert sizes == [MAX_GSO_SIZE, SLEEVE_GSO_SIZE, SLEEVE_GSO_SIZE, MAX_GSO_SIZE, MAX_GSO_SIZE]
+
+
+def test_another_size_of_superframes_restores_no_route(life: Life, container: Space) -> None:
+    """The transport can change while routes are removed for `docker network connect` (``docker_routes``)."""
+
+    async def work(veths: Veths) -> None:
+        await veths.connect(await find_container(container.reference), [ONE])
+        container.ip("route flush dev tulle0")
+        await veths.set_gso_size(SLEEVE_GSO_SIZE)
+
+    life(work)
+    assert link(container, "tulle0")["gso_max_size"] == SLEEVE_GSO_SIZE
+    assert shown(container, "route", "show", "dev", "tulle0") == []
+
+
+@pytest.mark.parametrize("was_current", [True, False])
+def test_another_size_of_superframes_does_not_change_what_the_next_daemon_must_do(
+    run: Run, wiring: VethConfig, was_current: bool
+) -> None:
+    async def scenario() -> bool:
+        applied, first, second = AppliedSettings(), Veths(wiring), Veths(wiring)
+        await first.start(applied=applied)
+        if was_current:
+            await first.rejoin()
+        await first.set_gso_size(SLEEVE_GSO_SIZE)
+        first.stop()
+        await second.start(applied=applied)
+        second.stop()
+        return second.up_to_date
+
+    assert run(scenario()) == was_current
 
 
 def test_removing_all_takes_other_interface_names_along(

@@ -28,6 +28,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from ipaddress import IPv4Interface, IPv4Network
 
 from tulle.errors import UserError
@@ -292,12 +293,19 @@ class Veths:
     # -- all endpoints -------------------------------------------------------------------------------------
 
     async def set_gso_size(self, size: int) -> None:
-        """Set the maximum size of superframes (GSO) in all containers, for new connections."""
+        """Set the maximum size of superframes (GSO) for new connections, except on Docker's networks.
+
+        The transports can change at any time, so this must not restore routes too: see ``docker_routes``.
+        """
         if self._config.gso_size == size:
             return
+        was_applied = self._applied.get(INTERFACES) == veth.fingerprint(self._config)
         self._config = replace(self._config, gso_size=size)
-        for error in await self.rejoin():
-            log.info("the GSO size of a container was not changed: %s", error)
+        request = partial(netlink.set_link, attributes=[("IFLA_GSO_MAX_SIZE", size)])
+        own = [endpoint.veth for endpoint in self.endpoints if not endpoint.engine.moves_interface]
+        await self.each(own, lambda endpoint: self.send_inside(endpoint, request))
+        if was_applied:
+            self._applied.put(INTERFACES, veth.fingerprint(self._config))
 
     async def rejoin(self) -> list[UserError | OSError]:
         """Connect all containers to the bridge again, with its current settings; returns the errors."""
