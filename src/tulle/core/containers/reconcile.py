@@ -119,9 +119,11 @@ class AttachmentReconciler:
             if key and endpoint is None and has_unknown_network:
                 continue  # the endpoint whose network is unknown may be on this isolated network
             if key == repaired or endpoint is None or set(record.addresses) - set(endpoint.addresses):
-                endpoint = await self._connect(record, endpoint)
-            await self.published.present(endpoint, record.published)
+                connected[key] = await self._connect(record, endpoint)
         await self._remove_unwanted(container_id, wanted)
+        for key, record in wanted.items():  # last, because ports forward to the first remaining address
+            if key in connected and (endpoint := self.endpoints.at(connected[key].veth)):
+                await self.published.present(endpoint, record.published)
         self.unreconciled.discard(container_id)
 
     async def _remove_unwanted(self, container_id: str, wanted: dict[str, Attachment]) -> None:
@@ -140,8 +142,6 @@ class AttachmentReconciler:
                 await self.veths.remove(endpoint)
             elif surplus := [address for address in endpoint.addresses if address not in kept]:
                 await self.veths.remove_addresses(endpoint, surplus)
-                if changed := self.endpoints.at(endpoint.veth):  # the ports forward to its first address
-                    await self.published.present(changed, wanted[key].published)
 
     async def _connect(self, record: Attachment, known: Endpoint | None) -> Endpoint:
         network = known.network if known is not None else self.networks.with_id(record.network)
