@@ -19,14 +19,22 @@ OPTION, LABEL = '  a:\n    driver_opts:\n      tulle.closed: "true"\n', "    lab
     [
         (SERVICE + OPTION, 1),
         (SERVICE + OPTION + f"#{LABEL}", 1),
-        (SERVICE + OPTION + LABEL + OPTION, 2),
+        (SERVICE + OPTION + LABEL + OPTION.replace("a:", "b:"), 2),
+        (SERVICE + OPTION + "  b:\n" + LABEL, 2),
+        ("x-net: &net {driver_opts: {tulle.closed: true}}\n" + SERVICE + "  a: {<<: [*net]}\n  b: *net", 2),
+        ("x-both: &both {tulle.closed: true}\n" + SERVICE + "  a: {driver_opts: *both, labels: *both}", 0),
+        (SERVICE + "  a:\n    driver_opts: !override {tulle.closed: '${CLOSED}'}\n  b:\n", 1),
+        ('{\n\t"networks": {"a": {"driver_opts": {"tulle.closed": "true"}}}\n}', 1),
+        (f"{SERVICE}{OPTION}---\nnetworks:\n  a:\n{LABEL}", 0),
+        (SERVICE + OPTION + "  b: [", None),
+        pytest.param("include: " + "[" * 2000, None, id="too deep"),
         ('x-options: &closed {"tulle.closed": true}\n' + SERVICE + "  a: {driver_opts: *closed}", 1),
         (SERVICE + OPTION + LABEL, 0),
         (SERVICE + OPTION.replace("true", "false"), 0),
         (SERVICE + "  a: {}  # driver_opts: {tulle.closed: true}", 0),
     ],
 )
-def test_an_option_without_a_label_is_dropped(tmp_path: Path, text: str, expected: int) -> None:
+def test_an_option_without_a_label_is_dropped(tmp_path: Path, text: str, expected: int | None) -> None:
     (tmp_path / "compose.yaml").write_text(text)
     labels = {f"{PROJECT}.config_files": f"{tmp_path}/compose.yaml"}
     assert dropped(labels) == expected
@@ -69,6 +77,7 @@ def test_an_unreadable_file_is_not_empty(tmp_path: Path, files: str) -> None:
         ("include:\n  - path:\n      - my db/a.yaml\n    project_directory: my db\n    env_file: empty\n", 1),
         ("include: [empty]\n", 0),
         ("x-watch:\n  include: ['*.py']\n# include: [removed.yaml]\n", 0),
+        ("""x-mail: {SPF: "include:_spf.example.com", JSON: '{"include": ["a"]}'}\n""", 0),
         ("include: [removed.yaml]\n", None),
         ("include:\n  - ${PART:-empty}\n", None),
         ("include:\n  - https://git.example/shop.git\n", None),
@@ -80,6 +89,11 @@ def test_included_files_are_followed(tmp_path: Path, include: str, expected: int
     (tmp_path / "my db/b.yaml").write_text(SERVICE + OPTION)
     (tmp_path / "empty").touch()
     assert in_project(tmp_path, include + SERVICE) == expected
+
+
+def test_the_label_may_be_in_another_file(tmp_path: Path) -> None:
+    (tmp_path / "override.yaml").write_text(f"networks:\n  a:\n{LABEL}")
+    assert in_project(tmp_path, SERVICE + OPTION, "compose.yaml,override.yaml") == 0
 
 
 def test_what_is_beyond_a_limit_is_unreadable(tmp_path: Path) -> None:
