@@ -41,3 +41,9 @@ def test_one_module_writes_the_dns_records_of_containers() -> None:
     writes = re.compile(r"\b(names|nameserver)\.(add|remove|container_gone)\([^\n]*now\(\)\)")
     writers = {path for path in SOURCE.rglob("*.py") if writes.search(path.read_text())}
     assert writers == {SOURCE / "core/dns/container_names.py", SOURCE / "features/gateways/vpn_presence.py"}
+
+
+def test_no_module_takes_an_unreadable_file_for_a_missing_one() -> None:
+    """``Path.exists`` does, unlike ``path_exists``. These modules ask for nftables tables."""
+    callers = {path.name for path in SOURCE.rglob("*.py") if ".exists()" in path.read_text()}
+    assert callers == {"owned_table.py", "gwbridge_isolation.py", "migration.py", "node_routes.py"}

@@ -18,6 +18,7 @@ from typing import Literal
 
 from tulle.deploy import deb, rpm
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 Format = Literal["deb", "rpm"]
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -76,7 +77,7 @@ class Package:
     def file(self) -> Path:
         """Its file, which is built now if this is the installed or a converted package. Raises UserError."""
         with _BUILDING, _user_errors(self.path, "write"):
-            if not self.path.exists():
+            if not path_exists(self.path):
                 unfinished = self.path.with_suffix(".unfinished")  # other threads look for the file
                 if self.source is None:
                     deb.make(unfinished)
@@ -95,7 +96,7 @@ def file_name(version: str, architecture: str, format: Format) -> str:
 
 def is_packaged() -> bool:
     """Whether this executable belongs to an installed package, from which it can be rebuilt."""
-    return sys.prefix == deb.PREFIX and (deb.PLACE / "files").exists()
+    return sys.prefix == deb.PREFIX and path_exists(deb.PLACE / "files")
 
 
 def installed(build_directory: Path) -> Package:

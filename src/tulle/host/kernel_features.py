@@ -36,6 +36,7 @@ from tulle.host.nftables.expressions import (
     hashed,
     match,
 )
+from tulle.host.system.paths import path_exists
 from tulle.host.system.system_calls import call_libc
 from tulle.host.wireguard import device as wireguard
 
@@ -147,12 +148,12 @@ def _explained(feature: MissingFeature, error: OSError) -> MissingFeature:
 
 def _in_user_namespace() -> bool:
     uid_map = Path("/proc/self/uid_map")
-    return uid_map.exists() and uid_map.read_text().split() != ["0", "0", str(2**32 - 1)]
+    return path_exists(uid_map) and uid_map.read_text().split() != ["0", "0", str(2**32 - 1)]
 
 
 def _in_fips_mode() -> bool:
     setting = Path("/proc/sys/crypto/fips_enabled")
-    return setting.exists() and setting.read_text().strip() == "1"
+    return path_exists(setting) and setting.read_text().strip() == "1"
 
 
 def _refused_programs() -> list[MissingFeature]:

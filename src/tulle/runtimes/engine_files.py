@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tulle.host.state.atomic_files import replace_file
+from tulle.host.system.paths import path_exists
 from tulle.networks.channel import MAX_NETWORKS
 from tulle.networks.endpoints import COPY
 from tulle.networks.network import Network
@@ -34,7 +35,7 @@ class EngineFiles:
 
     def exists(self, place: str) -> bool:
         """Whether there is such a file or directory."""
-        return (self.root / place).exists()
+        return path_exists(self.root / place)
 
     def directories(self, places: Iterable[str]) -> Iterator[Path]:
         return (path for place in places if (path := self.root / place).is_dir())
@@ -101,7 +102,7 @@ def _parsed(path: Path, _mtime: int) -> Any:  # the time is only part of the cac
 def _has(path: Path, content: bytes | Path) -> bool:
     if isinstance(content, Path):
         return path.is_symlink() and path.readlink() == content
-    return path.exists() and path.read_bytes() == content
+    return path_exists(path) and path.read_bytes() == content
 
 
 def second_name(network: str, shared: str) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from tulle.host.programs import compiled
+from tulle.host.system.paths import path_exists
 from tulle.networks.network import Network
 from tulle.problems import Code, Problem
 from tulle.runtimes.cni import files as cni_files
@@ -140,5 +141,5 @@ class InstalledFiles:
     def changes(self) -> list[int]:
         """Modification times that change when a network is added, removed, or corrected by a user."""
         places = [podman_files.NETWORKS, *cni_files.NETWORKS]
-        paths = [*self._files.directories(places), *filter(Path.exists, self._unreadable)]
+        paths = [*self._files.directories(places), *filter(path_exists, self._unreadable)]
         return [path.stat().st_mtime_ns for path in paths]

@@ -9,6 +9,7 @@ import click
 from tulle.cli.service import service, systemctl
 from tulle.cli.session import Session, pass_session
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 
 @click.command()
@@ -29,7 +30,7 @@ def logs(session: Session, follow: bool, lines: int) -> int:
     if service.manages(session) and not _is_run_by_hand(session, file):
         command = ["journalctl", "--no-pager", "--unit", "tulle", f"--lines={lines}"]
         follow_option = "--follow"
-    elif file.exists():
+    elif path_exists(file):
         command = ["tail", "-n", str(lines), str(file)]
         follow_option = "-F"  # even across log rotations
     else:

@@ -31,6 +31,7 @@ from tulle.cli.service.systemctl import UNIT
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, note
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file
+from tulle.host.system.paths import path_exists
 from tulle.kubernetes_remedies import DAEMON_PODS
 
 PACKAGED = Path("/usr/bin/tulle")
@@ -77,7 +78,7 @@ def install(
     given = {flag: value for flag, value in shared.items() if value is not None}
     check_options(peers, invitation, shared)
     need_root("enable")
-    if not systemctl.SYSTEMD.exists():
+    if not path_exists(systemctl.SYSTEMD):
         if in_daemon_pod():
             raise UserError(f"on a Kubernetes node, the DaemonSet starts the daemon; see {DAEMON_PODS}")
         raise UserError(
@@ -248,7 +249,7 @@ def uninstall() -> None:
 
 def manages(session: Session) -> bool:
     """Whether systemd runs, and the session's ``--socket`` does not select another daemon."""
-    if not systemctl.SYSTEMD.exists():
+    if not path_exists(systemctl.SYSTEMD):
         return False
     return session.socket == DEFAULT_SOCKET or session.socket == _configured("socket")
 
@@ -257,7 +258,7 @@ def check_selected(session: Session) -> None:
     """Raise UserError if ``--socket`` or ``--state-dir`` selects another daemon than the service."""
     for field, default in (("socket", DEFAULT_SOCKET), ("state_dir", DEFAULT_STATE_DIR)):
         selected = getattr(session, field)
-        if systemctl.SYSTEMD.exists() and selected not in (default, _configured(field)):
+        if path_exists(systemctl.SYSTEMD) and selected not in (default, _configured(field)):
             raise UserError(
                 f"this command is only for the service, which does not use {selected}: give another daemon"
                 f" its options when you start it, or write TULLE_{field.upper()} into {SETTINGS}"

@@ -12,6 +12,7 @@ from tulle.cli.session import Session
 from tulle.environment_file import with_variable
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file, write_private
+from tulle.host.system.paths import path_exists
 
 
 def variables() -> dict[str, str]:
@@ -71,7 +72,7 @@ def _without_credentials(environment: Mapping[str, str]) -> dict[str, Value]:
 
 def content() -> bytes:
     try:
-        return SETTINGS.read_bytes() if SETTINGS.exists() else b""
+        return SETTINGS.read_bytes() if path_exists(SETTINGS) else b""
     except OSError as error:
         advice = "; run this command as root" if isinstance(error, PermissionError) else ""
         raise UserError(f"{SETTINGS} could not be read: {error.strerror}{advice}") from None
@@ -88,7 +89,7 @@ def change_settings(changes: Mapping[str, str | None]) -> None:
         file.parent.mkdir(exist_ok=True)
         if changes.get("TULLE_INVITATION") or changes.get("TULLE_PASSWORD"):
             write_private(file, text)
-        elif not file.exists() or text != content():
+        elif not path_exists(file) or text != content():
             replace_file(file, text, mode=None)
     except OSError as error:
         raise UserError(f"{SETTINGS} could not be changed: {error.strerror}") from None

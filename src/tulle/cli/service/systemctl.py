@@ -4,6 +4,7 @@ import subprocess
 from pathlib import Path
 
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs."""
@@ -13,7 +14,7 @@ AT_BOOT = Path("/etc/systemd/system/multi-user.target.wants", UNIT)
 
 def stop() -> None:
     """Stop the service, even if systemd keeps restarting it."""
-    if SYSTEMD.exists():
+    if path_exists(SYSTEMD):
         run("stop", "--quiet", UNIT)
 
 
@@ -34,7 +35,7 @@ def set_enabled(enabled: bool) -> None:
     done = run(verb, "--quiet", UNIT)
     if done.returncode:
         raise UserError(f"`systemctl {verb} tulle` failed: {' '.join(done.stderr.split())}")
-    sync_directory(next(directory for directory in AT_BOOT.parents if directory.exists()))
+    sync_directory(next(directory for directory in AT_BOOT.parents if path_exists(directory)))
 
 
 def is_enabled() -> bool:
@@ -43,7 +44,7 @@ def is_enabled() -> bool:
 
 def is_active() -> bool:
     """Whether the service has finished starting. Its daemon reads the settings, and responds, earlier."""
-    return SYSTEMD.exists() and not run("is-active", "--quiet", UNIT).returncode
+    return path_exists(SYSTEMD) and not run("is-active", "--quiet", UNIT).returncode
 
 
 def is_starting() -> bool:

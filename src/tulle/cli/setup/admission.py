@@ -7,6 +7,7 @@ from typing import Any
 from tulle.cli.progress import show_step
 from tulle.cli.session import Session
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 TIMEOUT = 30.0
 """Seconds in which a new host must have a connection."""
@@ -44,7 +45,7 @@ def wait_for_admission(session: Session) -> str:
         router = report["Router"]
         connections = router["Connections"] or ()
         is_connected = any(connection["State"] in _CONNECTED for connection in connections)
-        if is_connected and (password.exists() or _has_lease(report) or not router["Encryption"]):
+        if is_connected and (path_exists(password) or _has_lease(report) or not router["Encryption"]):
             return ""
         now = time.monotonic()
         if not connections or any(connection.get("Failure") not in _REFUSED for connection in connections):

@@ -25,6 +25,7 @@ from tulle.cli.setup.running_cluster import differing_options, how_to_set, requi
 from tulle.cli.setup.uplink_mtu import uplink_note
 from tulle.errors import UserError
 from tulle.host.state import safeguards
+from tulle.host.system.paths import path_exists
 from tulle.mtu import DEFAULT_MTU
 
 
@@ -110,14 +111,14 @@ def _start(
 ) -> None:
     """Start a new host, unless this host has traces of an earlier cluster."""
     state, password = Path(session.state_dir, "tulle.db"), Path(session.state_dir, "password")
-    if (state.exists() or session.client.is_running()) and not not_set_up.is_disposable(session):
+    if (path_exists(state) or session.client.is_running()) and not not_set_up.is_disposable(session):
         if not session.client.is_running():
             raise UserError(new_host.STOPPED)
         raise UserError(
             "this host is in a cluster already, which `tulle status` shows: `tulle cluster encrypt` encrypts"
             " an unauthenticated one, and `tulle cluster leave` leaves it"
         )
-    if password.exists():
+    if path_exists(password):
         raise UserError(
             f"{password} is the password of a cluster: `tulle join ADDRESS` joins that cluster; for a new"
             " one, remove the file first"

@@ -18,6 +18,7 @@ from tulle.cli.service import service_settings, systemctl
 from tulle.cli.service.service_options import configured_path, current_options
 from tulle.cli.service.settings_file import SETTINGS
 from tulle.cli.session import DEFAULT_STATE_DIR, Session, note
+from tulle.host.system.paths import path_exists
 
 _ALTERNATIVES = ({"password", "password_file", "invitation"}, {"peers", "resume"})
 """Flags that exclude each other, so one that the user gives replaces the others too."""
@@ -27,11 +28,11 @@ _NOT_FOR_DAEMON = ("foreground", "as_json")
 def service_variables(session: Session) -> dict[str, str] | None:
     """The service's variables if a user starts a daemon with its state; else None. Raises UserError."""
     # The service's unit sets TULLE_SETTINGS: that process has the variables already.
-    if "TULLE_SETTINGS" in os.environ or os.geteuid() or not systemctl.SYSTEMD.exists():
+    if "TULLE_SETTINGS" in os.environ or os.geteuid() or not path_exists(systemctl.SYSTEMD):
         return None
     if shutil.which("systemctl") is None:  # tulle's image sees the host's /run, but not its service
         return None
-    if SETTINGS.exists() and not os.access(SETTINGS, os.R_OK):  # root of a user namespace
+    if path_exists(SETTINGS) and not os.access(SETTINGS, os.R_OK):  # root of a user namespace
         return None
     variables = service_settings.effective_variables()
     state_dir = configured_path(variables, "state_dir") or DEFAULT_STATE_DIR

@@ -25,6 +25,7 @@ from tulle.cli.setup.admission import UNAUTHENTICATED, not_admitted, wait_for_ad
 from tulle.errors import UserError
 from tulle.host.state import safeguards
 from tulle.host.state.atomic_files import write_private
+from tulle.host.system.paths import path_exists
 
 STOPPED = (
     "this host is in a cluster already, and its daemon is not running: `tulle up` starts it, and `tulle"
@@ -79,7 +80,7 @@ def start(
 
 def require_no_credentials(session: Session) -> None:
     """For ``--unauthenticated``: raise UserError if the daemon would find credentials, and use them."""
-    if (file := Path(session.state_dir, "password")).exists():
+    if path_exists(file := Path(session.state_dir, "password")):
         raise UserError(f"{file} has the password of an encrypted cluster; remove that file first")
     if safeguards.is_encrypted(session.state_dir):
         raise UserError(service.lost_state(session.state_dir))
@@ -156,7 +157,7 @@ def _undone_on_failure(session: Session) -> Generator[None]:
 
     files = [Path(session.state_dir, name) for name in _STATE_FILES]
     files.append(safeguards.path_of(session.state_dir, safeguards.ENCRYPTED))
-    new_files = [file for file in files if not file.exists()]
+    new_files = [file for file in files if not path_exists(file)]
     settings = service_settings.variables() if service.manages(session) else None
     had_bridge = service.has_bridge(session)
     try:
@@ -166,7 +167,7 @@ def _undone_on_failure(session: Session) -> Generator[None]:
             service.uninstall()  # first: without the password, it must not start
             service_settings.restore_settings(settings)
         # Keep the files while a daemon still runs with them.
-        is_in_use = Path(session.state_dir, "tulle.db").exists() and single_instance.find() is not None
+        is_in_use = path_exists(Path(session.state_dir, "tulle.db")) and single_instance.find() is not None
         if not is_in_use:
             if not had_bridge and service.has_bridge(session):
                 service.shut_down(session)

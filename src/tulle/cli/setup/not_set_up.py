@@ -20,6 +20,7 @@ from tulle.cli.service.stored_state import stored_records
 from tulle.cli.session import Session, note
 from tulle.errors import StorageError, UserError
 from tulle.host.state.store import STATE_FILE, Store
+from tulle.host.system.paths import path_exists
 
 
 def awaits_setup(session: Session) -> bool:
@@ -86,7 +87,7 @@ def _restore(session: Session, was_enabled: bool, was_running: bool) -> None:
 
     if was_running:
         systemctl.stop()  # it may still be removing its state
-    if not (file := Path(session.state_dir, STATE_FILE)).exists():
+    if not path_exists(file := Path(session.state_dir, STATE_FILE)):
         # Without the marker, the daemon would refuse to start.
         with closing(Store(file)) as store:
             store.commit([NOT_SET_UP])

@@ -10,6 +10,7 @@ from tulle.cli.password_file import read_password
 from tulle.cli.service import service
 from tulle.cli.session import Session, option_words
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 from tulle.membership.invitation import NEEDS_NEW_HOST, parse_invitation
 from tulle.mesh.peer_addresses import parse_target
 from tulle.problems import Code
@@ -95,7 +96,7 @@ def require_same_cluster(
     if is_expelled(report):
         raise UserError("this host was expelled from its cluster; `tulle status` says how to admit it again")
     file = Path(session.state_dir, "password")
-    if password is not None and file.exists() and password != read_password(str(file)):
+    if password is not None and path_exists(file) and password != read_password(str(file)):
         raise UserError(f"this host is in a cluster with another password, which is in {file}")
     if words := differing_options(report, shared):
         raise UserError(f"this host is in a cluster with other options: {how_to_set(session, words)}")

@@ -14,6 +14,7 @@ from tulle.cli.session import Session, inform, json_option, note, pass_session, 
 from tulle.cli.setup.admission import UNAUTHENTICATED
 from tulle.errors import UserError
 from tulle.host.state import safeguards
+from tulle.host.system.paths import path_exists
 
 
 @click.command()
@@ -28,7 +29,7 @@ def up(session: Session, as_json: bool) -> None:
     service.check_selected(session)
     service.adopt_settings(session)
     state_dir = service.state_dir_of(session)
-    has_state = any(Path(state_dir, name).exists() for name in ("tulle.db", "password"))
+    has_state = any(path_exists(Path(state_dir, name)) for name in ("tulle.db", "password"))
     is_open_by_choice = "unauthenticated" in current_options(service_settings.effective_variables())
     if not (has_state or service_settings.has_credentials() or is_open_by_choice):
         if safeguards.is_encrypted(state_dir):

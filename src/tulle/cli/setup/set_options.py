@@ -27,6 +27,7 @@ from tulle.cli.weave.flags import with_current_names
 from tulle.config.lists import split_list
 from tulle.config.shared_options import INHERITED, SHARED
 from tulle.errors import UserError
+from tulle.host.system.paths import path_exists
 
 _FIELDS = (*(flag.field for flag in FLAGS), "peers")
 _MOST_USED = (
@@ -242,7 +243,7 @@ def _daemon_trusts_subnets(session: Session) -> bool:
 
 def _store_and_restart(session: Session, changes: Mapping[str, Value | None]) -> _Outcome:
     """Store the changes, and restart the service unless it runs with them."""
-    if not systemctl.SYSTEMD.exists() or _is_run_by_hand(session):
+    if not path_exists(systemctl.SYSTEMD) or _is_run_by_hand(session):
         raise UserError(
             "no service runs the daemon, so it would ignore this; give the option to the command that starts"
             " the daemon, or put it into that command's environment"

@@ -15,6 +15,7 @@ from tulle.host.concurrency import failures
 from tulle.host.dns import resolv_conf
 from tulle.host.dns.resolv_conf import NETNS_DIRECTORY, ResolvConfFile
 from tulle.host.state.atomic_files import overwrite_file, replace_file
+from tulle.host.system.paths import path_exists
 from tulle.networks.container_reference import namespace_name
 from tulle.problems import Code
 
@@ -118,12 +119,12 @@ def _report(container_id: str, error: Exception) -> None:
 def _write_hosts(name: str, entries: Iterable[tuple[str, IPv4Address]]) -> None:
     path = NETNS_DIRECTORY / name / "hosts"
     # An empty file has nothing to keep, and a full disk may have left it.
-    if path.exists() and path.stat().st_size and not _is_ours(path):
+    if path_exists(path) and path.stat().st_size and not _is_ours(path):
         raise UserError(f"{path} was not written by tulle, so it stays as it is")
     path.parent.mkdir(parents=True, exist_ok=True)
     lines = ["127.0.0.1\tlocalhost", "::1\tlocalhost", *(f"{ip}\t{host}" for host, ip in entries)]
     data = (_HOSTS_MARK + "\n".join(lines) + "\n").encode()
-    if path.exists():
+    if path_exists(path):
         overwrite_file(path, data)  # running processes have mounted it
     else:
         replace_file(path, data, 0o644, sync=False)
@@ -131,4 +132,4 @@ def _write_hosts(name: str, entries: Iterable[tuple[str, IPv4Address]]) -> None:
 
 def _is_ours(hosts: Path) -> bool:
     """Whether this hosts file was written here. Others can have any encoding."""
-    return hosts.exists() and hosts.read_bytes().startswith(_HOSTS_MARK.encode())
+    return path_exists(hosts) and hosts.read_bytes().startswith(_HOSTS_MARK.encode())

@@ -26,6 +26,7 @@ from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.resolv_conf import ResolvConfFile
 from tulle.host.dns.upstream import Upstream
 from tulle.host.probes.uplinks import mac_towards
+from tulle.host.system.paths import path_exists
 from tulle.mesh.peername import PeerName
 from tulle.names.question import HEADER, Refused, answer_to, bare_error, is_single_label, question_name
 from tulle.networks.endpoints import DOCKER, Container, Endpoint
@@ -152,7 +153,7 @@ class GatewayDns:
         return None
 
     def _is_hosts_server(self, server: IPv4Address | IPv6Address) -> bool:
-        behind_stub = self._resolved.current().servers if _RESOLVED_SERVERS.exists() else ()
+        behind_stub = self._resolved.current().servers if path_exists(_RESOLVED_SERVERS) else ()
         listed = (ip_address(text.partition("%")[0]) for text in (*self._upstream.servers(), *behind_stub))
         return server in ALWAYS or (not server.is_loopback and server in listed)
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from tulle.features.kubernetes import containerd_config, installation
 from tulle.host.programs import compiled
+from tulle.host.system.paths import path_exists
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Pod
 from tulle.runtimes.cni.files import OF_PACKAGE, entries
@@ -59,7 +60,7 @@ class NodePlugins:
             self._files.change(package_directory / "tulle", program, 0o755)
         for plugin in _IN_IMAGE.glob("*"):
             for target in (directory / plugin.name for directory in directories):
-                if not target.exists() and not target.is_symlink():
+                if not path_exists(target) and not target.is_symlink():
                     self._files.change(target, plugin.read_bytes(), 0o755)
         # With at most one configured directory, containerd searches only there: the package's if it was added
         # above, and otherwise the default one.
@@ -97,7 +98,7 @@ class NodePlugins:
 def prepare() -> None:
     """Add the plugins that the node lacks, and remove the network of Weave Net. Blocking."""
     NodePlugins().install()
-    if (NETWORKS / _WEAVE_NETWORK).exists():
+    if path_exists(NETWORKS / _WEAVE_NETWORK):
         log.info("removing %s, because tulle replaces Weave Net on this node", NETWORKS / _WEAVE_NETWORK)
         EngineFiles(Path("/")).change(NETWORKS / _WEAVE_NETWORK, None)
 
@@ -107,7 +108,7 @@ def take_precedence(is_wanted: bool) -> None:
     (the init container ``install-cni`` in flannel 0.28's kube-flannel.yml)."""
     link = NETWORKS / _BEFORE_FLANNEL
     # A regular file is an edited copy: a service mesh replaces the link when it chains its plugin.
-    if link.is_symlink() or not link.exists():
+    if link.is_symlink() or not path_exists(link):
         EngineFiles(Path("/")).change(link, Path(_TULLE_NETWORK) if is_wanted else None)
 
 

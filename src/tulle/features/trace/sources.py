@@ -21,6 +21,7 @@ from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.probes import interface
+from tulle.host.system.paths import path_exists
 from tulle.networks.endpoints import Endpoint
 from tulle.node.node import Node
 from tulle.resources.policy import ALLOW_ALL, PING, TCP, UDP, accepts, format_rules
@@ -158,7 +159,7 @@ def _dns_server_of(endpoint: Endpoint) -> str:
     if namespace.match("/proc/*/ns/net"):
         file = namespace.parents[1] / "root/etc/resolv.conf"
     try:
-        servers = resolv_conf.read(file, os.O_NOFOLLOW).servers if file.exists() else ()
+        servers = resolv_conf.read(file, os.O_NOFOLLOW).servers if path_exists(file) else ()
     except OSError:
         return ""
     return next((server for server in servers if ":" not in server), "")

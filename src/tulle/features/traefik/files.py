@@ -14,6 +14,7 @@ import msgspec
 
 from tulle.features.traefik.schema import Offer
 from tulle.host.state.atomic_files import replace_file
+from tulle.host.system.paths import path_exists
 from tulle.mesh.peername import PeerName
 from tulle.resources.traefik import Options
 
@@ -45,7 +46,7 @@ class Files:
         return directory.parent == self._state_dir and bool(_DIRECTORY.fullmatch(directory.name))
 
     def has_configuration(self, directory: Path) -> bool:
-        return (directory / CONFIGURATION).exists()
+        return path_exists(directory / CONFIGURATION)
 
     def write(self, configurations: Mapping[Path, bytes], offers: Mapping[PeerName, Offer]) -> None:
         """Write the configuration of each directory, and delete all others.
@@ -63,7 +64,7 @@ class Files:
         saved = self._state_dir / OFFERS
         if configurations:
             _update(saved, msgspec.json.encode(offers), 0o600)
-        elif saved.exists():  # a read-only disk refuses to delete even a missing file
+        elif path_exists(saved):  # a read-only disk refuses to delete even a missing file
             saved.unlink()
 
     def remove(self) -> None:
@@ -85,7 +86,7 @@ def _update(file: Path, data: bytes, mode: int) -> None:
 
     Each write makes Traefik reload. Failover must not wait for the disk.
     """
-    is_ours = file.exists() and file.lstat().st_mode == stat.S_IFREG | mode
+    is_ours = path_exists(file) and file.lstat().st_mode == stat.S_IFREG | mode
     current = file.read_bytes() if is_ours else b""
     padded = data.ljust(len(current))  # the overwrite below may have left trailing spaces
     if padded == current:

@@ -16,6 +16,7 @@ import msgspec
 from tulle.errors import UserError
 from tulle.host.state.atomic_files import replace_file
 from tulle.host.system.foreign_files import read_text
+from tulle.host.system.paths import path_exists
 
 log = logging.getLogger(__name__)
 
@@ -156,7 +157,7 @@ def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY)
     path = _path(name, directory)
     if not _absent_or_ours(path):
         return False
-    if path.exists() and read_text(path) == text:
+    if path_exists(path) and read_text(path) == text:
         return True
     path.parent.mkdir(parents=True, exist_ok=True)
     replace_file(path, text.encode(), 0o644, sync=False)  # a container waits for this
@@ -167,7 +168,7 @@ def is_ours(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
     """Whether a network namespace has a resolv.conf that was written here."""
     try:
         path = _path(name, directory)
-        return path.exists() and _absent_or_ours(path)
+        return path_exists(path) and _absent_or_ours(path)
     except OSError, UserError:
         return False
 
@@ -175,7 +176,7 @@ def is_ours(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
 def remove_for_namespace(name: str, directory: Path = NETNS_DIRECTORY) -> bool:
     """Remove the resolv.conf of a network namespace; False if it was not written here."""
     path = _path(name, directory)
-    if not path.exists() or not _absent_or_ours(path):
+    if not path_exists(path) or not _absent_or_ours(path):
         return False
     path.unlink(missing_ok=True)
     if not any(path.parent.iterdir()):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tulle.host.nftables import nft
 from tulle.host.state.atomic_files import replace_file
+from tulle.host.system.paths import path_exists
 
 _UNIT = """\
 # Written by tulle. Keep it as long as {subject} exists.
@@ -42,7 +43,7 @@ class BootRules:
 
     @property
     def is_installed(self) -> bool:
-        return self._link.exists()
+        return path_exists(self._link)
 
     def install(self, commands: Sequence[nft.Command]) -> None:
         """Write and enable the unit, if this host has systemd and `nft`."""
@@ -51,7 +52,7 @@ class BootRules:
             return
         rules = json.dumps({"nftables": commands})
         text = _UNIT.format(subject=self._subject, nft=executable, rules=rules).encode()
-        if not self._file.exists() or self._file.read_bytes() != text:
+        if not path_exists(self._file) or self._file.read_bytes() != text:
             replace_file(self._file, text, 0o644)
         if not self._link.is_symlink():
             self._link.parent.mkdir(exist_ok=True)
@@ -59,5 +60,5 @@ class BootRules:
 
     def remove(self) -> None:
         for path in (self._link, self._file):
-            if path.is_symlink() or path.exists():  # on a read-only file system, even a missing file fails
+            if path.is_symlink() or path_exists(path):  # a read-only file system refuses even a missing file
                 path.unlink()

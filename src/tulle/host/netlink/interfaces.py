@@ -12,6 +12,7 @@ import struct
 from pathlib import Path
 
 from tulle.host.netlink import sysctl
+from tulle.host.system.paths import path_exists
 
 _GET_NAME, _GET_FLAGS, _GET_INDEX = 0x8910, 0x8913, 0x8933
 _REQUEST = struct.Struct("=16si20x")  # ``struct ifreq``: the name, and the index or the flags
@@ -50,7 +51,7 @@ def has_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:
 
     The kernel has no IPv6 with ``ipv6.disable=1``.
     """
-    return mtu >= _MIN_IPV6_MTU and Path("/proc/net/if_inet6").exists()
+    return mtu >= _MIN_IPV6_MTU and path_exists(Path("/proc/net/if_inet6"))
 
 
 def uses_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:

@@ -5,6 +5,8 @@ import struct
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 
+from tulle.host.system.paths import path_exists
+
 _ESTABLISHED = "01"
 """In other states, the kernel may list a socket that its process has closed, with the user ID 0."""
 
@@ -18,7 +20,7 @@ def owner_of(client: End, server: End) -> int | None:
     """
     for name in ("tcp", "tcp6"):
         file, wanted = Path("/proc/thread-self/net", name), [_listed(end, name) for end in (client, server)]
-        for columns in map(str.split, file.read_text().splitlines()) if file.exists() else ():
+        for columns in map(str.split, file.read_text().splitlines()) if path_exists(file) else ():
             if columns[1:4] == [*wanted, _ESTABLISHED]:
                 return int(columns[7])
     return None

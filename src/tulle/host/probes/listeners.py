@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 from tulle.host.netlink.notifications import attributes
+from tulle.host.system.paths import path_exists
 
 _SOCK_DIAG = 4
 _BY_FAMILY = 20
@@ -92,7 +93,7 @@ def _from_proc(family: int, udp: bool) -> Iterator[_Socket]:
     """The files have neither the backlog nor IPV6_V6ONLY."""
     name, state = ("udp", _CLOSE) if udp else ("tcp", _LISTEN)
     file = Path("/proc/thread-self/net", name if family == socket.AF_INET else f"{name}6")
-    if family == socket.AF_INET6 and not file.exists():  # a kernel without IPv6
+    if family == socket.AF_INET6 and not path_exists(file):  # a kernel without IPv6
         return
     for columns in map(str.split, file.read_text().splitlines()[1:]):
         if int(columns[3], 16) == state:  # column 1 is the local address, 3 the state, and 9 the inode

@@ -6,6 +6,7 @@ Probes cannot show that: the kernel still replies to pings and accepts connectio
 import os
 from pathlib import Path
 
+from tulle.host.system.paths import path_exists
 from tulle.host.system.processes import processes_in
 
 _CGROUPS = Path("/sys/fs/cgroup")
@@ -40,4 +41,4 @@ def _is_frozen(line: str) -> bool:
 
 
 def _read(file: Path) -> str:
-    return file.read_text() if file.exists() else ""
+    return file.read_text() if path_exists(file) else ""

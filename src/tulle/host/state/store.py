@@ -27,6 +27,7 @@ from typing import NamedTuple, Protocol
 
 from tulle.errors import StorageError, UserError, shortage
 from tulle.host.state.atomic_files import sync_directory
+from tulle.host.system.paths import path_exists
 
 log = logging.getLogger(__name__)
 
@@ -161,7 +162,7 @@ class Store:
                 lock = _lock_directory(self.path.parent)
                 os.close(self._lock_file)
                 self._lock_file = lock
-            aside = _move_aside(self.path) if self.path.exists() else None
+            aside = _move_aside(self.path) if path_exists(self.path) else None
             self._connection.close()  # first, because it deletes the -wal and -shm files by their names
             self._write_new()
             self._connection = _connect(self.path)
@@ -260,7 +261,7 @@ class Store:
     def _open(self) -> tuple[sqlite3.Connection, bool]:
         """The connection, and whether it is exclusive, because the disk is full."""
         try:
-            if self.path.exists() and self.path.stat().st_size == 0:
+            if path_exists(self.path) and self.path.stat().st_size == 0:
                 self.notes.append(f"{self.path} is empty, so this daemon starts without its saved state")
                 self.lost = True
             try:
@@ -274,7 +275,7 @@ class Store:
                 self.lost = True
                 return _connect(self.path), False
         except (sqlite3.Error, OSError) as error:
-            if not (_is_full(error) and self.path.exists() and self.path.stat().st_size):
+            if not (_is_full(error) and path_exists(self.path) and self.path.stat().st_size):
                 raise StorageError(self._explain(error)) from error
             log.error("%s", self._explain(error))
         try:  # the disk is full, but the file has content
@@ -413,11 +414,11 @@ def _is_full(error: Exception) -> bool:
 def _move_aside(path: Path) -> Path:
     """Rename a database with its -wal and -shm files; returns the new name."""
     number = 1
-    while (aside := path.with_name(f"{path.name}.corrupt-{number}")).exists():
+    while path_exists(aside := path.with_name(f"{path.name}.corrupt-{number}")):
         number += 1
     for suffix in _SUFFIXES:
         part = path.with_name(path.name + suffix)
-        if part.exists():
+        if path_exists(part):
             part.rename(aside.with_name(aside.name + suffix))
     return aside
 

@@ -11,6 +11,7 @@ from tulle.errors import NoCredentials
 from tulle.host.state import safeguards
 from tulle.host.state.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.state.store import STATE_FILE, why_unusable
+from tulle.host.system.paths import path_exists
 
 
 def refuse_unusable_state(state_dir: str, has_bridge: bool) -> None:
@@ -20,8 +21,8 @@ def refuse_unusable_state(state_dir: str, has_bridge: bool) -> None:
     recognized by its bridge, or by its host key together with the record of its encryption.
     """
     file = Path(state_dir, STATE_FILE)
-    is_encrypted_host = safeguards.is_encrypted(state_dir) and Path(state_dir, HOST_KEY_FILE).exists()
-    if has_bridge or is_encrypted_host or not file.exists():
+    is_encrypted_host = safeguards.is_encrypted(state_dir) and path_exists(Path(state_dir, HOST_KEY_FILE))
+    if has_bridge or is_encrypted_host or not path_exists(file):
         return
     try:
         reason = why_unusable(file)

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from tulle.host.system.paths import path_exists
 from tulle.networks.network import SHARED, Network
 from tulle.runtimes.engine_files import EngineFiles, names_here, read_networks
 from tulle.runtimes.netavark.networks import changed_settings
@@ -133,7 +134,7 @@ class PodmanFiles:
             if path in unreadable:
                 self.unreadable[path] = unreadable[path]
                 continue
-            is_just_removed = name in offered_before and not path.exists()
+            is_just_removed = name in offered_before and not path_exists(path)
             # An existing definition stays, even if Podman wrote it, unless ``internal`` has changed.
             is_outdated = name in ours and installed[name].get("internal", False) != network.internal
             if is_outdated or (name not in installed and not is_just_removed):
@@ -141,7 +142,7 @@ class PodmanFiles:
         self.offered = {
             name: network
             for name, network in wanted.items()
-            if name in offered_before or (directory / f"{name}.json").exists()
+            if name in offered_before or path_exists(directory / f"{name}.json")
         }
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from tulle.host.system.paths import path_exists
 from tulle.runtimes.podman import bolt
 from tulle.runtimes.podman.storage import Storage
 
@@ -245,7 +246,7 @@ class Database:
         raise FileNotFoundError(f"the image {image_id[:12]} is not in {self.storage.graph_root}")
 
     def _files(self, name: str) -> list[Path]:
-        return [file for directory in self.storage.databases if (file := directory / name).exists()]
+        return [file for directory in self.storage.databases if path_exists(file := directory / name)]
 
     def _query(self, query: str, *parameters: str) -> list[tuple[bytes, ...]]:
         rows = []
@@ -283,6 +284,6 @@ def health_status(config: Config, state: State) -> str:
     file = Path(state.run_directory).parent / "healthcheck.log"
     if config.health_log and config.health_log.startswith("/"):
         file = Path(config.health_log, f"{config.id}-healthcheck.log")
-    if not state.run_directory or not file.exists():
+    if not state.run_directory or not path_exists(file):
         return "starting"
     return msgspec.json.decode(file.read_bytes(), type=_HealthLog).status or "starting"

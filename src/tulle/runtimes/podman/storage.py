@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from tulle.host.system.paths import path_exists
 from tulle.host.system.processes import command_line, flag_value
 
 log = logging.getLogger(__name__)
@@ -51,14 +52,14 @@ def configured(
     # storage.conf: the first file that exists, and then the overrides.
     chosen = named_by("CONTAINERS_STORAGE_CONF")
     files = [*chosen, *map(below_root, _STORAGE_FILES)]
-    sections = [next((_section(file, "storage") for file in files if file.exists()), {})]
+    sections = [next((_section(file, "storage") for file in files if path_exists(file)), {})]
     overrides = [] if chosen else _drop_ins(root, "storage", environment)
     overrides += named_by("CONTAINERS_STORAGE_CONF_OVERRIDE")
-    sections += [_section(file, "storage") for file in overrides if file.exists()]
+    sections += [_section(file, "storage") for file in overrides if path_exists(file)]
     storage = {name: value for section in sections for name, value in section.items()}
     # containers.conf: any of its files may put the database into a ``static_dir``.
     engine_files = _engine_files(root, environment) + named_by("CONTAINERS_CONF", "CONTAINERS_CONF_OVERRIDE")
-    static = [_section(file, "engine").get("static_dir") for file in engine_files if file.exists()]
+    static = [_section(file, "engine").get("static_dir") for file in engine_files if path_exists(file)]
 
     graph_root = below_root(flag_value(arguments, "--root") or storage.get("graphroot") or _GRAPH_ROOT)
     run_root = below_root(flag_value(arguments, "--runroot") or storage.get("runroot") or _RUN_ROOT)
@@ -80,10 +81,10 @@ def network_backend(root: Path) -> str:
     containers/common's libnetwork/network).
     """
     for file in reversed(_engine_files(root, {})):
-        if file.exists() and (backend := _section(file, "network").get("network_backend")):
+        if path_exists(file) and (backend := _section(file, "network").get("network_backend")):
             return str(backend)
     chosen = configured(root).graph_root / "defaultNetworkBackend"
-    return chosen.read_text().strip() if chosen.exists() else ""
+    return chosen.read_text().strip() if path_exists(chosen) else ""
 
 
 def in_use() -> Iterator[Storage]:

@@ -19,6 +19,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tulle.host.concurrency import failures
+from tulle.host.system.paths import path_exists
 from tulle.problems import Code
 from tulle.runtimes.docker.client import SWARM_TIMEOUT, Info
 
@@ -71,7 +72,7 @@ def _image_directories(engine: Info) -> list[Path]:
     data_root = Path(engine.docker_root_dir)
     if not engine.has_containerd_images:
         return list(data_root.glob("image/*/imagedb/content/sha256"))
-    if CONTAINERD_SOCKET.exists():
+    if path_exists(CONTAINERD_SOCKET):
         return [Path(_containerd_root(), _BLOBS)]
     return [data_root / "containerd/daemon" / _BLOBS]
 

@@ -11,6 +11,7 @@ import logging
 from pathlib import Path
 
 from tulle.host.state.atomic_files import replace_file
+from tulle.host.system.paths import path_exists
 from tulle.runtimes.docker.plugin.socket.responder import REFUSAL
 
 DIRECTORY = Path("/etc/docker/plugins")
@@ -25,8 +26,8 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
     wanted = {"Name": driver, "Addr": f"{_NO_PROTOCOL}{REFUSAL['Err']}"}
     try:
         # An empty file has nothing to keep, and a full disk may have left it.
-        is_foreign = path.exists() and path.stat().st_size > 0 and not exists(driver, directory)
-        if path.with_suffix(".spec").exists():
+        is_foreign = path_exists(path) and path.stat().st_size > 0 and not exists(driver, directory)
+        if path_exists(path.with_suffix(".spec")):
             remove(driver, directory)
         elif not is_foreign:
             directory.mkdir(parents=True, exist_ok=True)
