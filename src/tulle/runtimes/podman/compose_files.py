@@ -3,14 +3,17 @@
 ``podman compose`` usually runs Docker Compose, and Podman's API for Docker drops a network's ``driver_opts``
 (``CreateNetwork`` in its pkg/api/handlers/compat). The network would be open. Only the files show what the
 user asked for.
+
+Most projects have neither the option nor an include. Their files are not parsed, because PyYAML is slow to
+import and to run, and refuses a few files that Compose accepts.
 """
 
 import os
-from collections.abc import Iterator, Mapping
-from typing import Any
+import re
+from collections.abc import Iterable, Iterator, Mapping
 
 from tulle.host.system.foreign_files import read_text
-from tulle.networks.options import CLOSED
+from tulle.networks.options import CLOSED, is_default_deny
 from tulle.resources.labels import PROJECT
 
 _PODMAN_COMPOSE = "io.podman.compose.project"
@@ -19,6 +22,7 @@ _ROOTS = ("", "/proc/1/root")
 """Where the host's paths are. The daemon has its own /tmp under systemd, and its own root in a container."""
 _DESCRIPTORS = ("/dev/fd/", "/dev/std", "/proc/")
 """Paths that meant an open file of Compose, as with ``-f <(...)``. Here they would mean the daemon's."""
+_INCLUDE = re.compile(r"""\binclude["']?\s*:""")
 MAX_FILES, MAX_SIZE = 200, 1 << 20
 """A project with more files, or more bytes in a file, counts as unreadable."""
 
@@ -29,61 +33,54 @@ def dropped(labels: Mapping[str, str]) -> int | None:
     files, directory = labels.get(f"{PROJECT}.config_files"), labels.get(f"{PROJECT}.working_dir", "")
     if files is None or _PODMAN_COMPOSE in labels:
         return 0
-    # Each path, with the directory to which its own includes are relative.
-    pending = {_join(directory, path or "-"): directory for path in files.split(",")}
-    seen, by_option, by_label = set[str](), set[str](), set[str]()
+    try:
+        texts = _project_texts([_join(directory, path or "-") for path in files.split(",")], directory)
+        return _count_dropped(texts) if any(CLOSED in text for text in texts) else 0
+    except ValueError:
+        return None
+
+
+def _project_texts(paths: Iterable[str], directory: str) -> list[str]:
+    """The texts of these files, and of all that they include. Raises ValueError if one cannot be read."""
+    pending = dict.fromkeys(paths, directory)  # each with the directory to which its includes are relative
+    texts: dict[str, str] = {}
     while pending:
         path, directory = pending.popitem()
-        seen.add(path)
-        if len(seen) > MAX_FILES or (text := _read(path)) is None or (documents := _parse(text)) is None:
-            return None
-        for document in documents:
-            pending |= {file: base for file, base in _included(document, directory) if file not in seen}
-            by_option.update(_default_deny_networks(document, "driver_opts"))
-            by_label.update(_default_deny_networks(document, "labels"))
-    return 0 if by_option <= by_label else len(by_option | by_label)
+        if len(texts) >= MAX_FILES or (text := _read(path)) is None:
+            raise ValueError(f"{path} cannot be read")
+        texts[path] = text
+        if _INCLUDE.search(text):
+            pending |= {file: base for file, base in _included(text, directory) if file not in texts}
+    return list(texts.values())
 
 
-def _default_deny_networks(document: Mapping[str, Any], section: str) -> Iterator[str]:
-    """The networks that set ``CLOSED`` in this section. A variable may be true, so only "false" is not."""
-    for name, network in _mapping(document.get("networks")).items():
-        if str(_mapping(_mapping(network).get(section)).get(CLOSED, "false")).lower() != "false":
-            yield name
-
-
-def _included(document: Mapping[str, Any], directory: str) -> Iterator[tuple[str, str]]:
+def _included(text: str, directory: str) -> Iterator[tuple[str, str]]:
     """Each included file, with its project directory. Variables and URLs are no files, so are unreadable."""
-    for item in _items(document.get("include")):
-        entry = {"path": item} if isinstance(item, str) else _mapping(item)
-        paths = [_join(directory, str(path)) for path in _items(entry.get("path"))]
+    from tulle.runtimes.podman.compose_yaml import parse
+
+    includes, _ = parse(text)
+    for include in includes:
+        paths = [_join(directory, path) for path in include.paths]
         for path in paths:
-            yield path, _join(directory, str(entry.get("project_directory") or os.path.dirname(paths[0])))
+            yield path, _join(directory, include.project_directory or os.path.dirname(paths[0]))
 
 
-def _items(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value] if value else []
+def _count_dropped(texts: Iterable[str]) -> int:
+    """See ``dropped``. The order of the files is ignored, so a label counts only if no file withdraws it."""
+    from tulle.runtimes.podman.compose_yaml import parse
 
-
-def _mapping(value: Any) -> dict[str, Any]:
-    """A mapping with its merge key ``<<`` resolved, or a list of ``KEY=VALUE`` as a mapping."""
-    if not isinstance(value, dict):
-        return dict(item.partition("=")[::2] for item in _items(value) if isinstance(item, str))
-    merged: dict[str, Any] = {}
-    for other in reversed(_items(value.get("<<"))):
-        merged |= _mapping(other)
-    return merged | {key: item for key, item in value.items() if key != "<<"}
-
-
-def _parse(text: str) -> list[dict[str, Any]] | None:
-    """The YAML documents that can matter, with all scalars as text. None if the text is not valid."""
-    if CLOSED not in text and "include" not in text:  # saves most starts the import and the slow parser
-        return []
-    import yaml
-
-    try:  # unlike Compose, PyYAML refuses tabs between tokens (``scan_to_next_token`` in its scanner.py)
-        return [_mapping(document) for document in yaml.load_all(text.replace("\t", " "), yaml.BaseLoader)]
-    except yaml.YAMLError, RecursionError:
-        return None
+    by_option, by_label, withdrawn = set[str](), set[str](), set[str]()
+    for network in (network for text in texts for network in parse(text)[1]):
+        if is_default_deny(network.options):  # so is a variable
+            by_option.add(network.name)
+        label = network.labels.get(CLOSED)
+        is_unknown = label is not None and "$" in label and label != network.options.get(CLOSED)
+        if is_default_deny(network.labels) and not is_unknown:
+            by_label.add(network.name)
+        elif label is not None or network.replaces_labels:
+            withdrawn.add(network.name)
+    by_label -= withdrawn
+    return 0 if by_option <= by_label else len(by_option | by_label)
 
 
 def _join(directory: str, path: str) -> str:

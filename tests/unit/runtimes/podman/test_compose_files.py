@@ -26,6 +26,18 @@ OPTION, LABEL = '  a:\n    driver_opts:\n      tulle.closed: "true"\n', "    lab
         (SERVICE + "  a:\n    driver_opts: !override {tulle.closed: '${CLOSED}'}\n  b:\n", 1),
         ('{\n\t"networks": {"a": {"driver_opts": {"tulle.closed": "true"}}}\n}', 1),
         (f"{SERVICE}{OPTION}---\nnetworks:\n  a:\n{LABEL}", 0),
+        (f"{SERVICE}{OPTION}{LABEL}---\nnetworks: {{a: {{labels: !reset []}}}}", 1),
+        (f"{SERVICE}{OPTION}{LABEL}---\nnetworks: {{a: !override {{driver_opts: {{tulle.closed: 1}}}}}}", 1),
+        (f"{SERVICE}{OPTION}{LABEL}---\nnetworks: {{a: {{labels: {{tulle.closed: false}}}}}}", 1),
+        (SERVICE + OPTION + LABEL.replace("true", "0"), 1),
+        (SERVICE + OPTION + "    labels: {tulle.closed: '${CLOSED:-false}'}", 1),
+        ((SERVICE + OPTION + LABEL).replace("true", "$CLOSED"), 0),
+        (SERVICE + OPTION.replace("true", "no"), 0),
+        ("x: &x {driver_opts: {tulle.closed: 1}}\ny: &y {}\n" + SERVICE + "  a: {<<: *x, <<: *y}", 1),
+        ("x: &same 1\ny: &same 2\n" + SERVICE + OPTION, 1),
+        ("# includes nothing, and only Compose can parse it\nx-command: [--listen, :8080]\n" + SERVICE, 0),
+        ('x: "\\UFFFFFFFF"\n' + SERVICE + OPTION, None),
+        ("networks: {a: &a {<<: *a, driver_opts: {tulle.closed: 1}}}", None),
         (SERVICE + OPTION + "  b: [", None),
         pytest.param("include: " + "[" * 2000, None, id="too deep"),
         ('x-options: &closed {"tulle.closed": true}\n' + SERVICE + "  a: {driver_opts: *closed}", 1),
@@ -91,9 +103,11 @@ def test_included_files_are_followed(tmp_path: Path, include: str, expected: int
     assert in_project(tmp_path, include + SERVICE) == expected
 
 
-def test_the_label_may_be_in_another_file(tmp_path: Path) -> None:
+def test_another_file_may_add_or_remove_the_label(tmp_path: Path) -> None:
     (tmp_path / "override.yaml").write_text(f"networks:\n  a:\n{LABEL}")
     assert in_project(tmp_path, SERVICE + OPTION, "compose.yaml,override.yaml") == 0
+    (tmp_path / "override.yaml").write_text("networks:\n  a:\n    labels: !override {team: shop}")
+    assert in_project(tmp_path, SERVICE + OPTION + LABEL, "compose.yaml,override.yaml") == 1
 
 
 def test_what_is_beyond_a_limit_is_unreadable(tmp_path: Path) -> None:
