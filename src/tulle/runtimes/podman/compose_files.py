@@ -55,7 +55,7 @@ def _project_texts(paths: Iterable[str], directory: str) -> list[str]:
 
 
 def _included(text: str, directory: str) -> Iterator[tuple[str, str]]:
-    """Each included file, with its project directory. Variables and URLs are no files, so are unreadable."""
+    """Each included file, with its project directory. A path with a variable, or a URL, cannot be read."""
     from tulle.runtimes.podman.compose_yaml import parse
 
     includes, _ = parse(text)
@@ -71,7 +71,7 @@ def _count_dropped(texts: Iterable[str]) -> int:
 
     by_option, by_label, withdrawn = set[str](), set[str](), set[str]()
     for network in (network for text in texts for network in parse(text)[1]):
-        if is_default_deny(network.options):  # so is a variable
+        if is_default_deny(network.options):  # a variable counts as true, so that it fails closed
             by_option.add(network.name)
         label = network.labels.get(CLOSED)
         is_unknown = label is not None and "$" in label and label != network.options.get(CLOSED)
