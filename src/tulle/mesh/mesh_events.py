@@ -28,7 +28,10 @@ class Planned(StrEnum):
 
 
 class Dial(msgspec.Struct, frozen=True):
-    """Connect to ``target``, then call ``Mesh.dialled`` or ``Mesh.dial_failed``."""
+    """Connect to ``target``, then call ``Mesh.dialled`` or ``Mesh.dial_failed``.
+
+    An earlier attempt at this address that is still in progress is abandoned.
+    """
 
     target: Address
 

@@ -6,6 +6,18 @@ from lab import Host, Lab, Mode, probe, wait_until
 
 pytestmark = pytest.mark.wireguard
 
+# Drops the dials between h2 and h3 over IPv4 until one over IPv6 has passed, as at the end of an outage.
+IPV6_FIRST = """
+table bridge ipv6_first {
+    set opened { type inet_service; flags dynamic; }
+    chain forward {
+        type filter hook forward priority 300
+        ip6 saddr != fd99::1 ip6 daddr != fd99::1 tcp sport 6783 add @opened { tcp sport }
+        ip saddr != 10.99.0.1 ip daddr != 10.99.0.1 tcp flags == syn tcp dport != @opened drop
+    }
+}
+"""
+
 
 def test_hosts_without_a_common_family_reach_each_other(lab: Lab) -> None:
     """The host between them has both. It is specified in each notation of an address."""
@@ -58,6 +70,18 @@ def test_when_one_family_fails_the_other_takes_over(lab: Lab) -> None:
         wait_until(lambda left=left: left in established(one), 60, f"a connection without IPv{failing}")  # type: ignore[misc]
         wait_until(lambda: here.pings(address), what="a ping over the other family")
         lab.heal()
+
+
+def test_hosts_connect_over_ipv4_even_if_a_dial_over_ipv6_succeeds_first(lab: Lab) -> None:
+    """Over IPv6, the default MTU would not fit."""
+    hosts = [lab.host(families="46") for _ in range(3)]
+    lab.switch.nft(IPV6_FIRST)
+    hosts[0].launch()
+    for host in hosts[1:]:
+        host.launch(hosts[0])
+    lab.wait_connected(hosts)
+    assert "6783" in lab.switch.run("nft", "list", "set", "bridge", "ipv6_first", "opened").stdout
+    assert "fd99::" not in established(hosts[1])
 
 
 def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:

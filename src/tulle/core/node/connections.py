@@ -65,7 +65,7 @@ class Links:
         self._open: dict[LinkId, _Link] = {}
         self._closing: set[_Link] = set()  # have sent their final message, and are reset after CLOSE_DELAY
         self._any_lost = asyncio.Event()  # wakes ``closed`` when a connection has ended
-        self._dials: set[asyncio.Task[None]] = set()
+        self._dials: dict[asyncio.Task[None], Address] = {}
         self._may_dial = asyncio.Event()
         self._may_dial.set()
         self._server: asyncio.Server | None = None
@@ -104,10 +104,13 @@ class Links:
         return LinkId(next(self._numbers))
 
     def dial(self, target: Address) -> None:
-        """Connect in the background; the handler is called with the result."""
+        """Connect in the background, in place of an earlier attempt. The handler gets the result."""
+        for earlier, address in self._dials.items():
+            if address == target:
+                earlier.cancel()
         task = asyncio.get_running_loop().create_task(self._dial(target))
-        self._dials.add(task)
-        task.add_done_callback(self._dials.discard)
+        self._dials[task] = target
+        task.add_done_callback(self._dials.pop)
 
     def pause_dials(self, max_seconds: float) -> None:
         """Delay new dials until ``resume_dials``, but at most for this time."""

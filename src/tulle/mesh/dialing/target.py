@@ -43,6 +43,9 @@ class DialTarget:
         self.eager_until = -math.inf
         """Until then, attempts that reach no daemon have no backoff. A router or the peer may be
         restarting, and only the host behind the router can reconnect."""
+        self.yielded_at: float | None = None
+        """When a connection to this IPv6 address was closed to let IPv4 go first. That happens once for each
+        outage, so that a host is still reached if IPv4 does not work."""
         self._dialled_at: float | None = None
         self._backoff = Backoff()
 
@@ -55,6 +58,11 @@ class DialTarget:
     def deadline(self) -> float | None:
         """When the attempt in progress times out."""
         return self._dialled_at + DIAL_SECONDS if self._dialled_at is not None and self.link is None else None
+
+    @property
+    def is_yielding(self) -> bool:
+        """Whether it only waits for the end of IPv4's head start."""
+        return self.yielded_at is not None and self.last_attempt <= self.yielded_at
 
     def dial(self, mono: float) -> None:
         self._dialled_at = self.last_attempt = mono
@@ -70,6 +78,8 @@ class DialTarget:
         fast = self._dialled_at is not None and mono - self._dialled_at < FAST_FAILURE_SECONDS
         found_no_daemon = failure in (DialFailure.SILENT, DialFailure.CLOSED) and self.link is None
         is_eager = mono < self.eager_until and found_no_daemon
+        if found_no_daemon:
+            self.yielded_at = None
         self.release()
         self.error, self.failure = reason, failure
         if is_eager:
@@ -93,6 +103,10 @@ class DialTarget:
         self.release()
         self.error = self.failure = None
         self.due = mono + Backoff().wait(rng, fast=True)
+
+    def yield_to_ipv4(self, mono: float, head_start: float) -> None:
+        self.release()
+        self.yielded_at, self.due = mono, mono + head_start
 
     def lost(self, reason: str, failure: DialFailure, up_since: float, rng: Random, mono: float) -> None:
         """The connection has closed after a successful handshake at ``up_since``."""

@@ -100,6 +100,15 @@ class TargetTable:
             link is not None and not link.stale for link in links
         )
 
+    def ipv4_alternatives(self, target: DialTarget) -> list[DialTarget]:
+        """The IPv4 targets that go first, now that a dial has connected to this target."""
+        if not is_ipv6(target.address[0]) or target.yielded_at is not None:
+            return []
+        if target.peer in self._links.not_stale:  # the operator prefers this address to the link's
+            return []
+        others = (self.by_address[address] for address in self.other_family_addresses(target.address))
+        return [other for other in others if not (other.link or other.gave_up or self.is_out_of_reach(other))]
+
     def is_out_of_reach(self, target: DialTarget) -> bool:
         ip = target.address[0]
         if is_ipv6(ip) not in self._configured.own_families and self._links.not_stale:
@@ -174,6 +183,8 @@ class TargetTable:
         if target.peer is None:
             return Need.LINK
         need = self.need_of_host(target.peer)
+        if target.is_yielding and need is not Need.NONE:  # it has had its turn in the search
+            return Need.LINK
         is_planned = need in (Need.SEARCH, Need.FALLBACK) and self._plan.wants_link(target.peer)
         return Need.LINK if is_planned and self.is_configured(target.address) else need
 

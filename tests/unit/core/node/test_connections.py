@@ -103,6 +103,13 @@ async def test_paused_dials_wait_until_they_are_resumed(couple: Couple) -> None:
     await connecting
 
 
+async def test_a_dial_replaces_an_attempt_at_the_same_address(couple: Couple) -> None:
+    couple.here.links.dial(couple.address)
+    await couple.connect()
+    await asyncio.sleep(0.05)
+    assert (len(couple.here.dialled), couple.here.failed) == (1, [])
+
+
 async def test_a_pause_of_the_dials_ends_by_itself(couple: Couple) -> None:
     couple.here.links.pause_dials(0.01)
     await couple.connect()
