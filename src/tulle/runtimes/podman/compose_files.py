@@ -69,12 +69,15 @@ def _count_dropped(texts: Iterable[str]) -> int:
     """See ``dropped``. The order of the files is ignored, so a label counts only if no file withdraws it."""
     from tulle.runtimes.podman.compose_yaml import parse
 
-    by_option, by_label, withdrawn = set[str](), set[str](), set[str]()
-    for network in (network for text in texts for network in parse(text)[1]):
+    networks = [network for text in texts for network in parse(text)[1]]
+    options: dict[str, set[str]] = {}
+    for network in networks:
         if is_default_deny(network.options):  # a variable counts as true, so that it fails closed
-            by_option.add(network.name)
+            options.setdefault(network.name, set()).add(network.options[CLOSED])
+    by_option, by_label, withdrawn = options.keys(), set[str](), set[str]()
+    for network in networks:
         label = network.labels.get(CLOSED)
-        is_unknown = label is not None and "$" in label and label != network.options.get(CLOSED)
+        is_unknown = label is not None and "$" in label and options.get(network.name) != {label}
         if is_default_deny(network.labels) and not is_unknown:
             by_label.add(network.name)
         elif label is not None or network.replaces_labels:

@@ -57,10 +57,10 @@ def _networks(document: dict[str, Node]) -> Iterator[NetworkDefinition]:
 
 
 def _settings(node: Node | None) -> dict[str, str]:
-    """Compose accepts a mapping, or a list of ``KEY=VALUE``."""
+    """Compose accepts a mapping, or a list of ``KEY=VALUE``. A setting that is reset reads as "false"."""
     if isinstance(node, SequenceNode):
         return dict(_text(item).partition("=")[::2] for item in node.value)
-    return {key: _text(value) for key, value in _mapping(node).items()}
+    return {key: "false" if value.tag == "!reset" else _text(value) for key, value in _mapping(node).items()}
 
 
 def _mapping(node: Node | None) -> dict[str, Node]:
