@@ -65,7 +65,8 @@ class Links:
         self._open: dict[LinkId, _Link] = {}
         self._closing: set[_Link] = set()  # have sent their final message, and are reset after CLOSE_DELAY
         self._any_lost = asyncio.Event()  # wakes ``closed`` when a connection has ended
-        self._dials: dict[asyncio.Task[None], Address] = {}
+        self._dials: set[asyncio.Task[None]] = set()
+        self._connecting: dict[Address, asyncio.Task[None]] = {}  # the dials whose socket is not open yet
         self._may_dial = asyncio.Event()
         self._may_dial.set()
         self._server: asyncio.Server | None = None
@@ -105,12 +106,11 @@ class Links:
 
     def dial(self, target: Address) -> None:
         """Connect in the background, in place of an earlier attempt. The handler gets the result."""
-        for earlier, address in self._dials.items():
-            if address == target:
-                earlier.cancel()
-        task = asyncio.get_running_loop().create_task(self._dial(target))
-        self._dials[task] = target
-        task.add_done_callback(self._dials.pop)
+        if target in self._connecting:
+            self._connecting[target].cancel()
+        task = self._connecting[target] = asyncio.get_running_loop().create_task(self._dial(target))
+        self._dials.add(task)
+        task.add_done_callback(self._dials.discard)
 
     def pause_dials(self, max_seconds: float) -> None:
         """Delay new dials until ``resume_dials``, but at most for this time."""
@@ -125,7 +125,11 @@ class Links:
         await self._may_dial.wait()
         try:
             async with asyncio.timeout(DIAL_TIMEOUT):
-                sock = await _connect(target)
+                try:
+                    sock = await _connect(target)
+                finally:
+                    if self._connecting.get(target) is asyncio.current_task():
+                        del self._connecting[target]
                 await loop.create_connection(lambda: _Link(self, self.next_number(), target), sock=sock)
         except TimeoutError:
             reason = f"no answer within {DIAL_TIMEOUT:.0f} s"

@@ -44,8 +44,8 @@ class DialTarget:
         """Until then, attempts that reach no daemon have no backoff. A router or the peer may be
         restarting, and only the host behind the router can reconnect."""
         self.yielded_at: float | None = None
-        """When a connection to this IPv6 address was closed to let IPv4 go first. That happens once for each
-        outage, so that a host is still reached if IPv4 does not work."""
+        """When a connection to this IPv6 address was closed to let IPv4 go first. The next connection
+        is kept, because IPv4 may not work. None again once a link to the host ends, or no daemon is found."""
         self._dialled_at: float | None = None
         self._backoff = Backoff()
 

@@ -100,14 +100,21 @@ class TargetTable:
             link is not None and not link.stale for link in links
         )
 
-    def ipv4_alternatives(self, target: DialTarget) -> list[DialTarget]:
+    def ipv4_targets_to_try_first(self, target: DialTarget) -> list[DialTarget]:
         """The IPv4 targets that go first, now that a dial has connected to this target."""
         if not is_ipv6(target.address[0]) or target.yielded_at is not None:
             return []
         if target.peer in self._links.not_stale:  # the operator prefers this address to the link's
             return []
         others = (self.by_address[address] for address in self.other_family_addresses(target.address))
-        return [other for other in others if not (other.link or other.gave_up or self.is_out_of_reach(other))]
+        usable = (other for other in others if not (other.gave_up or self.is_out_of_reach(other)))
+        return [other for other in usable if other.link is None and other.failure is not DialFailure.HUNG]
+
+    def restore_ipv4_head_start(self, peer: PeerName | None) -> None:
+        """The link to this peer has ended. A target whose host is unknown may be that peer too."""
+        for target in self.by_address.values():
+            if target.peer in (peer, None):
+                target.yielded_at = None
 
     def is_out_of_reach(self, target: DialTarget) -> bool:
         ip = target.address[0]

@@ -110,6 +110,16 @@ async def test_a_dial_replaces_an_attempt_at_the_same_address(couple: Couple) ->
     assert (len(couple.here.dialled), couple.here.failed) == (1, [])
 
 
+@pytest.mark.parametrize("iterations", range(10))
+async def test_a_dial_does_not_close_a_connection_that_is_opening(couple: Couple, iterations: int) -> None:
+    couple.here.links.dial(couple.address)
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    await couple.connect()
+    await asyncio.sleep(0.02)
+    assert not couple.here.closed
+
+
 async def test_a_pause_of_the_dials_ends_by_itself(couple: Couple) -> None:
     couple.here.links.pause_dials(0.01)
     await couple.connect()
