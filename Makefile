@@ -273,7 +273,7 @@ bench: ## docs/measurements.md and the README's figures: one more run, in over a
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m bench $(PARTS)
 
-bench-large: ## the benchmark of 100 real daemons; needs 10 GB (as root, on an idle machine)
+bench-large: ## the benchmark of 100 real daemons; needs 14 GB (as root, on an idle machine)
 	@scripts/setup test
 	@$(VENV_PYTHON) -m bench large_cluster
 

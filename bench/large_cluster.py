@@ -1,4 +1,4 @@
-"""The figures of ``cluster`` with 100 real daemons. It needs 10 GB.
+"""The figures of ``cluster`` with 100 real daemons. It needs 14 GB.
 
 ``python -m bench.large_cluster`` only prints them, for a comparison with another commit or size.
 
