@@ -1,6 +1,7 @@
 """The manual's Compose files are valid, its lists are complete, and the paths that it mentions exist."""
 
 import re
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -104,6 +105,20 @@ def test_a_repeated_command_destroys_no_secret() -> None:
     writes = [line for page in PAGES for line in re.findall(r"\(umask 077;.*>.*", page.read_text())]
     assert writes
     assert not [line for line in writes if "set -C;" not in line]
+
+
+@pytest.mark.parametrize("existing", ["", "services: {web: {scale: 2}}\n"])
+def test_the_second_server_starts_only_without_the_database(existing: str, tmp_path: Path) -> None:
+    """A shell goes on with a pasted block after one of its lines has failed."""
+    override = tmp_path / "shop" / "compose.override.yaml"
+    override.parent.mkdir()
+    if existing:
+        override.write_text(existing)
+    lines = [command.line for command in stack_guide.COMMANDS["Start both servers"] if command.host == "h2"]
+    script = "\n".join([f"HOME={tmp_path}", 'docker() { echo "$@"; }', *lines])
+    started = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False).stdout
+    assert started == ("" if existing else "compose up -d\n")
+    assert override.read_text() == (existing or "services: {db: {scale: 0}}\n")
 
 
 def test_all_labels_and_network_options_are_listed() -> None:
