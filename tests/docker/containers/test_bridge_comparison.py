@@ -15,7 +15,8 @@ from comparison.sites import Cli, Site
 from lab import Container, Host, Lab, Mode, podman, wait_until
 from lab.engines import CLIENT, joined_engines
 
-pytestmark = pytest.mark.mode(Mode.ALWAYS_IPV6)
+# Three sites answer every question in one test, which takes about 6 minutes on an idle machine.
+pytestmark = [pytest.mark.mode(Mode.ALWAYS_IPV6), pytest.mark.timeout(1800)]
 
 PAGE = Path(__file__).parents[3] / "docs" / "dev" / "docker.md"
 HEADING = "## Differences from a bridge\n"
