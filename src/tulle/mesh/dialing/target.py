@@ -105,6 +105,7 @@ class DialTarget:
         self.due = mono + Backoff().wait(rng, fast=True)
 
     def yield_to_ipv4(self, mono: float, head_start: float) -> None:
+        """Give up this IPv6 connection, and dial again once IPv4 has had its head start."""
         self.release()
         self.yielded_at, self.due = mono, mono + head_start
 
