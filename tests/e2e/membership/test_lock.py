@@ -204,6 +204,30 @@ def test_a_host_behind_a_relay_becomes_a_member_and_weave_net_does_not(lab: Lab)
 
 
 @pytest.mark.gate
+def test_a_host_that_has_just_connected_can_be_a_member(lab: Lab) -> None:
+    one, late = lab.make_hosts(2)
+    one.launch()
+    late.begin_launch(one)
+
+    def preview_with_both() -> dict[str, list[object]] | None:
+        preview = json.loads(one.http("POST", "/lock", {"preview": True})[1])
+        return preview if len(preview["members"] + preview["outside"]) == 2 else None
+
+    assert wait_until(preview_with_both, what="it is named")["outside"] == []
+
+
+def test_a_connected_host_without_a_route_is_not_overlooked(lab: Lab) -> None:
+    """Every host is in this state for a moment after it connects. Weave Net without UDP stays in it."""
+    one, theirs = lab.make_hosts(2)
+    one.launch()
+    lab.switch.rules("ether type ip ip protocol udp drop")
+    with weave_peer(theirs) as peer:
+        dialled(peer, theirs, one)
+        wait_until(lambda: "original: " in str(one.refuses("cluster", "encrypt")), what="it is named")
+        assert "would be left outside: original" in str(one.refuses("cluster", "encrypt", "--yes"))
+    assert not one.report()["Router"]["Encryption"]
+
+
 def test_a_host_that_was_off_admits_no_host_that_was_left_out(lab: Lab) -> None:
     hosts = one, off, guest = lab.cluster(3)
     for host in hosts:
