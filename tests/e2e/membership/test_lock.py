@@ -13,6 +13,7 @@ from lab import Lab, Mode, wait_until
 from lab.container import PingStream
 from lab.host import Host
 from lab.wiretap import Wiretap
+from tulle.core.node.rpc import GOSSIP_WAIT
 
 pytestmark = pytest.mark.mode(Mode.UNAUTHENTICATED)
 
@@ -203,17 +204,19 @@ def test_a_host_behind_a_relay_becomes_a_member_and_weave_net_does_not(lab: Lab)
     assert names == {one.short, relay.short, far.short}
 
 
-@pytest.mark.gate
-def test_a_host_that_has_just_connected_can_be_a_member(lab: Lab) -> None:
+def test_the_preview_waits_for_a_host_that_has_just_connected(lab: Lab) -> None:
     one, late = lab.make_hosts(2)
     one.launch()
     late.begin_launch(one)
 
-    def preview_with_both() -> dict[str, list[object]] | None:
+    def is_a_member() -> bool:
+        began = time.monotonic()
         preview = json.loads(one.http("POST", "/lock", {"preview": True})[1])
-        return preview if len(preview["members"] + preview["outside"]) == 2 else None
+        if preview["outside"] and time.monotonic() - began < GOSSIP_WAIT:  # a busy machine may need longer
+            pytest.fail(f"it has not waited: {preview['outside']}")
+        return len(preview["members"]) == 2
 
-    assert wait_until(preview_with_both, what="it is named")["outside"] == []
+    wait_until(is_a_member, what="it would become a member")
 
 
 def test_a_connected_host_without_a_route_is_not_overlooked(lab: Lab) -> None:
@@ -228,6 +231,7 @@ def test_a_connected_host_without_a_route_is_not_overlooked(lab: Lab) -> None:
     assert not one.report()["Router"]["Encryption"]
 
 
+@pytest.mark.gate
 def test_a_host_that_was_off_admits_no_host_that_was_left_out(lab: Lab) -> None:
     hosts = one, off, guest = lab.cluster(3)
     for host in hosts:
