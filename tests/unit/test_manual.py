@@ -107,18 +107,23 @@ def test_a_repeated_command_destroys_no_secret() -> None:
     assert not [line for line in writes if "set -C;" not in line]
 
 
-@pytest.mark.parametrize("existing", ["", "services: {web: {scale: 2}}\n"])
+@pytest.mark.parametrize(
+    "existing", ["", "compose.override.yaml", "compose.override.yml", "docker-compose.override.yml"]
+)
 def test_the_second_server_starts_only_without_the_database(existing: str, tmp_path: Path) -> None:
     """A shell goes on with a pasted block after one of its lines has failed."""
-    override = tmp_path / "shop" / "compose.override.yaml"
-    override.parent.mkdir()
+    (project := tmp_path / "shop").mkdir()
     if existing:
-        override.write_text(existing)
+        (project / existing).write_text("the user's")
     lines = [command.line for command in stack_guide.COMMANDS["Start both servers"] if command.host == "h2"]
     script = "\n".join([f"HOME={tmp_path}", 'docker() { echo "$@"; }', *lines])
     started = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False).stdout
-    assert started == ("" if existing else "compose up -d\n")
-    assert override.read_text() == (existing or "services: {db: {scale: 0}}\n")
+    files = {file.name: file.read_text() for file in project.iterdir()}
+    if existing:
+        assert (started, files) == ("", {existing: "the user's"})
+    else:
+        assert started == "compose up -d\n"
+        assert files == {"compose.override.yaml": "services: {db: {scale: 0}}\n"}
 
 
 def test_all_labels_and_network_options_are_listed() -> None:
