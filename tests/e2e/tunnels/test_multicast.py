@@ -139,12 +139,17 @@ def test_link_local_groups_go_to_every_host(line: Line, group: str) -> None:
 
 def test_each_bridge_queries_its_own_containers_only(line: Line) -> None:
     """Reports and questions of one host would fill the tables of the others, and silence their bridges."""
-    with line.boxes[0].join("239.7.7.7", PORT):
-        wait_listeners(line, "239.7.7.7", 1)
+
+    def from_other_hosts() -> set[str]:
         shown = line.hosts[3].run("bridge", "mdb", "show").stdout
-        assert "239.7.7.7" not in shown
-    ports = [entry for entry in shown.splitlines() if TUNNEL in entry]
-    assert ports == []
+        return {entry for entry in shown.splitlines() if TUNNEL in entry}
+
+    # Until a host has said what it wants, it gets all multicast, such as the reports of a new bridge.
+    from_the_start = from_other_hosts()
+    with line.boxes[0].join("239.7.7.7", PORT), line.boxes[0].join("ff05::777", PORT):
+        wait_listeners(line, "239.7.7.7", 1)
+        wait_listeners(line, "ff05::777", 1)
+        assert from_other_hosts() <= from_the_start
     wait_until(lambda: line.hosts[0].report()["Router"]["Counters"]["queries_kept"] > 0, 40)
 
 
