@@ -3,6 +3,7 @@
 import json
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPException
 
@@ -229,6 +230,19 @@ def test_a_connected_host_without_a_route_is_not_overlooked(lab: Lab) -> None:
         wait_until(lambda: "original: " in str(one.refuses("cluster", "encrypt")), what="it is named")
         assert "would be left outside: original" in str(one.refuses("cluster", "encrypt", "--yes"))
     assert not one.report()["Router"]["Encryption"]
+
+
+def test_a_host_whose_route_returns_during_the_survey_is_a_member(lab: Lab) -> None:
+    hosts = one, returning, slow = lab.cluster(3)
+    wait_until(lambda: knows(one, hosts), what="it has all keys")
+    lab.switch.rules(f"ether type ip ip saddr {returning.address} ip protocol udp drop")
+    wait_until(lambda: "off, follows" in str(one.refuses("cluster", "encrypt")), 60, "it has no route")
+    slow.freeze()  # the survey then lasts until its timeout
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(one.http, "POST", "/lock", {"preview": True}, timeout=60)
+        lab.switch.rules()
+    slow.thaw()
+    assert returning.short in [member["nickname"] for member in json.loads(response.result()[1])["members"]]
 
 
 @pytest.mark.gate
