@@ -1,6 +1,8 @@
 """The manual's Compose files are valid, its lists are complete, and the paths that it mentions exist."""
 
+import os
 import re
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -110,19 +112,24 @@ def test_a_repeated_command_destroys_no_secret() -> None:
 @pytest.mark.parametrize(
     "existing", ["", "compose.override.yaml", "compose.override.yml", "docker-compose.override.yml"]
 )
-def test_the_second_server_starts_only_without_the_database(existing: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+def test_the_second_server_starts_only_without_its_db(shell: str, existing: str, tmp_path: Path) -> None:
     """A shell goes on with a pasted block after one of its lines has failed."""
+    if shutil.which(shell) is None:
+        pytest.skip(f"no {shell} here")
     (project := tmp_path / "shop").mkdir()
     if existing:
         (project / existing).write_text("the user's")
     lines = [command.line for command in stack_guide.COMMANDS["Start both servers"] if command.host == "h2"]
-    script = "\n".join([f"HOME={tmp_path}", 'docker() { echo "$@"; }', *lines])
-    started = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False).stdout
+    (tmp_path / "docker").symlink_to("/bin/echo")
+    variables = {"HOME": str(tmp_path), "PATH": f"{tmp_path}:{os.defpath}"}
+    command = [shell, "-c", "\n".join(lines)]
+    output = subprocess.run(command, env=variables, capture_output=True, text=True, check=False).stdout
     files = {file.name: file.read_text() for file in project.iterdir()}
     if existing:
-        assert (started, files) == ("", {existing: "the user's"})
+        assert (output, files) == (f"{existing}\n", {existing: "the user's"})
     else:
-        assert started == "compose up -d\n"
+        assert output == "compose up -d\n"
         assert files == {"compose.override.yaml": "services: {db: {scale: 0}}\n"}
 
 
