@@ -20,7 +20,8 @@ async def test_only_members_need_an_open_port(
     monkeypatch.setattr(locking, "find_among", lambda name, _: hosts[int(name[1])])
     monkeypatch.setattr(locking, "PeerKeys", lambda *_: AsyncMock(keys={}))
     node = MagicMock(members=None, ipam=None, mesh=Mock(self_name=1))
-    node.hosts.__getitem__.side_effect, node.hosts.routed.return_value = hosts.get, set(hosts)
+    node.hosts.__getitem__.side_effect = hosts.get
+    node.hosts.routed.return_value = node.hosts.connected.return_value = set(hosts)
     responses = {1: Ready(b"1", ["h3"]), 2: Ready(b"2", []), 3: Ready(b"3", ["h1"])}
     core = Mock(
         runner=Mock(node=node), disk=AsyncMock(), rpc=Mock(call_each=AsyncMock(return_value=responses))
