@@ -115,17 +115,18 @@ def test_a_repeated_command_destroys_no_secret() -> None:
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_the_second_server_starts_only_without_its_db(shell: str, existing: str, tmp_path: Path) -> None:
     """A shell goes on with a pasted block after one of its lines has failed."""
-    if shutil.which(shell) is None:
+    if (program := shutil.which(shell)) is None:
         pytest.skip(f"no {shell} here")
     (project := tmp_path / "shop").mkdir()
+    (ignored_by_compose := project / "compose.override.yaml.example").touch()
     if existing:
         (project / existing).write_text("the user's")
     lines = [command.line for command in stack_guide.COMMANDS["Start both servers"] if command.host == "h2"]
     (tmp_path / "docker").symlink_to("/bin/echo")
     variables = {"HOME": str(tmp_path), "PATH": f"{tmp_path}:{os.defpath}"}
-    command = [shell, "-c", "\n".join(lines)]
+    command = [program, "-c", "\n".join(lines)]
     output = subprocess.run(command, env=variables, capture_output=True, text=True, check=False).stdout
-    files = {file.name: file.read_text() for file in project.iterdir()}
+    files = {file.name: file.read_text() for file in project.iterdir() if file != ignored_by_compose}
     if existing:
         assert (output, files) == (f"{existing}\n", {existing: "the user's"})
     else:
