@@ -240,6 +240,7 @@ def test_a_host_whose_route_returns_during_the_survey_is_a_member(lab: Lab) -> N
     slow.freeze()  # the survey then lasts until its timeout
     with ThreadPoolExecutor() as pool:
         response = pool.submit(one.http, "POST", "/lock", {"preview": True}, timeout=60)
+        time.sleep(GOSSIP_WAIT + 1)  # until the survey has begun without it
         lab.switch.rules()
     slow.thaw()
     assert returning.short in [member["nickname"] for member in json.loads(response.result()[1])["members"]]
