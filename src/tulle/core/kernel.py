@@ -387,7 +387,9 @@ class Kernel:
                 self._wireguard_missing = missing
                 for listener in self.wireguard_listeners:
                     listener(missing)
-        self._expire_senders()
+        # A slow start has no tables yet. The previous daemon's senders stay, unless the host changes cluster.
+        if self._requested_senders is not None or self._held_tables is not None:
+            self._expire_senders()
         refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
         self.full_tables.check(asyncio.get_running_loop().time(), refused)
         await self.veths.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)

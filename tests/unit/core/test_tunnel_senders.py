@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -110,6 +110,21 @@ async def test_an_address_may_not_send_after_the_grace_period(monkeypatch: pytes
     kernel.use_tables(tables("10.99.0.2"))
     await reconcile()
     assert firewall.allowed[-1] == {"10.99.0.2"}
+    await kernel._stop_tasks()
+
+
+@pytest.mark.parametrize(("is_joining", "written"), [(False, []), (True, [set()])])
+async def test_a_slow_start_keeps_the_previous_daemons_senders(
+    is_joining: bool, written: list[set[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Except those of a cluster that the host leaves."""
+    kernel, firewall = await open_kernel(monkeypatch)
+    kernel.path, kernel.full_tables, kernel.veths = MagicMock(), Mock(), AsyncMock()
+    if is_joining:
+        kernel.hold_tables()
+    await kernel._upkeep()
+    await reconcile()
+    assert firewall.allowed == written
     await kernel._stop_tasks()
 
 
