@@ -141,7 +141,9 @@ def test_constraints_select_sites_and_only_root_reads_passwords(lab: Lab) -> Non
         one.run(name, "sh", "-c", "exec sleep 1000", "sh", *flags, options=[*mount, *options])
 
     def routers(name: str) -> set[str]:
-        written = yaml.safe_load((host.state / f"traefik-{name}/tulle.yml").read_text())
+        file = host.state / f"traefik-{name}/tulle.yml"
+        assert file.exists()  # the daemon writes it after the container's start, so `wait_until` tries again
+        written = yaml.safe_load(file.read_text())
         return set(written.get("http", {}).get("routers", ()))
 
     for name, (_, _, sites) in traefiks.items():
