@@ -387,7 +387,7 @@ class Kernel:
                 self._wireguard_missing = missing
                 for listener in self.wireguard_listeners:
                     listener(missing)
-        # A slow start has no tables yet. The previous daemon's senders stay, unless the host changes cluster.
+        # A slow start has no tables yet. The previous daemon's senders stay until then, except in a `join`.
         if self._requested_senders is not None or self._held_tables is not None:
             self._expire_senders()
         refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
