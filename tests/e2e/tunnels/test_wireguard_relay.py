@@ -113,10 +113,13 @@ def test_an_upgrade_and_a_downgrade_lose_no_direct_or_relayed_packet(lab: Lab) -
 
     wait_until(needs_no_daemon, 90)
     streams = [here.ping_stream(address, lab.directory / f"{address}.log") for address in addresses]
+    lost_so_far = []
     for upgraded in (True, False):
         for host in (left, hub):
             host.stop()
             host.upgraded = upgraded
             host.relaunch()
             wait_until(needs_no_daemon, 90)
-    assert [sent - answered for sent, answered in (stream.stop() for stream in streams)] == [0, 0]
+            lost_so_far.append(f"{host.short} {upgraded=}: {[stream.lost for stream in streams]}")
+    lost = [sent - answered for sent, answered in (stream.stop() for stream in streams)]
+    assert lost == [0, 0], "\n".join([*lost_so_far, *(stream.describe_losses() for stream in streams)])
