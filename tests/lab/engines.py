@@ -86,6 +86,8 @@ def engines(lab: Lab, count: int) -> list[Engine]:
     made = [Engine(lab) for _ in range(count)]
     for engine in made:
         engine.begin_start()
+        if machine.is_guest():  # too slow for several at once: dockerd waits only 15 s for containerd
+            engine.wait_ready()
     for engine in made:
         engine.wait_ready()
     return made
