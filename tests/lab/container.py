@@ -120,10 +120,10 @@ class PingStream:
 
     def __init__(self, container: Namespace, address: object, log: Path, marker: bytes = b"") -> None:
         self._log = log
-        self._output = log.open("w")
         pattern = ["-p", marker.hex()] if marker else []
         command = ["ping", "-n", "-i", "0.05", "-W", "1", *pattern, str(address)]
-        self._process = container.start(*command, output=self._output)
+        with log.open("w") as output:
+            self._process = container.start(*command, output=output)
 
     @property
     def replies(self) -> int:
@@ -151,7 +151,6 @@ class PingStream:
         wait_until(lambda: self.replies > before, what="another answer")
         self._process.send_signal(signal.SIGINT)
         self._process.wait(timeout=PATIENCE)
-        self._output.close()
         return count_replies(self._log.read_text())
 
 
